@@ -3,8 +3,13 @@
 //! A vote that is asked for raises the term of whoever is asked, and a leader that sees a higher term steps down. So nobody asks for
 //! votes before a majority has said that it would give them (pre-vote): a server that was away for a while disturbs nobody.
 
+/// The one candidate that a server lets go first.
+mod backing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+pub use self::backing::Backing;
 
 /// A place in the log. Later terms come after earlier ones; nothing comes before everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +71,7 @@ pub struct Standing<'a> {
     pub silent_for: Duration,
     /// The silence after which it does something: the common one and, unless it leads, some chance, so that two rarely stand at once.
     pub patience: Duration,
-    /// Until then it stands back: it has given its vote to another one a moment ago.
+    /// For so long it stands back: it backs another one ([`Backing`]).
     pub stands_back_for: Duration,
 }
 

@@ -85,7 +85,7 @@ impl<M: Machine> Elections<M> {
                 stands: state.is_candidate(),
                 silent_for,
                 patience: if leads { self.timings.election_min } else { patience },
-                stands_back_for: self.hearing.stands_back_for(),
+                stands_back_for: self.hearing.stands_back_for(self.own),
             });
             if leads && matches!(step, Step::Wait(_)) {
                 // It may have been given up a moment ago, and a majority has taken its messages since: then nobody is asked any more.
@@ -107,11 +107,7 @@ impl<M: Machine> Elections<M> {
                 Step::Canvass => {
                     self.hearing.lose(vote, silent_for);
                     patience = self.patience();
-                    Some(if self.canvass(&voters).await {
-                        self.stand().await
-                    } else {
-                        self.timings.heartbeat / 4
-                    })
+                    Some(self.canvass(&voters).await.unwrap_or(self.timings.heartbeat / 4))
                 }
             };
             let changed = match pause {
@@ -140,22 +136,30 @@ impl<M: Machine> Elections<M> {
         election_min + chance(election_max.saturating_sub(election_min))
     }
 
-    /// Asks for votes in earnest; returns how long to wait before anything else is tried.
-    async fn stand(&self) -> Duration {
-        // The core being gone is seen by who waits for its next change.
-        self.raft.trigger().elect().await.ok();
-        let within = self.timings.vote_within();
-        within / 4 + chance(within * 3 / 4)
+    /// How long a candidate that asks is given to stand. By chance, because two that ask at once let each other go first.
+    fn head_start(&self) -> Duration {
+        self.timings.heartbeat / 2 + chance(self.timings.heartbeat / 2)
     }
 
-    /// Asks the other voters whether they would vote for us; returns whether a majority would.
-    async fn canvass(&self, voters: &Voters) -> bool {
+    /// Asks for votes in earnest.
+    async fn stand(&self) {
+        // The core being gone is seen by who waits for its next change.
+        self.raft.trigger().elect().await.ok();
+    }
+
+    /// Asks the other voters whether they would vote for us, and stands if a majority would; then returns how long to wait before anything else is
+    /// tried.
+    async fn canvass(&self, voters: &Voters) -> Option<Duration> {
         let within = self.timings.vote_within();
-        let would = self.poll(voters, v1::RaftPreVoteResult::Granted, Purpose::Log, within).await;
-        if would {
-            tracing::info!("the leader is silent: standing for election");
+        let last_log = self.log.last().await.ok()?;
+        let would = self.poll(voters, last_log, v1::RaftPreVoteResult::Granted, Purpose::Log, within).await;
+        let to_win = within / 4 + chance(within * 3 / 4);
+        if !(would && self.hearing.goes_first(self.own, self.timings.election_min, to_win)) {
+            return None;
         }
-        would
+        tracing::info!("the leader is silent: standing for election");
+        self.stand().await;
+        Some(to_win)
     }
 
     /// Finds out whether a majority still follows us, and takes as long for it as others may take before they stand. Their disks may be slow, or
@@ -165,8 +169,8 @@ impl<M: Machine> Elections<M> {
         let deadline = Instant::now() + election_max.saturating_sub(election_min);
         while self.silent_for(voters) >= election_min {
             let left = deadline.saturating_duration_since(Instant::now());
-            // On the connection that no entries wait for.
-            if self.poll(voters, v1::RaftPreVoteResult::LeaderLives, Purpose::Snapshots, left).await {
+            // On the connection that no entries wait for; and as one without a log, whom nobody takes for a candidate.
+            if self.poll(voters, None, v1::RaftPreVoteResult::LeaderLives, Purpose::Snapshots, left).await {
                 self.hearing.leader();
             } else if Instant::now() + heartbeat / 4 >= deadline {
                 return false;
@@ -177,15 +181,15 @@ impl<M: Machine> Elections<M> {
         true
     }
 
-    /// Asks the other voters whether they would vote for us; returns whether so many give this answer that they decide together with us.
+    /// Asks the other voters whether they would vote for a log that ends there; returns whether so many give this answer that they decide together with us.
     async fn poll(
         &self,
         voters: &Voters,
+        last_log: Option<LogId>,
         wanted: v1::RaftPreVoteResult,
         over: Purpose,
         within: Duration,
     ) -> bool {
-        let Ok(last_log) = self.log.last().await else { return false };
         let (mut agreed, mut there) = (BTreeSet::from([self.own]), BTreeSet::from([self.own]));
         let mut asked: FuturesUnordered<_> =
             self.others(voters).map(|link| ask(link, over, last_log, within)).collect();
@@ -202,14 +206,18 @@ impl<M: Machine> Elections<M> {
     /// Says whether we would vote for a server whose log ends there.
     pub(super) async fn answer(
         &self,
-        candidate: Option<LogId>,
+        candidate: u64,
+        its_log: Option<LogId>,
     ) -> Result<v1::RaftPreVoteResult, StorageError> {
         let last_log = self.log.last().await?.map(place);
         let voters = voters(self.raft.server_metrics().borrow().membership_config.membership());
         let silent_for = self.silent_for(&voters);
         let asked = Asked { silent_for, lease: self.timings.lease(), last_log };
-        Ok(match answer(asked, candidate.map(place)) {
-            Answer::Granted => v1::RaftPreVoteResult::Granted,
+        Ok(match answer(asked, its_log.map(place)) {
+            Answer::Granted if self.hearing.lets_go_first(candidate, self.head_start()) => {
+                v1::RaftPreVoteResult::Granted
+            }
+            Answer::Granted => v1::RaftPreVoteResult::AnotherStands,
             Answer::LeaderLives => v1::RaftPreVoteResult::LeaderLives,
             Answer::LogIsBehind => v1::RaftPreVoteResult::LogIsBehind,
         })

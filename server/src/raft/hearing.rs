@@ -6,8 +6,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::types::Vote;
+use crate::core::election::Backing;
 
-/// When this server last heard a leader, and until when it stands back for another candidate. Where it leads itself, it counts as heard when a
+/// When this server last heard a leader, and which candidate it has backed since. Where it leads itself, it counts as heard when a
 /// majority has answered. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Hearing(watch::Sender<Heard>);
@@ -16,7 +17,8 @@ pub(crate) struct Hearing(watch::Sender<Heard>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Heard {
     leader_at: Instant,
-    stands_back_until: Instant,
+    /// Its times count from `leader_at`.
+    backing: Backing,
     /// Whose lead is not heard any more, and since when.
     lost: Option<(Vote, Instant)>,
     /// Whether too few others answered, when they were asked last, to decide anything together with us.
@@ -33,10 +35,9 @@ impl Heard {
 impl Hearing {
     /// The start counts as a sign of life: whoever has just started knows nothing.
     pub(crate) fn new() -> Self {
-        let now = Instant::now();
         Self(watch::Sender::new(Heard {
-            leader_at: now,
-            stands_back_until: now,
+            leader_at: Instant::now(),
+            backing: Backing::default(),
             lost: None,
             is_cut_off: false,
         }))
@@ -46,6 +47,7 @@ impl Hearing {
     pub(crate) fn leader(&self) {
         self.0.send_if_modified(|heard| {
             heard.leader_at = Instant::now();
+            heard.backing = Backing::default();
             heard.is_cut_off = false;
             heard.lost.take().is_some()
         });
@@ -80,11 +82,35 @@ impl Hearing {
     }
 
     /// Another candidate has our vote: it is given this time to win.
-    pub(crate) fn stand_back(&self, time: Duration) {
+    pub(crate) fn voted(&self, candidate: u64, time: Duration) {
+        self.back(|backing, silent_for| backing.voted(candidate, silent_for + time));
+    }
+
+    /// A candidate would get our vote; returns whether it may go first, and gives it this time to stand.
+    pub(crate) fn lets_go_first(&self, candidate: u64, time: Duration) -> bool {
+        self.back(|backing, silent_for| backing.asked(candidate, silent_for, time))
+    }
+
+    /// A majority would vote for us; returns whether that still holds, and gives us this time to win. Their answers were on their way for some
+    /// time: they are void if the silence is shorter than our `patience` now, or if we have let another one go first.
+    pub(crate) fn goes_first(&self, own: u64, patience: Duration, time: Duration) -> bool {
+        self.back(|backing, silent_for| {
+            let holds = silent_for >= patience && backing.holds_back(own, silent_for).is_zero();
+            if holds {
+                backing.voted(own, silent_for + time);
+            }
+            holds
+        })
+    }
+
+    /// Changes whom we back, by how long the leader has been silent, in one step: questions of others come at any time.
+    fn back<T: Default>(&self, change: impl FnOnce(&mut Backing, Duration) -> T) -> T {
+        let mut said = T::default();
         self.0.send_if_modified(|heard| {
-            heard.stands_back_until = Instant::now() + time;
+            said = change(&mut heard.backing, heard.leader_at.elapsed());
             false
         });
+        said
     }
 
     /// Time since the leader said something.
@@ -93,8 +119,9 @@ impl Hearing {
     }
 
     /// How long we still stand back.
-    pub(crate) fn stands_back_for(&self) -> Duration {
-        self.0.borrow().stands_back_until.saturating_duration_since(Instant::now())
+    pub(crate) fn stands_back_for(&self, own: u64) -> Duration {
+        let heard = self.0.borrow();
+        heard.backing.holds_back(own, heard.leader_at.elapsed())
     }
 
     /// Returns what was heard, to be told when a leader is lost or found.

@@ -37,6 +37,10 @@ use super::machine::Machine;
 use super::types::{Peer, TypeConfig, Vote};
 use crate::limits::{PEER_PAUSE_MAX, PEER_PAUSE_MIN};
 
+/// The term in which openraft lets every server stand that makes a cluster, whenever it comes to that and without asking anybody. One that
+/// comes late would depose a leader of this term with a lower id: so nobody is asked for a vote in it, and the first leader is elected as all are.
+const FOUNDING_TERM: u64 = 1;
+
 /// Makes connections.
 pub(crate) struct Network(pub(crate) Links);
 
@@ -100,6 +104,9 @@ impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection {
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
+        if request.vote.leader_id.term == FOUNDING_TERM {
+            return Ok(VoteResponse::new(request.vote, None, false));
+        }
         let link = self.link()?;
         let answered = link.log.vote(wire::vote(link.route(), &request)).await;
         let response = answered.map_err(|status| Failed::from(status).of(link))?.into_inner();

@@ -117,11 +117,11 @@ impl<M: Machine> v1::raft_server::Raft for Service<M> {
 
     async fn vote(&self, request: Request<v1::RaftVote>) -> Result<Response<v1::RaftVoted>, Status> {
         let request = request.into_inner();
-        self.accept(request.route.as_ref())?;
+        let candidate = self.accept(request.route.as_ref())?;
         let request = wire::vote_from(&request).map_err(|error| unreadable(&error))?;
         let answer = self.raft.vote(request).await.map_err(|error| stopping(&error))?;
         if answer.vote_granted {
-            self.hearing.stand_back(self.elections.vote_within());
+            self.hearing.voted(candidate, self.elections.vote_within());
         }
         Ok(Response::new(wire::voted(&answer)))
     }
@@ -131,9 +131,9 @@ impl<M: Machine> v1::raft_server::Raft for Service<M> {
         request: Request<v1::RaftPreVote>,
     ) -> Result<Response<v1::RaftPreVoted>, Status> {
         let request = request.into_inner();
-        self.accept(request.route.as_ref())?;
-        let candidate = codec::decode_mark(&request.last_log).map_err(|error| unreadable(&error))?;
-        let result = self.elections.answer(candidate).await.map_err(|fatal| stopping(&fatal))?;
+        let candidate = self.accept(request.route.as_ref())?;
+        let its_log = codec::decode_mark(&request.last_log).map_err(|error| unreadable(&error))?;
+        let result = self.elections.answer(candidate, its_log).await.map_err(|fatal| stopping(&fatal))?;
         Ok(Response::new(v1::RaftPreVoted { result: result.into() }))
     }
 

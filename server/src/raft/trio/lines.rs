@@ -24,7 +24,9 @@ const SLOW_PIECE: usize = 8 << 10;
 /// One direction of dialling between two servers.
 #[derive(Debug)]
 pub(super) struct Line {
-    is_cut: AtomicBool,
+    pub(super) is_cut: AtomicBool,
+    /// Whether answers wait on their way back.
+    pub(super) holds_answers: AtomicBool,
     /// Bytes of the log that go over it in a second; 0 for any.
     pub(super) log_rate: AtomicU64,
     /// Bytes of snapshots that went over it.
@@ -37,6 +39,7 @@ impl Default for Line {
     fn default() -> Self {
         Self {
             is_cut: AtomicBool::default(),
+            holds_answers: AtomicBool::default(),
             log_rate: AtomicU64::default(),
             snapshot_bytes: AtomicU64::default(),
             breaks_at: AtomicU64::new(u64::MAX),
@@ -113,7 +116,7 @@ struct Tapped {
     stream: TcpStream,
     line: Arc<Line>,
     purpose: Purpose,
-    /// Until what was written has gone over a slow line.
+    /// Until what was written has gone over a slow line, or until answers that wait are looked at again.
     pause: Pin<Box<Sleep>>,
 }
 
@@ -124,6 +127,10 @@ impl AsyncRead for Tapped {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.line.check()?;
+        while self.line.holds_answers.load(SeqCst) {
+            ready!(self.pause.as_mut().poll(context));
+            self.pause.as_mut().reset(Instant::now() + Duration::from_millis(1));
+        }
         Pin::new(&mut self.stream).poll_read(context, out)
     }
 }

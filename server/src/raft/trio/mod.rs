@@ -10,6 +10,8 @@ mod lines;
 mod mutual;
 /// What a reader is told.
 mod reading;
+/// Who would stand where another one is elected.
+mod rivals;
 /// Who leads and is not heard.
 mod silence;
 

@@ -74,6 +74,12 @@ async fn three_that_do_not_hear_each_other_have_no_leader_until_they_do() {
     assert_eq!(server.propose(add(2)).await, Err(ProposeError::NotLeader { addr: None }));
     assert!(asked_at.elapsed() < TIMINGS.heartbeat, "{:?}", asked_at.elapsed());
     (1..=3).for_each(|id| trio.set_cut_off(id, false));
+    // The old one may be confirmed by one of the others while the third stands already.
+    trio.wait_for("all hear the same leader", |trio| {
+        let leader_of = |id| trio.servers[&id].handle.leadership().borrow().leader.clone();
+        leader_of(1).is_some_and(|leader| [2, 3].iter().all(|id| leader_of(*id).as_ref() == Some(&leader)))
+    })
+    .await;
     trio.add(4).await;
     trio.all_have(5).await;
 }

@@ -1,0 +1,43 @@
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::*;
+
+/// Promise: the last of those that make a cluster follows whom the others have elected meanwhile, whatever its id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_comes_late_disturbs_nobody() {
+    let trio = Trio::waiting().await;
+    trio.set_cut_off(3, true);
+    trio.servers[&1].handle.bootstrap(&trio.members()).await.unwrap();
+    trio.add(1).await;
+    let leader = trio.leader().await;
+    let term = trio.servers[&leader].handle.metrics().term;
+    trio.servers[&3].handle.bootstrap(&trio.members()).await.unwrap();
+    trio.set_cut_off(3, false);
+    trio.all_have(1).await;
+    assert_eq!(trio.leader().await, leader);
+    assert_eq!(trio.servers[&leader].handle.metrics().term, term);
+}
+
+/// Promise: a server that hears a leader while it asks for votes does not stand, whatever the answers say that were on their way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_that_comes_late_deposes_nobody() {
+    let trio = Trio::formed().await;
+    trio.add(1).await;
+    trio.all_have(1).await;
+    let leader = trio.leader().await;
+    let term = trio.servers[&leader].handle.metrics().term;
+    let [asks, grants] = trio.others(leader)[..] else { unreachable!("they are three") };
+    let is_silent = |id| trio.servers[&id].handle.leadership().borrow().silent_since.is_some();
+    trio.lines.line(grants, asks).is_cut.store(true, SeqCst);
+    trio.lines.line(asks, grants).holds_answers.store(true, SeqCst);
+    trio.set_cut_off(leader, true);
+    trio.wait_for("both miss the leader", |_| is_silent(asks) && is_silent(grants)).await;
+
+    trio.lines.line(leader, asks).is_cut.store(false, SeqCst);
+    trio.wait_for("one hears it again", |_| !is_silent(asks)).await;
+    trio.lines.line(asks, grants).holds_answers.store(false, SeqCst);
+    // Longer than any answer is waited for.
+    sleep(TIMINGS.election_min).await;
+    assert_eq!(trio.servers[&asks].handle.metrics().term, term, "it has not stood; seen: {}", trio.seen());
+    assert_eq!(trio.leader().await, leader);
+}
