@@ -25,8 +25,6 @@ const JOBS: usize = 20_000;
 const JOB_CLIENTS: usize = 16;
 /// How many of them a connection has under way: one, as a person, or many, as a program that submits a directory of them.
 const AT_ONCE: [usize; 3] = [1, 16, 64];
-/// Clusters that are begun until the agents of one know who leads.
-const TRIES: u32 = 5;
 /// Clients of plain writes, each with a connection of its own.
 const CLIENTS: [usize; 3] = [1, 16, 256];
 /// Servers of a cluster.
@@ -116,26 +114,13 @@ pub(crate) fn run(bench: &Bench, runtime: &Runtime) -> Result<Table, String> {
     })
 }
 
-/// Returns new servers, and agents that the first of them leads. While hundreds enrol on the machine that all share, another one may come to
-/// lead: then there are other servers.
-async fn begin(bench: &Bench, servers: usize) -> Result<(Rig, Fleet), String> {
-    let mut tries = 1;
-    loop {
-        let rig = Rig::led(&bench.tools, servers).await?;
-        match Fleet::register(&rig.way(), NODES).await {
-            Ok(fleet) => return Ok((rig, fleet)),
-            Err(error) if tries == TRIES => return Err(format!("{error}\n{}", rig.said())),
-            Err(error) => println!("{error}: once more, with other servers"),
-        }
-        tries += 1;
-    }
-}
-
 async fn one_round(bench: &Bench, rows: &mut Rows, with_etcd: bool) -> Result<(), String> {
     let limit = |dir: &std::path::Path| -> Result<f64, String> {
         Ok(1e3 / percentile(&probe::durable_ms(dir, PROBED, Duration::ZERO)?, 50))
     };
-    let (rig, _fleet) = begin(bench, rows.servers).await?;
+    let rig = Rig::led(&bench.tools, rows.servers).await?;
+    let _fleet =
+        Fleet::register(&rig.way(), NODES).await.map_err(|error| format!("{error}\n{}", rig.said()))?;
     let (mut taken, mut used) = (Vec::new(), 0);
     for plain in &rows.plain {
         let per_s = limit(rig.dir())? * plain.clients as f64;
