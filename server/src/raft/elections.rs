@@ -152,7 +152,8 @@ impl<M: Machine> Elections<M> {
     async fn canvass(&self, voters: &Voters) -> Option<Duration> {
         let within = self.timings.vote_within();
         let last_log = self.log.last().await.ok()?;
-        let would = self.poll(voters, last_log, v1::RaftPreVoteResult::Granted, Purpose::Log, within).await;
+        let grants = |answer: &v1::RaftPreVoted| answer.result() == v1::RaftPreVoteResult::Granted;
+        let would = self.poll(voters, last_log, grants, Purpose::Log, within).await;
         let to_win = within / 4 + chance(within * 3 / 4);
         if !(would && self.hearing.goes_first(self.own, self.timings.election_min, to_win)) {
             return None;
@@ -167,10 +168,15 @@ impl<M: Machine> Elections<M> {
     async fn is_followed(&self, voters: &Voters) -> bool {
         let Timings { heartbeat, election_min, election_max, .. } = self.timings;
         let deadline = Instant::now() + election_max.saturating_sub(election_min);
+        // The leader that lives may be our successor.
+        let hears_us = |answer: &v1::RaftPreVoted| {
+            answer.result() == v1::RaftPreVoteResult::LeaderLives
+                && answer.follows.is_none_or(|leader| leader == self.own)
+        };
         while self.silent_for(voters) >= election_min {
             let left = deadline.saturating_duration_since(Instant::now());
             // On the connection that no entries wait for; and as one without a log, whom nobody takes for a candidate.
-            if self.poll(voters, None, v1::RaftPreVoteResult::LeaderLives, Purpose::Snapshots, left).await {
+            if self.poll(voters, None, hears_us, Purpose::Snapshots, left).await {
                 self.hearing.leader();
             } else if Instant::now() + heartbeat / 4 >= deadline {
                 return false;
@@ -181,12 +187,12 @@ impl<M: Machine> Elections<M> {
         true
     }
 
-    /// Asks the other voters whether they would vote for a log that ends there; returns whether so many give this answer that they decide together with us.
+    /// Asks the other voters whether they would vote for a log that ends there; returns whether so many agree that they decide together with us.
     async fn poll(
         &self,
         voters: &Voters,
         last_log: Option<LogId>,
-        wanted: v1::RaftPreVoteResult,
+        agrees: impl Fn(&v1::RaftPreVoted) -> bool,
         over: Purpose,
         within: Duration,
     ) -> bool {
@@ -197,7 +203,7 @@ impl<M: Machine> Elections<M> {
             && let Some((voter, answer)) = asked.next().await
         {
             there.extend(answer.map(|_| voter));
-            agreed.extend(answer.filter(|answer| *answer == wanted).map(|_| voter));
+            agreed.extend(answer.filter(&agrees).map(|_| voter));
         }
         self.hearing.asked(voters.is_majority(&there));
         voters.is_majority(&agreed)
@@ -303,11 +309,11 @@ async fn ask(
     over: Purpose,
     last_log: Option<LogId>,
     within: Duration,
-) -> (u64, Option<v1::RaftPreVoteResult>) {
+) -> (u64, Option<v1::RaftPreVoted>) {
     let request = v1::RaftPreVote { route: Some(link.route()), last_log: codec::encode_mark(last_log) };
     let client = if over == Purpose::Log { &mut link.log } else { &mut link.snapshots };
     let answer = match timeout(within, client.pre_vote(request)).await {
-        Ok(Ok(answer)) => Some(answer.into_inner().result()),
+        Ok(Ok(answer)) => Some(answer.into_inner()),
         Ok(Err(status)) => {
             link.note(&status);
             None

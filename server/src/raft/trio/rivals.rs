@@ -41,3 +41,24 @@ async fn an_answer_that_comes_late_deposes_nobody() {
     assert_eq!(trio.servers[&asks].handle.metrics().term, term, "it has not stood; seen: {}", trio.seen());
     assert_eq!(trio.leader().await, leader);
 }
+
+/// Promise: a leader that was replaced while it was cut off does not take what it hears of its successor for news of itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_was_replaced_does_not_lead_again_when_it_is_answered() {
+    let trio = Trio::formed().await;
+    trio.add(1).await;
+    trio.all_have(1).await;
+    let old = trio.leader().await;
+    let is_cut_off = || trio.servers[&old].handle.leadership().borrow().is_cut_off;
+    trio.set_cut_off(old, true);
+    trio.wait_for("it knows that it is alone", |_| is_cut_off()).await;
+    trio.leader().await;
+    // Its questions arrive; its log, whose refusal would tell it of the new term, does not.
+    for line in trio.others(old).into_iter().map(|other| trio.lines.line(old, other)) {
+        line.log_rate.store(1, SeqCst);
+        line.is_cut.store(false, SeqCst);
+    }
+    trio.wait_for("it is answered", |_| !is_cut_off()).await;
+    sleep(TIMINGS.heartbeat).await;
+    assert!(!trio.servers[&old].leads(), "seen: {}", trio.seen());
+}
