@@ -13,11 +13,13 @@ const FIGURE: &str = "figure: ";
 /// How long pauses go on; with `--large` as long as is promised.
 const PAUSES_S: usize = 60;
 const PAUSES_LARGE_S: usize = 1800;
+/// Allocations of each machine at first.
+const TASKS: usize = 50;
 
 /// Runs P7.
 pub(crate) fn nodes(bench: &Bench, _: &Runtime) -> Result<Table, String> {
-    let mut table = measured(bench, "measure::p7_")?;
-    table.note("Three servers and five agents on five machines, 50 allocations. A machine's power is cut: its wire is pulled, everything on it is killed, nobody is told. Until the process of the last replacement is there.");
+    let mut table = measured(bench, "measure::p7_", 5)?;
+    table.note("Three servers and five agents on five machines, 50 allocations on each at first. A machine's power is cut: its wire is pulled, everything on it is killed, nobody is told. Until the process of the last replacement is there.");
     table.note("A silent node is taken for lost after 4 s (`node_timeout`) or after the second that is named: that is the limit.");
     table.note("Pauses: SIGSTOP to the server or the agent of a machine chosen at random, half a second apart on average, while twice as many loops as there are cores run beside them.");
     Ok(table)
@@ -25,22 +27,23 @@ pub(crate) fn nodes(bench: &Bench, _: &Runtime) -> Result<Table, String> {
 
 /// Runs P8.
 pub(crate) fn leaders(bench: &Bench, _: &Runtime) -> Result<Table, String> {
-    let mut table = measured(bench, "measure::p8_")?;
+    let mut table = measured(bench, "measure::p8_", 3)?;
     table.note("Three machines, each with a server and an agent. A writer submits job after job, each with a command of its own; the gap is the longest time between two that were acknowledged. What was acknowledged before a kill is there after it.");
-    table.note("Asking any of three: the command tries the servers in their order, and may have to find out that the first does not answer. The machine has 17 of 50 tasks, or 16; until the process of the last replacement is there.");
+    table.note("Asking any of three: the command tries the servers in their order, and may have to find out that the first does not answer. Each machine has 50 tasks at first; until the process of the last replacement is there.");
     table.note("A silent leader is given up after 0.5 to 1 s (`raft.election_timeout`), a silent node after 4 s: these are the limits.");
     Ok(table)
 }
 
-/// Runs the tests with that name, and makes rows of what they print. A promise that was not kept is a line below the table.
-fn measured(bench: &Bench, tests: &str) -> Result<Table, String> {
+/// Runs the tests with that name, which have so many machines, and makes rows of what they print. A promise that was not kept is a line below the table.
+fn measured(bench: &Bench, tests: &str, machines: usize) -> Result<Table, String> {
     let pauses = bench.size(if bench.large { PAUSES_LARGE_S } else { PAUSES_S });
     let mut command = Command::new(option_env!("CARGO").unwrap_or("cargo"));
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    command.args(["test", "--quiet", "-p", "tests", "--test", "field", tests]);
+    command.args(["test", "--quiet", "--workspace", "--test", "field", tests]);
     command.args(["--", "--ignored", "--nocapture", "--test-threads=1"]);
     command.env("MINIJOB_BIN", ::tests::command::program());
     command.env("MJ_FIELD_ROUNDS", bench.rounds.to_string()).env("MJ_FIELD_SECONDS", pauses.to_string());
+    command.env("MJ_FIELD_TASKS", (machines * TASKS).to_string());
     let output = command.output().map_err(|error| format!("cargo: {error}"))?;
     let printed = String::from_utf8_lossy(&output.stdout);
     let mut table = Table::default();

@@ -14,7 +14,7 @@ use crate::writer::Writer;
 
 /// P7: a machine's power is cut, tasks and all; the time until the last of its work runs elsewhere. Promised within 5 s.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p7_from_the_death_of_a_node_until_its_work_runs_elsewhere() {
     let took = node_deaths(&[]);
     let median = report("node dies, until the last replacement runs", took.clone());
@@ -23,7 +23,7 @@ fn p7_from_the_death_of_a_node_until_its_work_runs_elsewhere() {
 
 /// The same where nodes may be silent for a second only. Promised within 1.5 s.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p7_the_same_with_a_node_timeout_of_a_second() {
     let took = node_deaths(&[("MINIJOB_NODE_TIMEOUT", "1s"), ("MINIJOB_HEARTBEAT", "250ms")]);
     let median = report("node dies, `node_timeout: 1s`, until the last replacement runs", took.clone());
@@ -33,11 +33,11 @@ fn p7_the_same_with_a_node_timeout_of_a_second() {
 /// P7, the other side: servers and agents stand still for 400 ms, again and again, while the machine has twice the work that it has cores
 /// for. Promised: no node is taken for lost. `MJ_FIELD_SECONDS` says for how long, 60 unless it does; the promise speaks of 1800.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
     let mut cluster = Cluster::bare(5, 3);
     cluster.form();
-    cluster.serve("web", ALL);
+    cluster.serve("web", tasks() as u32);
     let (lost, elections) = (lost_nodes(&cluster), cluster.elections());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut load = Load::start(2 * cores);
@@ -64,7 +64,7 @@ fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
 
 /// P8: the leader's server is killed; the longest time in which no write was acknowledged. Promised within 1.5 s.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p8_from_the_death_of_the_leader_until_writes_are_acknowledged() {
     let took = leader_deaths(Signal::SIGKILL);
     let median = report("leader killed, gap in writes", took.clone());
@@ -73,7 +73,7 @@ fn p8_from_the_death_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with a leader that is told to end, and hands over. Promised within 0.3 s.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p8_from_the_end_of_the_leader_until_writes_are_acknowledged() {
     let took = leader_deaths(Signal::SIGTERM);
     let median = report("leader ended by SIGTERM, gap in writes", took.clone());
@@ -82,7 +82,7 @@ fn p8_from_the_end_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with a leader that no machine reaches any more; people still do. Promised within 1.5 s, wherever they ask.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
     let mut cluster = Cluster::of_three();
     let (mut near, mut far) = (Vec::new(), Vec::new());
@@ -108,10 +108,10 @@ fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with the leader's machine: server, agent and tasks. Promised: everything runs elsewhere within 7 s.
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "timed: tests/run has a step for it"]
 fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
     let mut cluster = Cluster::of_three();
-    cluster.serve("web", ALL);
+    cluster.serve("web", tasks() as u32);
     let (mut near, mut far, mut ran) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds() {
         let leader = cluster.leader();
@@ -123,7 +123,7 @@ fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
         let died = Instant::now();
         until(LONG, "all of it runs again", || {
             let running = cluster.sleepers().len();
-            if running == ALL as usize { Ok(()) } else { Err(format!("{running} of {ALL}")) }
+            if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
         });
         ran.push(died.elapsed());
         std::thread::sleep(Duration::from_secs(10));
@@ -134,16 +134,13 @@ fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
         cluster.start_agent(leader);
         cluster.wait_for_servers(3);
         cluster.wait_for_nodes(3);
-        cluster.wait_settled("web", &[0, 1, 2], ALL as usize);
+        cluster.wait_settled("web", &[0, 1, 2], tasks());
     }
     report("leader's machine dies, gap in writes, asking a server that is left", near);
     report("leader's machine dies, gap in writes, asking any of three", far);
     let median = report("leader's machine dies, until all of its work runs elsewhere", ran.clone());
     assert!(median <= Duration::from_secs(7), "{ran:?}");
 }
-
-/// Allocations in all.
-const ALL: u32 = 50;
 
 /// Kills machines that have no server, one after another, and returns how long it took each time until all work ran elsewhere.
 fn node_deaths(environment: &[(&str, &str)]) -> Vec<Duration> {
@@ -154,7 +151,7 @@ fn node_deaths(environment: &[(&str, &str)]) -> Vec<Duration> {
         machine.environment.clone_from(&environment);
     }
     cluster.form();
-    cluster.serve("web", ALL);
+    cluster.serve("web", tasks() as u32);
     let mut took = Vec::new();
     // What has moved does not come back, so two that have no server take turns.
     for victim in [3, 4].into_iter().cycle().take(rounds()) {
@@ -164,13 +161,13 @@ fn node_deaths(environment: &[(&str, &str)]) -> Vec<Duration> {
         let died = Instant::now();
         until(LONG, "all of it runs again", || {
             let running = cluster.sleepers().len();
-            if running == ALL as usize { Ok(()) } else { Err(format!("{running} of {ALL}")) }
+            if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
         });
         took.push(died.elapsed());
         cluster.power_on(victim);
         cluster.start_agent(victim);
         cluster.wait_for_nodes(5);
-        cluster.wait_settled("web", &[0, 1, 2, 3, 4], ALL as usize);
+        cluster.wait_settled("web", &[0, 1, 2, 3, 4], tasks());
     }
     took
 }
@@ -225,6 +222,11 @@ impl Drop for Load {
     fn drop(&mut self) {
         self.end();
     }
+}
+
+/// Allocations on all machines together. The promises speak of 50 on the one that dies, and of the program as it is shipped.
+fn tasks() -> usize {
+    number("MJ_FIELD_TASKS", 50)
 }
 
 fn rounds() -> usize {

@@ -60,7 +60,7 @@ fn a_thousand_lives_break_no_promise() {
         let all: Vec<String> =
             failed.iter().map(|(seed, broken)| format!("{seed}: {}", broken.law)).collect();
         panic!(
-            "seed {seed} breaks {}: {}\n{}\n{} of {seeds} seeds fail: {}\nagain: MJ_SIM_SEED={seed} cargo test -p tests --test sim a_thousand_lives -- --nocapture",
+            "seed {seed} breaks {}: {}\n{}\n{} of {seeds} seeds fail: {}\nagain: MJ_SIM_SEED={seed} cargo test --workspace --test sim a_thousand_lives -- --nocapture",
             broken.law,
             broken.what,
             tell(*seed, Bug::None, SHOWN),
