@@ -79,7 +79,8 @@ pub async fn remove_server(
         }
         (None, Ok(_)) => false,
         (None, Err(_)) => {
-            let names: Vec<&str> = members.iter().map(|status| status.member.name.as_str()).collect();
+            let mut names: Vec<&str> = members.iter().map(|status| status.member.name.as_str()).collect();
+            names.sort_unstable();
             let error = Error::new(Kind::NotFound, format!("there is no server `{which}`"));
             return Err(error.hint(format!("the servers are {}", names.join(", "))));
         }
