@@ -1,6 +1,7 @@
 //! Somebody who writes all the time: job after job, each acknowledged before the next. What was acknowledged must be there in the end, and
 //! the longest time without an acknowledgement is what others wait.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
@@ -24,6 +25,8 @@ pub(crate) struct Written {
     pub(crate) acknowledged: Vec<(String, Instant)>,
     /// What was said of those that were not.
     pub(crate) refused: Vec<String>,
+    /// From before the first write until after the last.
+    during: Range<Instant>,
 }
 
 impl Writer {
@@ -35,7 +38,7 @@ impl Writer {
         let is_over = Arc::new(AtomicBool::new(false));
         let over = is_over.clone();
         let thread = std::thread::spawn(move || {
-            let mut written = Written { acknowledged: Vec::new(), refused: Vec::new() };
+            let (begun, mut acknowledged, mut refused) = (Instant::now(), Vec::new(), Vec::new());
             for number in 0.. {
                 if over.load(Ordering::Relaxed) {
                     break;
@@ -43,12 +46,12 @@ impl Writer {
                 let name = format!("note{writer}-{number}");
                 let answer = person.submit(&note(&name));
                 if answer.code == 0 {
-                    written.acknowledged.push((name, Instant::now()));
+                    acknowledged.push((name, Instant::now()));
                 } else {
-                    written.refused.push(format!("{answer:?}"));
+                    refused.push(format!("{answer:?}"));
                 }
             }
-            written
+            Written { acknowledged, refused, during: begun..Instant::now() }
         });
         Self { is_over, thread }
     }
@@ -66,9 +69,12 @@ pub(crate) fn note(name: &str) -> String {
 }
 
 impl Written {
-    /// The longest time between two acknowledgements of which the second came after `since`.
+    /// The longest time without an acknowledgement that ended after `since`; that before the first and that after the last count too.
     pub(crate) fn longest_gap(&self, since: Instant) -> Duration {
-        let times: Vec<Instant> = self.acknowledged.iter().map(|(_, at)| *at).collect();
+        assert!(self.acknowledged.iter().any(|(_, at)| *at > since), "no write since: {:?}", self.refused);
+        let mut times = vec![self.during.start];
+        times.extend(self.acknowledged.iter().map(|(_, at)| *at));
+        times.push(self.during.end);
         let gaps = times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);
         gaps.max().expect("it wrote before and after")
     }
