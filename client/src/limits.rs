@@ -280,6 +280,9 @@ pub const DIAL_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// See [`DIAL_RETRY_FIRST`].
 pub const DIAL_RETRY_MAX: Duration = Duration::from_secs(5);
 
+/// How long a server that has not answered yet is the only one that is asked: the delay between attempts of RFC 8305.
+pub const DIAL_HEAD_START: Duration = Duration::from_millis(250);
+
 /// How long one attempt to connect may take.
 pub const DIAL_PATIENCE: Duration = Duration::from_secs(3);
 

@@ -141,6 +141,15 @@ impl Cluster {
         self.said().matches("standing for election").count()
     }
 
+    /// How often a node has been taken for lost.
+    pub(crate) fn nodes_lost(&self) -> usize {
+        let answer = self.run(&["events", "--json"]);
+        assert_eq!(answer.code, 0, "{answer:?}");
+        let events = answer.json();
+        let all = events["items"].as_array().into_iter().flatten();
+        all.filter(|event| event["kind"] == "node_lost").count()
+    }
+
     /// What all daemons said.
     pub(crate) fn said(&self) -> String {
         self.machines.iter().map(Machine::said).collect()

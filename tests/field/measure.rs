@@ -5,7 +5,6 @@
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use serde_json::Value;
 use tests::rng::Rng;
 use tests::wait::until;
 
@@ -38,7 +37,7 @@ fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
     let mut cluster = Cluster::bare(5, 3);
     cluster.form();
     cluster.serve("web", tasks() as u32);
-    let (lost, elections) = (lost_nodes(&cluster), cluster.elections());
+    let (lost, elections) = (cluster.nodes_lost(), cluster.elections());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut load = Load::start(2 * cores);
     let (mut rng, begun) = (Rng::new(7, "pauses"), Instant::now());
@@ -56,7 +55,7 @@ fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
         std::thread::sleep(Duration::from_millis(rng.below(1000)));
     }
     load.end();
-    let (lost, elections) = (lost_nodes(&cluster) - lost, cluster.elections() - elections);
+    let (lost, elections) = (cluster.nodes_lost() - lost, cluster.elections() - elections);
     count(&format!("{pauses} pauses of 400 ms in {} s: nodes taken for lost", seconds().as_secs()), lost);
     count(&format!("{pauses} pauses of 400 ms in {} s: elections", seconds().as_secs()), elections);
     assert_eq!(lost, 0, "of {pauses} pauses");
@@ -91,8 +90,8 @@ fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
         let at_one = Writer::start(cluster.person_on(cluster.others(leader)[0]));
         let at_all = Writer::start(cluster.person());
         std::thread::sleep(Duration::from_secs(1));
-        cluster.isolate(leader);
         let cut = Instant::now();
+        cluster.isolate(leader);
         std::thread::sleep(Duration::from_secs(8));
         near.push(at_one.finish().longest_gap(cut));
         far.push(at_all.finish().longest_gap(cut));
@@ -190,15 +189,6 @@ fn leader_deaths(how: Signal) -> Vec<Duration> {
         cluster.wait_for_servers(3);
     }
     took
-}
-
-/// How often a node has been taken for lost.
-fn lost_nodes(cluster: &Cluster) -> usize {
-    let answer = cluster.run(&["events", "--json"]);
-    assert_eq!(answer.code, 0, "{answer:?}");
-    let events = answer.json();
-    let all = events["items"].as_array().into_iter().flatten();
-    all.filter(|event: &&Value| event["kind"] == "node_lost").count()
 }
 
 /// Processes that keep cores busy.

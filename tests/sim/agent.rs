@@ -169,7 +169,7 @@ impl Sim {
         }
         let random = self.dice.net.next();
         let Some(one) = self.agent(agent) else { return };
-        let (server, pause) = one.route.next(random).expect("there is a server");
+        let (server, pause) = (one.route.whom().expect("there is a server"), one.route.pause(random));
         let server = server.parse().expect("servers are numbered");
         self.queue.at(self.now + 1 + pause.as_millis() as u64, Event::Knock(agent, server));
     }

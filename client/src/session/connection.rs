@@ -22,6 +22,7 @@ use super::follow::News;
 use super::heart::{Heart, Pulse, Target};
 use super::reach::Reach;
 use super::route::Route;
+use super::search::search;
 use super::uplink::{Uplink, uplink};
 use super::{ask, exec, follow, logs, neighbours, report, stale};
 use crate::allocs::manager::{self, GreetError};
@@ -96,40 +97,45 @@ enum Over {
 /// Keeps a session with the servers until the agent is stopped.
 pub async fn run(needs: Needs, servers: Vec<String>, link: watch::Sender<Link>) {
     let mut route = Route::new(servers);
-    loop {
-        let Some((server, pause)) = route.next(proto::ids::random_u64()) else { return };
-        tokio::select! {
-            () = needs.cancel.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
-        let over = tokio::select! {
-            () = needs.cancel.cancelled() => return,
-            over = one_session(&needs, &server, &mut route, &link) => over,
-        };
-        let trouble = explain(&over);
-        match over {
-            Over::Changed => tracing::info!(server, "{trouble}"),
-            _ => tracing::warn!(server, "no session: {trouble}"),
-        }
-        link.send_replace(Link { server: None, last_trouble: Some(trouble) });
-        // What a connection broke under is not always told with it.
-        if let Over::Refused(error) = &over
-            && error.hint.is_empty()
-        {
-            let (way, server) = (needs.way.clone(), server.clone());
-            tokio::spawn(async move {
-                if let Some(why) = way.refused(&server).await {
-                    tracing::warn!(server, "{why}");
-                }
-            });
-        }
+    let knock = |server| knock(&needs.way, server);
+    let ended = |route: &mut Route, server: &str, over: Over| {
+        tell(&over, server, &needs.way, &link);
         match over {
             Over::Redirect(leader) => route.redirected(&leader),
-            Over::Stopped => return,
             Over::Changed => {}
-            Over::Silent(_) => route.silent(&server),
+            Over::Silent(_) => route.silent(server),
             _ => route.failed(),
         }
+    };
+    let sessions = async {
+        while let Some((server, greeted)) = search(&mut route, knock, ended).await {
+            match one_session(&needs, &server, greeted, &mut route, &link).await {
+                Over::Stopped => return tell(&Over::Stopped, &server, &needs.way, &link),
+                over => ended(&mut route, &server, over),
+            }
+        }
+    };
+    needs.cancel.run_until_cancelled(sessions).await;
+}
+
+/// Tells the log, and who asks this agent, why there is no session.
+fn tell(over: &Over, server: &str, way: &Way, link: &watch::Sender<Link>) {
+    let trouble = explain(over);
+    match over {
+        Over::Changed => tracing::info!(server, "{trouble}"),
+        _ => tracing::warn!(server, "no session: {trouble}"),
+    }
+    link.send_replace(Link { server: None, last_trouble: Some(trouble) });
+    // What a connection broke under is not always told with it.
+    if let Over::Refused(error) = over
+        && error.hint.is_empty()
+    {
+        let (way, server) = (way.clone(), server.to_owned());
+        tokio::spawn(async move {
+            if let Some(why) = way.refused(&server).await {
+                tracing::warn!(server, "{why}");
+            }
+        });
     }
 }
 
@@ -151,13 +157,19 @@ fn explain(over: &Over) -> String {
     text
 }
 
-async fn one_session(needs: &Needs, server: &str, route: &mut Route, link: &watch::Sender<Link>) -> Over {
+async fn one_session(
+    needs: &Needs,
+    server: &str,
+    greeted: Greeted,
+    route: &mut Route,
+    link: &watch::Sender<Link>,
+) -> Over {
     // Seen before the registration, so that a change while it is under way is one that it did not tell.
     let mut identity = needs.identity.clone();
     let told = identity.borrow_and_update().clone();
     let mut leftovers = needs.manager.leftovers();
     let known = leftovers.borrow_and_update().clone();
-    let session = match open(needs, server, told).await {
+    let session = match register(needs, server, greeted, told).await {
         Ok(session) => session,
         Err(over) => return over,
     };
@@ -240,22 +252,40 @@ fn refusal(status: &tonic::Status, way: &Way) -> Over {
     Over::Refused(error)
 }
 
-async fn open(needs: &Needs, server: &str, identity: NodeIdentity) -> Result<Session, Over> {
-    let mut client = needs.way.dial(server).await?;
+/// A stream that a server has answered as the one that leads. It knows nothing of this node yet.
+struct Greeted {
+    uplink: Uplink,
+    down: Streaming<ServerMessage>,
+    /// The revision of its greeting.
+    seen: u64,
+}
+
+async fn knock(way: &Way, server: String) -> Result<Greeted, Over> {
+    let mut client = way.dial(&server).await?;
     let (uplink, stream) = uplink();
-    let refused = |status: tonic::Status| refusal(&status, &needs.way);
+    let refused = |status: tonic::Status| refusal(&status, way);
     let greeting = async {
-        let mut down = client.session(needs.way.request(stream)).await?.into_inner();
+        let mut down = client.session(way.request(stream)).await?.into_inner();
         let hello = down.message().await?;
         Ok::<_, tonic::Status>((down, hello))
     };
     let greeting = tokio::time::timeout(REGISTER_PATIENCE, greeting).await;
-    let (mut down, hello) = greeting.map_err(|_| Over::Silent(REGISTER_PATIENCE))?.map_err(refused)?;
-    let seen = match hello.ok_or(Over::Closed)?.kind {
-        Some(Down::Hello(hello)) => hello.revision,
-        Some(Down::Redirect(redirect)) => return Err(Over::Redirect(redirect.leader)),
-        _ => return Err(Over::Protocol("the first message is neither a greeting nor a redirect")),
-    };
+    let (down, hello) = greeting.map_err(|_| Over::Silent(REGISTER_PATIENCE))?.map_err(refused)?;
+    match hello.ok_or(Over::Closed)?.kind {
+        Some(Down::Hello(hello)) => Ok(Greeted { uplink, down, seen: hello.revision }),
+        Some(Down::Redirect(redirect)) => Err(Over::Redirect(redirect.leader)),
+        _ => Err(Over::Protocol("the first message is neither a greeting nor a redirect")),
+    }
+}
+
+async fn register(
+    needs: &Needs,
+    server: &str,
+    greeted: Greeted,
+    identity: NodeIdentity,
+) -> Result<Session, Over> {
+    let Greeted { uplink, mut down, seen } = greeted;
+    let refused = |status: tonic::Status| refusal(&status, &needs.way);
     // Looked up only now: what has begun before the greeting is named, see `Hello`.
     let registration = needs.manager.registration().await.map_err(|_| Over::Stopped)?;
     let register = v1::Register {

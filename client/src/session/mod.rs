@@ -1,6 +1,7 @@
 //! The agent's one connection to the servers.
 //!
-//! Reading order: `route` is whom to dial next; `uplink` what goes up, heartbeats first; `heart` is what sends those; `dial` opens connections; `follow`
+//! Reading order: `route` is whom to dial next, and `search` does so until one leads;
+//! `uplink` what goes up, heartbeats first; `heart` is what sends those; `dial` opens connections; `follow`
 //! does what servers want; `report` tells them what is, `stale` what waits for a restart and `neighbours` what runs beside their work; `logs` reads output for them on a connection of its own; `reach` is how they
 //! reach running tasks: `ask` answers small questions, `exec` runs commands; `connection` is one session, and the loop that always
 //! wants one.
@@ -16,5 +17,6 @@ mod neighbours;
 pub mod reach;
 mod report;
 pub mod route;
+mod search;
 mod stale;
 mod uplink;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use crate::limits::{DIAL_RETRY_FIRST, DIAL_RETRY_MAX};
+use crate::limits::{DIAL_HEAD_START, DIAL_RETRY_FIRST, DIAL_RETRY_MAX};
 
-/// Redirects in a row that are followed at once: servers that disagree about who leads must not be asked in a circle.
-const REDIRECTS_AT_ONCE: u32 = 3;
+/// Redirects to one server that are followed at once: servers that disagree about who leads must not be asked in a circle.
+const REDIRECTS_AT_ONCE: usize = 3;
+/// The same for all servers together.
+const FOLLOWED_MAX: usize = 32;
 
 /// The servers, and what dialling them came to.
 #[derive(Clone, Debug)]
@@ -15,7 +17,8 @@ pub struct Route {
     /// Who leads, by the word of the last server.
     leader: Option<String>,
     failures: u32,
-    redirects: u32,
+    /// Where redirects were followed at once since the last session.
+    followed: Vec<String>,
     /// The longest pause.
     longest: Duration,
 }
@@ -24,20 +27,34 @@ impl Route {
     /// Begins with the first of these `host:port`.
     #[must_use]
     pub const fn new(servers: Vec<String>) -> Self {
-        Self { servers, next: 0, leader: None, failures: 0, redirects: 0, longest: DIAL_RETRY_MAX }
+        Self { servers, next: 0, leader: None, failures: 0, followed: Vec::new(), longest: DIAL_RETRY_MAX }
     }
 
-    /// Returns whom to dial and how long to wait before; none when there are no servers. `random` makes the pause differ
-    /// between agents: it is between half and all of what has doubled with every failure.
+    /// Returns how long to wait before the next is dialled. `random` makes the pause differ between agents: it is between half and all of
+    /// what has doubled with every failure.
     #[must_use]
-    pub fn next(&mut self, random: u64) -> Option<(String, Duration)> {
-        let pause = self.pause(random);
+    pub fn pause(&self, random: u64) -> Duration {
+        let Some(doublings) = self.failures.checked_sub(1) else { return Duration::ZERO };
+        let longest = DIAL_RETRY_FIRST.saturating_mul(1 << doublings.min(16)).min(self.longest);
+        let half = longest.as_millis() as u64 / 2;
+        Duration::from_millis(half + random % (half + 1))
+    }
+
+    /// Returns whom to dial, and the next in turn at a second call; none when there are no servers.
+    #[must_use]
+    pub fn whom(&mut self) -> Option<String> {
         if let Some(leader) = self.leader.take() {
-            return Some((leader, pause));
+            return Some(leader);
         }
         let server = self.servers.get(self.next % self.servers.len().max(1))?.clone();
         self.next = self.next.wrapping_add(1);
-        Some((server, pause))
+        Some(server)
+    }
+
+    /// Returns how long an answer is waited for before another server is dialled too.
+    #[must_use]
+    pub fn head_start(&self) -> Duration {
+        DIAL_HEAD_START.min(self.longest)
     }
 
     /// The last one dialled registered this agent: it is the first to be dialled again. `lease` is how long a server waits for a node
@@ -46,7 +63,7 @@ impl Route {
     pub fn succeeded(&mut self, server: &str, lease: Duration) {
         self.longest = (lease / 4).clamp(DIAL_RETRY_FIRST, DIAL_RETRY_MAX);
         self.failures = 0;
-        self.redirects = 0;
+        self.followed.clear();
         self.leader = Some(server.to_owned());
     }
 
@@ -56,7 +73,7 @@ impl Route {
     }
 
     /// The last one dialled has fallen silent, or took the call and said nothing: its machine is gone or it stands still. It is asked
-    /// again only after another one: to wait for it once more takes longer than another leader waits for this agent.
+    /// again only after another one.
     pub fn silent(&mut self, server: &str) {
         self.failed();
         self.leader = None;
@@ -67,20 +84,14 @@ impl Route {
 
     /// The last one dialled named who leads; empty: nobody does. Who is named is dialled at once, however often nobody had answered.
     pub fn redirected(&mut self, leader: &str) {
-        self.redirects = self.redirects.saturating_add(1);
-        if leader.is_empty() || self.redirects > REDIRECTS_AT_ONCE {
-            self.failures = self.failures.saturating_add(1);
+        let before = self.followed.iter().filter(|followed| *followed == leader).count();
+        if leader.is_empty() || before == REDIRECTS_AT_ONCE || self.followed.len() == FOLLOWED_MAX {
+            self.failed();
         } else {
+            self.followed.push(leader.to_owned());
             self.failures = 0;
         }
         self.leader = Some(leader.to_owned()).filter(|leader| !leader.is_empty());
-    }
-
-    fn pause(&self, random: u64) -> Duration {
-        let Some(doublings) = self.failures.checked_sub(1) else { return Duration::ZERO };
-        let longest = DIAL_RETRY_FIRST.saturating_mul(1 << doublings.min(16)).min(self.longest);
-        let half = longest.as_millis() as u64 / 2;
-        Duration::from_millis(half + random % (half + 1))
     }
 }
 
@@ -95,7 +106,7 @@ mod tests {
     }
 
     fn dial(route: &mut Route) -> (String, Duration) {
-        route.next(u64::MAX).expect("there are servers")
+        (route.whom().expect("there are servers"), route.pause(u64::MAX))
     }
 
     #[test]
@@ -123,6 +134,16 @@ mod tests {
         }
         route.redirected("leader:1");
         assert!(dial(&mut route).1 > Duration::ZERO);
+    }
+
+    #[test]
+    fn a_new_leader_is_dialled_at_once_however_often_the_old_one_or_nobody_was_named() {
+        let mut route = route();
+        for named in ["old:1", ""].repeat(9) {
+            route.redirected(named);
+        }
+        route.redirected("new:1");
+        assert_eq!(dial(&mut route), ("new:1".into(), Duration::ZERO));
     }
 
     #[test]

@@ -21,6 +21,8 @@ use super::*;
 use crate::core::testing::job;
 use crate::raft::Purpose;
 
+/// Agents find the leader.
+mod agents;
 /// A snapshot of three becomes the state of three others.
 mod restore;
 

@@ -64,3 +64,23 @@ fn the_leaders_machine_disappears_and_its_work_runs_elsewhere() {
     cluster.wait_settled("web", &[0, 1, 2], 6);
     assert!(cluster.status("after").is_ok(), "acknowledged, so remembered");
 }
+
+/// Two of five machines disappear, the leader's among them. Whichever server an agent asks next, it finds the new leader before its lease
+/// is over: only those two nodes are lost.
+#[test]
+fn agents_find_the_new_leader_in_time_although_the_next_server_is_gone_too() {
+    let mut cluster = Cluster::bare(5, 5);
+    cluster.form();
+    cluster.serve("web", 5);
+    let leader = cluster.leader();
+    // Agents have asked the first of their list, and go on behind it.
+    let next = if leader == 1 { 2 } else { 1 };
+    let left: Vec<usize> = cluster.others(leader).into_iter().filter(|number| *number != next).collect();
+    cluster.kill_machine(next);
+    cluster.kill_machine(leader);
+    let untouched = cluster.sleepers();
+    cluster.wait_settled_elsewhere("web", &left, 5);
+    assert_eq!(cluster.nodes_lost(), 2);
+    let now = cluster.sleepers();
+    assert!(untouched.iter().all(|pid| now.contains(pid)), "{untouched:?}, and now {now:?}");
+}

@@ -534,7 +534,8 @@ fn a_server_that_says_nothing_is_given_up_while_the_next_one_still_waits_for_thi
     let mut route = Route::new(vec!["a".into(), "b".into()]);
     route.succeeded("a", patience);
     route.silent("a");
-    let (_, pause) = route.next(u64::MAX).expect("another server");
+    // Two of five may be gone, and be the first that are asked.
+    let pause = route.pause(u64::MAX) + route.head_start() * 2;
     let election = Duration::from_millis(600);
     let leaves = (Duration::from_millis(4000) + election).checked_sub(patience + pause);
     assert!(

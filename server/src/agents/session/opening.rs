@@ -9,7 +9,7 @@ use proto::ids::{Generation, Incarnation, Reign, Revision};
 use proto::model::{AllocStatus, NodeIdentity, Resources};
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{BadMessage, agent, job, status};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use super::super::Hub;
@@ -111,9 +111,14 @@ fn belongs_here(state: &State, known: Option<Incarnation>) -> Result<(), Error> 
     Err(Error::new(ErrorKind::Refused, message).hint(hint))
 }
 
+/// Returns this server's reign, if one begins soon. Nobody waits where another server is known to lead: there the node's lease is running.
 async fn reign_soon(hub: &Hub) -> Option<Reign> {
-    let mut reigns = hub.cluster().reigns();
-    timeout(REIGN_WITHIN, reigns.wait_for(Option::is_some)).await.ok()?.ok()?;
+    let (mut reigns, mut leadership) = (hub.cluster().reigns(), hub.cluster().leadership());
+    tokio::select! {
+        _ = reigns.wait_for(Option::is_some) => {}
+        _ = leadership.wait_for(|now| !now.leading && now.leader.is_some()) => return None,
+        () = sleep(REIGN_WITHIN) => return None,
+    }
     hub.cluster().reign()
 }
 
