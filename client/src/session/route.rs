@@ -72,11 +72,11 @@ impl Route {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// The last one dialled has fallen silent, or took the call and said nothing: its machine is gone or it stands still. It is asked
+    /// A server has fallen silent, or took the call and said nothing: its machine is gone or it stands still. It is asked
     /// again only after another one.
     pub fn silent(&mut self, server: &str) {
         self.failed();
-        self.leader = None;
+        self.leader.take_if(|leader| leader == server);
         if self.servers.get(self.next % self.servers.len().max(1)).is_some_and(|next| next == server) {
             self.next = self.next.wrapping_add(1);
         }
@@ -178,6 +178,14 @@ mod tests {
         assert!(pause <= Duration::from_millis(100));
         route.failed();
         assert_eq!(dial(&mut route).0, "b:1", "it is not forgotten");
+    }
+
+    #[test]
+    fn who_was_named_is_not_forgotten_over_another_that_is_given_up() {
+        let mut route = route();
+        route.redirected("leader:1");
+        route.silent("a:1");
+        assert_eq!(dial(&mut route).0, "leader:1");
     }
 
     #[test]

@@ -4,10 +4,11 @@
 //! head start, no more: then the next one is asked beside it, as RFC 8305 does with the addresses of a host.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use proto::ids::random_u64;
+use tokio::time::{Instant, sleep_until};
 
 use super::route::Route;
 
@@ -19,24 +20,29 @@ pub(super) async fn search<Open, Why, Knock: Future<Output = Result<Open, Why>>>
     missed: impl Fn(&mut Route, &str, Why),
 ) -> Option<(String, Open)> {
     let (mut knocks, mut awaited) = (FuturesUnordered::new(), BTreeSet::<String>::new());
-    let mut head_start = Duration::ZERO;
+    let mut next = Instant::now() + route.pause(random_u64());
     loop {
-        let pause = route.pause(proto::ids::random_u64()).max(head_start);
         tokio::select! {
-            () = tokio::time::sleep(pause) => {
+            () = sleep_until(next) => {
                 let server = route.whom()?;
                 if awaited.insert(server.clone()) {
                     knocks.push(knock(server.clone()).map(|answer| (server, answer)));
                 }
-                head_start = route.head_start();
+                next = Instant::now() + route.pause(random_u64()).max(route.head_start());
             }
             Some((server, answer)) = knocks.next() => {
+                awaited.remove(&server);
                 match answer {
-                    Ok(open) => return Some((server, open)),
+                    Ok(open) => {
+                        for server in awaited {
+                            tracing::info!(server, "has not answered before the server that leads");
+                        }
+                        return Some((server, open));
+                    }
                     Err(why) => missed(route, &server, why),
                 }
-                awaited.remove(&server);
-                head_start = Duration::ZERO;
+                // Never later: the knock that has failed may be an old one.
+                next = next.min(Instant::now() + route.pause(random_u64()));
             }
         }
     }
@@ -45,8 +51,9 @@ pub(super) async fn search<Open, Why, Knock: Future<Output = Result<Open, Why>>>
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+    use std::time::Duration;
 
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
     use crate::limits::{DIAL_HEAD_START, DIAL_PATIENCE};
