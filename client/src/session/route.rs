@@ -57,7 +57,7 @@ impl Route {
         DIAL_HEAD_START.min(self.longest)
     }
 
-    /// The last one dialled registered this agent: it is the first to be dialled again. `lease` is how long a server waits for a node
+    /// A server registered this agent: it is the first to be dialled again. `lease` is how long a server waits for a node
     /// that says nothing. From now on no pause is longer than a quarter of it, because servers that were all away count from when
     /// they are back: an agent must have found the one that leads long before.
     pub fn succeeded(&mut self, server: &str, lease: Duration) {
@@ -67,7 +67,7 @@ impl Route {
         self.leader = Some(server.to_owned());
     }
 
-    /// The last one dialled did not answer or would not have this agent.
+    /// A server did not answer or would not have this agent.
     pub fn failed(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
@@ -82,7 +82,7 @@ impl Route {
         }
     }
 
-    /// The last one dialled named who leads; empty: nobody does. Who is named is dialled at once, however often nobody had answered.
+    /// A server named who leads; empty: nobody does. Who is named is dialled at once, however often nobody had answered.
     pub fn redirected(&mut self, leader: &str) {
         let before = self.followed.iter().filter(|followed| *followed == leader).count();
         if leader.is_empty() || before == REDIRECTS_AT_ONCE || self.followed.len() == FOLLOWED_MAX {

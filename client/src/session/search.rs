@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::route::Route;
 
 /// Knocks at the servers of a route until one opens, and returns it with what it said; none when there are no servers. `missed` tells the
-/// route what else a knock came to. One knock at most is under way per address, and those that are at the end are dropped.
+/// route what else a knock came to. One knock at most is under way per address, and those still under way then are dropped.
 pub(super) async fn search<Open, Why, Knock: Future<Output = Result<Open, Why>>>(
     route: &mut Route,
     knock: impl Fn(String) -> Knock,
