@@ -17,15 +17,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::dial::{DialError, Way, host_and_port};
+use super::dial::{Way, host_and_port};
 use super::follow::News;
 use super::heart::{Heart, Pulse, Target};
+use super::over::Over;
 use super::reach::Reach;
 use super::route::Route;
 use super::search::search;
 use super::uplink::{Uplink, uplink};
 use super::{ask, exec, follow, logs, neighbours, report, stale};
-use crate::allocs::manager::{self, GreetError};
+use crate::allocs::manager;
 use crate::allocs::outbox::Outbox;
 use crate::allocs::stale::Stale;
 use crate::clock::Clock;
@@ -71,29 +72,6 @@ pub struct Link {
     pub last_trouble: Option<String>,
 }
 
-/// Why a session ended, or never began.
-#[derive(Debug, thiserror::Error)]
-enum Over {
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    #[error("the server refused: {}", with_hint(.0))]
-    Refused(proto::error::Error),
-    #[error("another server leads: {0}")]
-    Redirect(String),
-    #[error(transparent)]
-    Greet(#[from] GreetError),
-    #[error("the server did not answer within {0:?}")]
-    Silent(Duration),
-    #[error("the server closed the session")]
-    Closed,
-    #[error("the server does not speak as agreed: {0}")]
-    Protocol(&'static str),
-    #[error("the agent is being stopped")]
-    Stopped,
-    #[error("the node has changed and registers anew")]
-    Changed,
-}
-
 /// Keeps a session with the servers until the agent is stopped.
 pub async fn run(needs: Needs, servers: Vec<String>, link: watch::Sender<Link>) {
     let mut route = Route::new(servers);
@@ -120,14 +98,14 @@ pub async fn run(needs: Needs, servers: Vec<String>, link: watch::Sender<Link>) 
 
 /// Tells the log, and who asks this agent, why there is no session.
 fn tell(over: &Over, server: &str, way: &Way, link: &watch::Sender<Link>) {
-    let trouble = explain(over);
+    let trouble = over.explain();
     match over {
-        Over::Changed => tracing::info!(server, "{trouble}"),
+        Over::Changed | Over::Redirect(_) => tracing::info!(server, "{trouble}"),
         _ => tracing::warn!(server, "no session: {trouble}"),
     }
     link.send_replace(Link { server: None, last_trouble: Some(trouble) });
     // What a connection broke under is not always told with it.
-    if let Over::Refused(error) = over
+    if let Over::Refused(error) | Over::Broken(error) = over
         && error.hint.is_empty()
     {
         let (way, server) = (way.clone(), server.to_owned());
@@ -137,24 +115,6 @@ fn tell(over: &Over, server: &str, way: &Way, link: &watch::Sender<Link>) {
             }
         });
     }
-}
-
-/// A log has no place of its own for the next step.
-fn with_hint(error: &proto::error::Error) -> String {
-    match error.hint.as_str() {
-        "" => error.message.clone(),
-        hint => format!("{}; {hint}", error.message),
-    }
-}
-
-fn explain(over: &Over) -> String {
-    let mut text = over.to_string();
-    let mut cause = std::error::Error::source(over);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 async fn one_session(
@@ -238,20 +198,6 @@ impl Heard {
     }
 }
 
-/// What a server said, or why it could say nothing: to a port with TLS an agent without a key is noise, and hears nothing that helps.
-fn refusal(status: &tonic::Status, way: &Way) -> Over {
-    let error = proto::error::Error::from(status);
-    let is_broken = std::error::Error::source(status).is_some();
-    if is_broken && !way.is_member() {
-        return Over::Refused(
-            error.hint(
-                "if the servers have a key file they speak TLS: give this agent the key with --key-file",
-            ),
-        );
-    }
-    Over::Refused(error)
-}
-
 /// A stream that a server has answered as the one that leads. It knows nothing of this node yet.
 struct Greeted {
     uplink: Uplink,
@@ -263,7 +209,7 @@ struct Greeted {
 async fn knock(way: &Way, server: String) -> Result<Greeted, Over> {
     let mut client = way.dial(&server).await?;
     let (uplink, stream) = uplink();
-    let refused = |status: tonic::Status| refusal(&status, way);
+    let refused = |status: tonic::Status| Over::at_opening(&status, way);
     let greeting = async {
         let mut down = client.session(way.request(stream)).await?.into_inner();
         let hello = down.message().await?;
@@ -285,7 +231,7 @@ async fn register(
     identity: NodeIdentity,
 ) -> Result<Session, Over> {
     let Greeted { uplink, mut down, seen } = greeted;
-    let refused = |status: tonic::Status| refusal(&status, &needs.way);
+    let refused = |status: tonic::Status| Over::at_opening(&status, &needs.way);
     // Looked up only now: what has begun before the greeting is named, see `Hello`.
     let registration = needs.manager.registration().await.map_err(|_| Over::Stopped)?;
     let register = v1::Register {
@@ -348,9 +294,8 @@ impl Session {
                     continue;
                 }
             };
-            let message = message
-                .map_err(|_| Over::Silent(self.pace.patience))?
-                .map_err(|status| Over::Refused(proto::error::Error::from(&status)))?;
+            let message =
+                message.map_err(|_| Over::Silent(self.pace.patience))?.map_err(|status| Over::of(&status))?;
             heard = Heard::on_stream();
             let Some(message) = message else { return Ok(()) };
             let unreadable = |_| Over::Protocol("a set without a position");

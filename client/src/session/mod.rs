@@ -4,7 +4,7 @@
 //! `uplink` what goes up, heartbeats first; `heart` is what sends those; `dial` opens connections; `follow`
 //! does what servers want; `report` tells them what is, `stale` what waits for a restart and `neighbours` what runs beside their work; `logs` reads output for them on a connection of its own; `reach` is how they
 //! reach running tasks: `ask` answers small questions, `exec` runs commands; `connection` is one session, and the loop that always
-//! wants one.
+//! wants one; `over` is why one has ended.
 
 mod ask;
 pub mod connection;
@@ -14,6 +14,7 @@ mod follow;
 mod heart;
 mod logs;
 mod neighbours;
+mod over;
 pub mod reach;
 mod report;
 pub mod route;

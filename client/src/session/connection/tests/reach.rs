@@ -2,6 +2,7 @@
 
 use proto::wire::v1::{answer, ask, exec_end, exec_output, exec_up};
 
+use super::scripted::Peer;
 use super::*;
 use crate::tasks::perform::attempt_id;
 
