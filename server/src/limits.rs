@@ -85,6 +85,12 @@ pub const ENTRIES_IN_FLIGHT: usize = 2;
 /// few commands rather wait for the entry before them: 16 clients write a fifth more.
 pub const ENTRY_FULL_ENOUGH: usize = 64;
 
+/// How long fewer commands wait for the entry before them. One that takes longer waits for a link or a disk, not for a processor: the next goes beside it.
+pub const ENTRY_GATHERS_FOR: Duration = Duration::from_millis(10);
+
+/// Messages with entries on their way to one follower: one for each entry in flight. Who lags further gets the rest in one message, for one sync.
+pub const APPENDS_IN_FLIGHT: usize = ENTRIES_IN_FLIGHT;
+
 /// Commands waiting for the batcher. Four full entries: beyond that a caller is told to come back.
 pub const PROPOSALS_QUEUED: usize = 4 * ENTRY_COMMANDS_MAX;
 

@@ -5,11 +5,14 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::sleep;
 
 use super::error::ProposeError;
 use super::types::Batch;
@@ -51,9 +54,10 @@ impl Fate {
 }
 
 /// Proposes what comes through the queue until it is closed and empty. `submit` makes one entry and waits until it is
-/// applied.
+/// applied. A few commands wait for the entry before them, for `gathers_for` at most.
 pub(super) async fn run<O, F>(
     mut queue: mpsc::Receiver<Proposal<O>>,
+    gathers_for: Duration,
     submit: impl Fn(Batch) -> F + Clone + Send + 'static,
 ) where
     O: Send + 'static,
@@ -72,6 +76,7 @@ pub(super) async fn run<O, F>(
         }
         // Whoever is about to propose does, and shares the entry.
         tokio::task::yield_now().await;
+        let mut long_enough = pin!(sleep(gathers_for));
         loop {
             while received.len() < room
                 && let Ok(proposal) = queue.try_recv()
@@ -85,6 +90,7 @@ pub(super) async fn run<O, F>(
             let left = room - received.len();
             tokio::select! {
                 () = landed.notified() => {}
+                () = &mut long_enough => break,
                 more = queue.recv_many(&mut received, left) => if more == 0 { break },
             }
         }

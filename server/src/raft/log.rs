@@ -3,7 +3,9 @@
 //! What was appended a moment ago is kept decoded, because it is applied and replicated next. Everything else is read
 //! through the writer's queue, and so always after what was written before.
 
-use std::collections::VecDeque;
+/// What was appended a moment ago.
+mod recent;
+
 use std::error::Error as StdError;
 use std::fmt::Debug;
 use std::io;
@@ -12,30 +14,34 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
+use self::recent::Recent;
 use super::applier::any;
 use super::codec;
 use super::log_store::writer::{Failure, Job, Writer};
 use super::machine::Machine;
 use super::types::{Entry, LogId, StorageError, TypeConfig, Vote};
-use crate::limits::{COMMITTED_SAVED_WITHIN, RECENT_ENTRIES_BYTES, REPLICATION_BYTES_MAX};
+use crate::limits::{COMMITTED_SAVED_WITHIN, REPLICATION_BYTES_MAX};
 
 /// The log of one server; clones share it.
 pub(crate) struct Log<M: Machine> {
     writer: Writer,
     recent: Arc<Mutex<Recent<M>>>,
+    /// The entry that came to the disk last, since the start.
+    synced: watch::Sender<Option<LogId>>,
 }
 
 impl<M: Machine> Clone for Log<M> {
     fn clone(&self) -> Self {
-        Log { writer: self.writer.clone(), recent: self.recent.clone() }
+        Log { writer: self.writer.clone(), recent: self.recent.clone(), synced: self.synced.clone() }
     }
 }
 
 impl<M: Machine> Log<M> {
     pub(crate) fn new(writer: Writer) -> Self {
-        Log { writer, recent: Arc::default() }
+        Log { writer, recent: Arc::default(), synced: watch::Sender::new(None) }
     }
 
     fn recent(&self) -> MutexGuard<'_, Recent<M>> {
@@ -45,10 +51,21 @@ impl<M: Machine> Log<M> {
 
     /// The end of the log, what is not committed or not synced yet included. From memory unless nothing was appended lately.
     pub(crate) async fn last(&self) -> Result<Option<LogId>, StorageError> {
-        if let Some(last) = self.recent().entries.back().map(|entry| entry.log_id) {
+        if let Some(last) = self.recent().last() {
             return Ok(Some(last));
         }
         Ok(self.clone().get_log_state().await?.last_log_id)
+    }
+
+    /// Changes whenever more entries are on the disk.
+    pub(crate) fn synced(&self) -> watch::Receiver<Option<LogId>> {
+        self.synced.subscribe()
+    }
+
+    /// What who leads by this vote may send after `previous` before openraft asks for it, of `room` bytes at most. From memory alone.
+    pub(crate) fn ahead(&self, vote: &Vote, previous: LogId, room: usize) -> Vec<Entry<M>> {
+        let Some(synced) = *self.synced.borrow() else { return Vec::new() };
+        self.recent().ahead(vote, previous, synced, room)
     }
 
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry<M>>, StorageError> {
@@ -151,13 +168,17 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
+        let (synced, last) = (self.synced.clone(), entries.last().map(|entry| entry.log_id));
+        // First: who is told that they are synced looks for them here.
+        self.recent().append(entries);
         let done = Box::new(move |result: Result<(), Failure>| {
+            if result.is_ok() {
+                synced.send_replace(last);
+            }
             callback.log_io_completed(result.map_err(|error| io::Error::other(any(&error).to_string())));
         });
         let sent = self.writer.send(Job::Append { first_index, records, done }).await;
-        sent.map_err(|error| write_error(&error))?;
-        self.recent().append(entries);
-        Ok(())
+        sent.map_err(|error| write_error(&error))
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
@@ -173,74 +194,6 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
         let purged = self.writer.complete(|done| Job::PurgeThrough { index, last_purged, done }).await;
         purged.map_err(|error| write_error(&error))
     }
-}
-
-/// The newest entries, consecutive.
-struct Recent<M: Machine> {
-    entries: VecDeque<Entry<M>>,
-    bytes: usize,
-    /// The last entry that is no longer in the log.
-    purged: Option<u64>,
-}
-
-impl<M: Machine> Default for Recent<M> {
-    fn default() -> Self {
-        Recent { entries: VecDeque::new(), bytes: 0, purged: None }
-    }
-}
-
-impl<M: Machine> Recent<M> {
-    fn append(&mut self, entries: Vec<Entry<M>>) {
-        for entry in entries {
-            if self.entries.back().is_some_and(|last| last.log_id.index + 1 != entry.log_id.index) {
-                self.clear();
-            }
-            self.bytes += cost(&entry);
-            self.entries.push_back(entry);
-        }
-        while self.bytes > RECENT_ENTRIES_BYTES {
-            let Some(entry) = self.entries.pop_front() else { break };
-            self.bytes -= cost(&entry);
-        }
-    }
-
-    fn clear(&mut self) {
-        self.entries.clear();
-        self.bytes = 0;
-    }
-
-    fn purge_through(&mut self, index: Option<u64>) {
-        self.purged = self.purged.max(index);
-        let gone = self.entries.partition_point(|entry| Some(entry.log_id.index) <= index);
-        self.bytes -= self.entries.drain(..gone).map(|entry| cost(&entry)).sum::<usize>();
-    }
-
-    /// The entries of the range, if all of them are here.
-    fn get(&self, range: &Range<u64>, max_bytes: usize) -> Option<Vec<Entry<M>>> {
-        let first = self.entries.front()?.log_id.index;
-        let skip = range.start.checked_sub(first)? as usize;
-        let count = usize::try_from(range.end - range.start).ok()?;
-        if skip.checked_add(count)? > self.entries.len() {
-            return None;
-        }
-        let mut bytes = 0;
-        let fits = |entry: &&Entry<M>| {
-            let first = bytes == 0;
-            bytes += cost(entry);
-            first || bytes <= max_bytes
-        };
-        Some(self.entries.range(skip..skip + count).take_while(fits).cloned().collect())
-    }
-}
-
-/// Memory of an entry, about.
-fn cost<M: Machine>(entry: &Entry<M>) -> usize {
-    let per_command = size_of::<bytes::Bytes>();
-    let payload = match &entry.payload {
-        EntryPayload::Normal(batch) => batch.bytes() + batch.commands.len() * per_command,
-        _ => 0,
-    };
-    size_of::<Entry<M>>() + payload
 }
 
 fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {

@@ -1,8 +1,7 @@
 //! Connections to other servers.
 //!
-//! openraft has one message to a follower on its way and gives it up after one heartbeat; what is sent fits into that time on a usual
-//! link ([`crate::limits::REPLICATION_BYTES_MAX`]), and goes on where it does not. A server that cannot be reached is tried again after
-//! pauses that grow, each server for itself.
+//! What is on its way to a follower fits into one heartbeat on a usual link ([`crate::limits::REPLICATION_BYTES_MAX`]), and goes on where
+//! it does not. A server that cannot be reached is tried again after pauses that grow, each server for itself.
 
 /// Entries on their way.
 mod appends;
@@ -33,6 +32,7 @@ use self::dial::BadAddress;
 use self::links::{Link, Links};
 use super::applier::any;
 use super::codec::DecodeError;
+use super::log::Log;
 use super::machine::Machine;
 use super::types::{Peer, TypeConfig, Vote};
 use crate::limits::{PEER_PAUSE_MAX, PEER_PAUSE_MIN};
@@ -42,18 +42,22 @@ use crate::limits::{PEER_PAUSE_MAX, PEER_PAUSE_MIN};
 const FOUNDING_TERM: u64 = 1;
 
 /// Makes connections.
-pub(crate) struct Network(pub(crate) Links);
+pub(crate) struct Network<M: Machine> {
+    pub(crate) links: Links,
+    pub(crate) log: Log<M>,
+}
 
 /// The way to one server, or why there is none.
-pub(crate) struct Connection {
+pub(crate) struct Connection<M: Machine> {
     link: Result<Link, BadAddress>,
+    log: Log<M>,
     /// When the server last took entries that came this way. Replication has a way of its own, and so has who asks whether we lead.
     took_entries_at: Option<Instant>,
 }
 
 type RpcError = RPCError<u64, Peer, RaftError<u64>>;
 
-impl Connection {
+impl<M: Machine> Connection<M> {
     fn link(&mut self) -> Result<&mut Link, Unreachable> {
         self.link.as_mut().map_err(|error| Unreachable::new(error))
     }
@@ -65,15 +69,15 @@ impl Connection {
     }
 }
 
-impl<M: Machine> RaftNetworkFactory<TypeConfig<M>> for Network {
-    type Network = Connection;
+impl<M: Machine> RaftNetworkFactory<TypeConfig<M>> for Network<M> {
+    type Network = Connection<M>;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
-        Connection { link: self.0.to(target, peer), took_entries_at: None }
+    async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection<M> {
+        Connection { link: self.links.to(target, peer), log: self.log.clone(), took_entries_at: None }
     }
 }
 
-impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection {
+impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection<M> {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig<M>>,
@@ -83,10 +87,11 @@ impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection {
         if !has_entries && self.says_little(option.hard_ttl()) {
             return Ok(AppendEntriesResponse::Success);
         }
+        let log = self.log.clone();
         let link = self.link()?;
         let sent_at = Instant::now();
         let answered = match request.entries.last().map(|entry| entry.log_id) {
-            Some(last) => link.appends.clone().send(link, &request, last).await,
+            Some(last) => link.appends.clone().send(link, &log, &request, last, option.hard_ttl()).await,
             // Without entries it asks whether we lead at this moment, which no earlier answer tells.
             None => match link.log.append(wire::append(link.route(), &request)).await {
                 Ok(response) => wire::appended_from(response.get_ref()).map_err(Failed::from),
@@ -145,6 +150,7 @@ fn pauses() -> impl Iterator<Item = Duration> {
 }
 
 /// Why a message has no answer.
+#[derive(Debug)]
 enum Failed {
     /// The connection or the other server failed: a reason to wait a moment.
     Call(Box<Status>),

@@ -1,6 +1,5 @@
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
-use std::time::Duration;
 
 use super::*;
 use crate::limits::PROPOSALS_QUEUED;
@@ -34,9 +33,13 @@ impl Disk {
     }
 
     fn start(&self) -> mpsc::Sender<Proposal<usize>> {
+        self.start_gathering_for(Duration::MAX)
+    }
+
+    fn start_gathering_for(&self, time: Duration) -> mpsc::Sender<Proposal<usize>> {
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
         let disk = self.clone();
-        tokio::spawn(run(queue, move |batch| disk.clone().submit(batch)));
+        tokio::spawn(run(queue, time, move |batch| disk.clone().submit(batch)));
         proposals
     }
 
@@ -140,6 +143,17 @@ async fn a_few_commands_wait_for_the_entry_before_them_and_many_do_not() {
 }
 
 #[tokio::test]
+async fn a_lone_command_does_not_wait_long_for_the_entry_before_it() {
+    let disk = Disk::new(0);
+    let proposals = disk.start_gathering_for(Duration::from_millis(1));
+    for number in 1..=ENTRIES_IN_FLIGHT {
+        let (proposal, ..) = Proposal::new(command(number));
+        proposals.send(proposal).await.map_err(|_| ()).unwrap();
+        disk.wait_for_entries(number).await;
+    }
+}
+
+#[tokio::test]
 async fn only_abandoned_commands_do_not_stop_the_batcher() {
     let disk = Disk::new(1000);
     let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
@@ -149,6 +163,6 @@ async fn only_abandoned_commands_do_not_stop_the_batcher() {
     let (alive, _, outcome) = Proposal::new(command(2));
     proposals.send(alive).await.map_err(|_| ()).unwrap();
     let submit = disk.clone();
-    tokio::spawn(run(queue, move |batch| submit.clone().submit(batch)));
+    tokio::spawn(run(queue, Duration::MAX, move |batch| submit.clone().submit(batch)));
     assert_eq!(outcome.await.unwrap().unwrap(), 2);
 }
