@@ -44,7 +44,7 @@ struct Shared {
     turns: Turns,
     neighbours: Neighbours,
     seats: Mutex<HashMap<NodeId, Seat>>,
-    /// Told whenever a session takes its place.
+    /// Told whenever a session is open to requests.
     arrivals: Notify,
     asks: Asks,
     log_dials: Dials<logs::Reader>,
@@ -60,7 +60,8 @@ pub(super) struct Seat {
     pub(super) news: Arc<News>,
     /// A newer session has taken the place.
     pub(super) close: CancellationToken,
-    pub(super) out: Outgoing,
+    /// The way for requests; none until the agent has the answer to its registration, before which it takes nothing else.
+    out: Option<Outgoing>,
 }
 
 impl Hub {
@@ -156,7 +157,7 @@ impl Hub {
         question: &Question,
         within: Duration,
     ) -> Result<answer::Kind, Error> {
-        let Seat { generation, out, .. } = self.seat(node, within).await?;
+        let (generation, out) = self.way_to(node, within).await?;
         let mut asked = self.shared.asks.expect(node, generation)?;
         let ask = server_message::Kind::Ask(question.to_wire(asked.number));
         self.send(node, &out, ask)?;
@@ -175,22 +176,23 @@ impl Hub {
         mut dial: Dial<T>,
         ask: server_message::Kind,
     ) -> Result<(), Error> {
-        self.send(node, &self.seat(node, SESSION_WITHIN).await?.out, ask)?;
+        let (_, out) = self.way_to(node, SESSION_WITHIN).await?;
+        self.send(node, &out, ask)?;
         match timeout(DIAL_WITHIN, &mut dial.dialled).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not answer in time")),
         }
     }
 
-    /// Returns a node's place. As long as its lease holds its agent is on its way: it was started again, or looks for the server that leads.
-    async fn seat(&self, node: NodeId, within: Duration) -> Result<Seat, Error> {
+    /// Returns a node's session and its queue. As long as its lease holds its agent is on its way: it was started again, or looks for the server that leads.
+    async fn way_to(&self, node: NodeId, within: Duration) -> Result<(Generation, Outgoing), Error> {
         let seated = async {
             loop {
                 let arrival = self.shared.arrivals.notified();
                 tokio::pin!(arrival);
                 arrival.as_mut().enable();
-                if let Some(seat) = self.seats().get(&node) {
-                    return seat.clone();
+                if let Some(Seat { generation, out: Some(out), .. }) = self.seats().get(&node) {
+                    return (*generation, out.clone());
                 }
                 arrival.await;
             }
@@ -205,18 +207,24 @@ impl Hub {
     }
 
     /// Takes a node's place for a session; an older session of the node is closed. None when a newer one has the place.
-    pub(super) fn sit(&self, node: NodeId, generation: Generation, out: Outgoing) -> Option<Seat> {
+    pub(super) fn sit(&self, node: NodeId, generation: Generation) -> Option<Seat> {
         let mut seats = self.seats();
         if seats.get(&node).is_some_and(|seat| seat.generation > generation) {
             return None;
         }
-        let seat = Seat { generation, news: Arc::default(), close: CancellationToken::new(), out };
+        let seat = Seat { generation, news: Arc::default(), close: CancellationToken::new(), out: None };
         if let Some(older) = seats.insert(node, seat.clone()) {
             older.close.cancel();
         }
-        drop(seats);
-        self.shared.arrivals.notify_waiters();
         Some(seat)
+    }
+
+    /// Lets requests reach the agent of a session, unless a newer one has its place.
+    pub(super) fn open_way(&self, node: NodeId, generation: Generation, out: Outgoing) {
+        if let Some(seat) = self.seats().get_mut(&node).filter(|seat| seat.generation == generation) {
+            seat.out = Some(out);
+        }
+        self.shared.arrivals.notify_waiters();
     }
 
     /// Gives a place back, unless another session has it.
@@ -286,5 +294,30 @@ impl Hub {
         let known = state.nodes.get(&node).map(|record| record.identity.name.clone());
         let name = known.unwrap_or_else(|| node.to_string());
         Error::new(ErrorKind::Unavailable, format!("node {name} {what}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::ids::ServerId;
+
+    use super::*;
+    use crate::identity::Member;
+    use crate::raft::Config;
+
+    #[tokio::test]
+    async fn no_request_overtakes_the_answer_to_a_registration() {
+        let dir = tempfile::tempdir().unwrap();
+        let member = Member { server: ServerId(1), boot_nonce: 1 };
+        let cluster = Cluster::start(Config::new(dir.path(), 1, "127.0.0.1:1", "s1"), member).await.unwrap();
+        let (hub, node) = (Hub::new(cluster, LeaseBook::default()), NodeId(1));
+        let reached = async || hub.way_to(node, Duration::ZERO).await.ok().map(|(generation, _)| generation);
+        let (out, _agent) = mpsc::channel(1);
+        hub.sit(node, Generation(2)).unwrap();
+        assert_eq!(reached().await, None);
+        hub.open_way(node, Generation(1), out.clone());
+        assert_eq!(reached().await, None, "that was the session before");
+        hub.open_way(node, Generation(2), out);
+        assert_eq!(reached().await, Some(Generation(2)));
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn open(
     let held: Vec<(Incarnation, AllocStatus)> =
         registration.held.iter().map(|(of, status, _)| (*of, status.clone())).collect();
     let generation = register_node(hub, registration, seen).await?;
-    let Some(seat) = hub.sit(node, generation, out.clone()) else {
+    let Some(seat) = hub.sit(node, generation) else {
         return Err(superseded().into());
     };
     let state = hub.cluster().snapshot();
@@ -84,6 +84,7 @@ pub(super) async fn open(
     let beat_key = hub.beats().admit(node, generation, reign);
     session.send(message::registered(&state, known, beat_key))?;
     session.tell_everything()?;
+    hub.open_way(node, generation, out.clone());
     Ok(session)
 }
 
