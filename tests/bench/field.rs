@@ -1,4 +1,4 @@
-//! P7 and P8, what dies and how soon it does not matter: measured by `tests/field/measure.rs`, whose machines are network namespaces, with
+//! P7 and P8, what dies and how soon it does not matter: measured by `tests/faults/measure.rs`, whose machines are network namespaces, with
 //! the program that was built beside this one.
 
 use std::process::Command;
@@ -39,11 +39,11 @@ fn measured(bench: &Bench, tests: &str, machines: usize) -> Result<Table, String
     let pauses = bench.size(if bench.large { PAUSES_LARGE_S } else { PAUSES_S });
     let mut command = Command::new(option_env!("CARGO").unwrap_or("cargo"));
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    command.args(["test", "--quiet", "--workspace", "--test", "field", tests]);
+    command.args(["test", "--quiet", "--workspace", "--test", "faults", tests]);
     command.args(["--", "--ignored", "--nocapture", "--test-threads=1"]);
     command.env("MINIJOB_BIN", ::tests::command::program());
-    command.env("MJ_FIELD_ROUNDS", bench.rounds.to_string()).env("MJ_FIELD_SECONDS", pauses.to_string());
-    command.env("MJ_FIELD_TASKS", (machines * TASKS).to_string());
+    command.env("MJ_FAULTS_ROUNDS", bench.rounds.to_string()).env("MJ_FAULTS_SECONDS", pauses.to_string());
+    command.env("MJ_FAULTS_TASKS", (machines * TASKS).to_string());
     let output = command.output().map_err(|error| format!("cargo: {error}"))?;
     let printed = String::from_utf8_lossy(&output.stdout);
     let mut table = Table::default();

@@ -413,7 +413,7 @@ impl Control for Fake {
     }
 
     async fn signal(&self, _: Request<v1::SignalRequest>) -> Result<Response<v1::SignalReply>, Status> {
-        Err(Status::unimplemented("it is asked for with real tasks, in tests/story/reach.rs"))
+        Err(Status::unimplemented("it is asked for with real tasks, in tests/e2e/reach.rs"))
     }
 
     async fn list_neighbours(
@@ -425,27 +425,27 @@ impl Control for Fake {
     }
 
     async fn set_service(&self, _: Request<v1::SetServiceRequest>) -> Result<Response<v1::Document>, Status> {
-        Err(Status::unimplemented("it is asked for with real tasks, in tests/story/consul.rs"))
+        Err(Status::unimplemented("it is asked for with real tasks, in tests/e2e/consul.rs"))
     }
 
     async fn get_snapshot(
         &self,
         _: Request<v1::GetSnapshotRequest>,
     ) -> Result<Response<Self::GetSnapshotStream>, Status> {
-        Err(Status::unimplemented("it is asked for with a real state, in tests/story/snapshot.rs"))
+        Err(Status::unimplemented("it is asked for with a real state, in tests/e2e/snapshot.rs"))
     }
 
     async fn restore_snapshot(
         &self,
         _: Request<tonic::Streaming<v1::RestoreSnapshotRequest>>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        Err(Status::unimplemented("it is asked for with a real state, in tests/story/snapshot.rs"))
+        Err(Status::unimplemented("it is asked for with a real state, in tests/e2e/snapshot.rs"))
     }
 
     async fn exec(
         &self,
         _: Request<tonic::Streaming<v1::ExecRequest>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        Err(Status::unimplemented("it is asked for with real tasks, in tests/story/reach.rs"))
+        Err(Status::unimplemented("it is asked for with real tasks, in tests/e2e/reach.rs"))
     }
 }

@@ -1,4 +1,4 @@
-//! P7 and P8 of the promises about speed, as a distribution over rounds: `MJ_FIELD_ROUNDS` says how many, 5 unless it does. What is
+//! P7 and P8 of the promises about speed, as a distribution over rounds: `MJ_FAULTS_ROUNDS` says how many, 5 unless it does. What is
 //! asserted is the promise, of the median: single rounds belong to whoever else is on this machine. `tests/bench/run p7` and `p8` run
 //! these with the program as it is shipped, and make tables of what they print.
 
@@ -30,7 +30,7 @@ fn p7_the_same_with_a_node_timeout_of_a_second() {
 }
 
 /// P7, the other side: servers and agents stand still for 400 ms, again and again, while the machine has twice the work that it has cores
-/// for. Promised: no node is taken for lost. `MJ_FIELD_SECONDS` says for how long, 60 unless it does; the promise speaks of 1800.
+/// for. Promised: no node is taken for lost. `MJ_FAULTS_SECONDS` says for how long, 60 unless it does; the promise speaks of 1800.
 #[test]
 #[ignore = "timed: tests/run has a step for it"]
 fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
@@ -216,15 +216,15 @@ impl Drop for Load {
 
 /// Allocations on all machines together. The promises speak of 50 on the one that dies, and of the program as it is shipped.
 fn tasks() -> usize {
-    number("MJ_FIELD_TASKS", 50)
+    number("MJ_FAULTS_TASKS", 50)
 }
 
 fn rounds() -> usize {
-    number("MJ_FIELD_ROUNDS", 5)
+    number("MJ_FAULTS_ROUNDS", 5)
 }
 
 fn seconds() -> Duration {
-    Duration::from_secs(number("MJ_FIELD_SECONDS", 60) as u64)
+    Duration::from_secs(number("MJ_FAULTS_SECONDS", 60) as u64)
 }
 
 fn number(variable: &str, otherwise: usize) -> usize {

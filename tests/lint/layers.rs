@@ -89,7 +89,7 @@ fn every_arrow_points_down() {
             }
             let Some(here) = floor_of(&room) else {
                 faults.push(format!(
-                    "{}: the room `{room}` has no floor: say in tests/tidy/layers.rs where it belongs",
+                    "{}: the room `{room}` has no floor: say in tests/lint/layers.rs where it belongs",
                     file.path.display()
                 ));
                 continue;
@@ -151,9 +151,9 @@ const KEPT_IN: &[(&str, &[&str])] = &[
     ("openraft", &["server/src/raft"]),
     ("sled", &["server/src/raft/log_store"]),
     ("axum", &["server/src/api", "server/src/server"]),
-    ("rustls", &["pki/src"]),
-    ("rcgen", &["pki/src"]),
-    ("x509_parser", &["pki/src"]),
+    ("rustls", &["proto/pki/src"]),
+    ("rcgen", &["proto/pki/src"]),
+    ("x509_parser", &["proto/pki/src"]),
     ("clap", &["cli/src"]),
     ("reqwest", &["server/src/channels"]),
     ("lettre", &["server/src/channels"]),

@@ -33,7 +33,7 @@ use crate::world::World;
 const ACT_MS: u64 = 2000;
 
 fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("placement/plans")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("model/plans")
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn owner(run: &str) -> Option<u32> {
 /// Whether a process is there and runs these tests: numbers come again.
 fn is_run(pid: u32) -> bool {
     let comm = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    is_alive(pid) && comm.starts_with("field")
+    is_alive(pid) && comm.starts_with("faults")
 }
 
 fn names_in(dir: &Path) -> Vec<String> {

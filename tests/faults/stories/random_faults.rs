@@ -21,7 +21,7 @@ fn hold(seed: u64, rounds: usize) {
     let mut persons: Vec<_> = (0..3).map(|number| cluster.person_at(number)).collect();
     persons.push(cluster.person());
 
-    println!("faults of seed {seed}; MJ_FIELD_SEED={seed} repeats them");
+    println!("faults of seed {seed}; MJ_FAULTS_SEED={seed} repeats them");
     let clients = Clients::start(persons, seed);
     for round in schedule(seed, rounds) {
         chaos.play(&mut cluster, &round);
@@ -54,7 +54,7 @@ fn fenced(cluster: &Cluster, name: &str, count: u32, is_obstinate: bool, keys: &
 }
 
 fn seed_or(other: u64) -> u64 {
-    std::env::var("MJ_FIELD_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(other)
+    std::env::var("MJ_FAULTS_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(other)
 }
 
 #[test]
