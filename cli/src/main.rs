@@ -1,7 +1,6 @@
 //! `minijob`: the only program. Commands ask servers; `server`, `agent` and `dev` are the daemons.
 
 mod address;
-mod allocator;
 mod args;
 mod commands;
 mod complete;
@@ -26,9 +25,6 @@ mod trust;
 mod usage;
 
 use std::process::ExitCode;
-
-#[global_allocator]
-static ALLOCATOR: allocator::OfProcess = allocator::OfProcess;
 
 // No runtime here: the keeper of `dev` and `agent` is forked before any thread exists, and `version` needs none.
 fn main() -> ExitCode {

@@ -5,9 +5,6 @@
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
 
 mod agents;
-/// The allocator of servers.
-#[path = "../../cli/src/allocator/aligned.rs"]
-mod aligned;
 mod calibrate;
 mod control;
 mod datagrams;
@@ -48,10 +45,6 @@ use std::time::Instant;
 
 use report::Table;
 use tools::Tools;
-
-/// Clients and simulated agents share the cores with what is measured: they shall take little of them.
-#[global_allocator]
-static ALLOCATOR: aligned::Aligned = aligned::Aligned;
 
 /// Exit code when the machine is too noisy to measure on.
 const TOO_NOISY: u8 = 3;

@@ -52,7 +52,6 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     daemon::check_data_dir(&data_dir)?;
     // With huge pages a thousand agents take 178 MB of the server instead of 106. Where the kernel has none it says so.
     nix::sys::prctl::set_thp_disable(true).ok();
-    crate::allocator::give_back_soon();
     runtime::large(async {
         let mut signals = Signals::new()?.rereading()?;
         let listener = listen(config.listen.value)?;
