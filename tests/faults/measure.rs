@@ -1,6 +1,5 @@
 //! P7 and P8 of the promises about speed, as a distribution over rounds: `MJ_FAULTS_ROUNDS` says how many, 5 unless it does. What is
-//! asserted is the promise, of the median: single rounds belong to whoever else is on this machine. `tests/bench/run p7` and `p8` run
-//! these with the program as it is shipped, and make tables of what they print.
+//! asserted is the promise, of the median: single rounds belong to whoever else is on this machine.
 
 use std::time::{Duration, Instant};
 
@@ -231,7 +230,7 @@ fn number(variable: &str, otherwise: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
 }
 
-/// Prints the seconds of all rounds and returns their median. `tests/bench` reads these lines.
+/// Prints the seconds of all rounds and returns their median.
 #[allow(clippy::print_stdout, reason = "it is what the measurement is for")]
 fn report(what: &str, mut took: Vec<Duration>) -> Duration {
     let all: Vec<_> = took.iter().map(|one| format!("{:.3}", one.as_secs_f64())).collect();

@@ -1,4 +1,4 @@
-//! A fleet needs fewer machines than by best fit among a few that are drawn, which is how a peer does it (docs/performance.md, P11):
+//! A fleet needs fewer machines than by best fit among a few that are drawn, which is how a peer does it:
 //! the same figures, smaller.
 #![allow(clippy::unwrap_used, reason = "a test that unwraps fails with the place and the reason")]
 

@@ -1,4 +1,6 @@
-//! P17, alerts: from the death of a process until a receiver has taken the message that says so; and how many messages a storm of failures is.
+//! Time from a crash until a webhook receives the notification, and the number of notifications when many jobs fail together.
+//!
+//! The baseline posts a body of the same size directly to the webhook.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,10 +12,9 @@ use tests::cluster::{Cluster, pids};
 use tests::job;
 use tests::process::signal;
 use tests::receivers::webhook::{Got, Webhook};
-use tokio::runtime::Runtime;
 
-use crate::Bench;
-use crate::report::{Row, Table};
+use crate::Options;
+use crate::report::{self, Row};
 
 /// One channel is given a pause after five messages: this many take two hundred in a row.
 const CHANNELS: usize = 40;
@@ -23,29 +24,22 @@ const ROUNDS: usize = 40;
 const STORM: usize = 1000;
 /// As many as a file holds.
 const JOBS_PER_FILE: usize = 100;
-/// Until something must have happened.
-const SOON: Duration = Duration::from_secs(120);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Runs the benchmark.
-pub(crate) fn run(bench: &Bench, _: &Runtime) -> Result<Table, String> {
+pub(crate) fn run(options: &Options) -> Result<(), String> {
     let (cluster, hook) = (Cluster::start(1), Webhook::start());
     listen(&cluster, &hook)?;
-    let mut told = Row::new("a process dies, until the message that says so is taken", "ms");
-    for round in 0..bench.rounds * ROUNDS {
+    let mut latency = Row::new("task killed until the webhook receives the notification", "ms");
+    for round in 0..usize::from(options.rounds) * ROUNDS {
         let limit = posted(&hook)?;
-        told.add_with(death(&cluster, &hook, round)?, limit);
+        latency.add_with(death(&cluster, &hook, round)?, limit);
     }
-    let mut table = Table::default();
-    table.push(told);
-    let size = bench.size(STORM);
-    let mut messages = Row::new(format!("{size} jobs fail together: messages"), "");
+    let size = options.size(STORM);
+    let mut messages = Row::new(format!("{size} jobs fail together: notifications"), "");
     messages.add(storm(&cluster, &hook, size)? as f64);
-    table.push(messages);
-    table.note("Limit probe: the same body posted directly to the same receiver. Ours waits 40 ms for what fails together, and is in the log of the servers before it goes out.");
-    table.note("The storm: batch jobs that end with 1 as soon as a file is there. A message names 20 and counts the rest; after five within 30 s a channel has a pause.");
-    Ok(table)
+    report::print(&[latency, messages]);
+    Ok(())
 }
 
 /// Has one receiver told by many channels; each job names its own.
@@ -87,10 +81,10 @@ fn arrived(hook: &Webhook, wanted: impl Fn(&Got) -> bool) -> Result<Got, String>
         if let Some(got) = hook.got().into_iter().rev().find(|got| wanted(got)) {
             return Ok(got);
         }
-        if begun.elapsed() > SOON {
+        if begun.elapsed() > TIMEOUT {
             return Err("no message has come".to_owned());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -123,7 +117,7 @@ fn storm(cluster: &Cluster, hook: &Webhook, size: usize) -> Result<usize, String
     for some in jobs.chunks(JOBS_PER_FILE) {
         cluster.submit(&some.join("---\n"));
     }
-    cluster.wait_job_within(SOON, &format!("s{}", size - 1), "the last one runs", |status| {
+    cluster.wait_job_within(TIMEOUT, &format!("s{}", size - 1), "the last one runs", |status| {
         status["running"] == 1
     });
     std::fs::write(&go, "").map_err(|error| error.to_string())?;
@@ -137,9 +131,9 @@ fn storm(cluster: &Cluster, hook: &Webhook, size: usize) -> Result<usize, String
         if messages.iter().map(named).sum::<usize>() >= size {
             return Ok(messages.len());
         }
-        if begun.elapsed() > SOON {
+        if begun.elapsed() > TIMEOUT {
             return Err("not all of the storm was told".to_owned());
         }
-        std::thread::sleep(LOOK * 100);
+        std::thread::sleep(POLL_INTERVAL * 100);
     }
 }

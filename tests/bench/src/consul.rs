@@ -1,18 +1,18 @@
-//! P16, Consul: from a task's first instruction until others find it, from its death until they do not, and what steady services cost it.
+//! Time to register and deregister a service in Consul, and the request rate that steady services cause.
+//!
+//! The baseline registers a passing service directly with Consul.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
-use proto::time::{Timestamp, now};
 use serde_json::json;
 use tests::cluster::{Cluster, pids};
 use tests::consul::Consul;
 use tests::process::signal;
-use tokio::runtime::Runtime;
 
-use crate::Bench;
-use crate::report::{Row, Table};
+use crate::Options;
+use crate::report::{self, Row};
 
 /// Services that run on and change nothing.
 const STEADY: usize = 200;
@@ -20,13 +20,10 @@ const STEADY: usize = 200;
 const SETTLED: Duration = Duration::from_secs(30);
 /// Consul counts in intervals of this length.
 const COUNTED: f64 = 10.0;
-/// Until something must have happened.
-const SOON: Duration = Duration::from_secs(60);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Runs the benchmark.
-pub(crate) fn run(bench: &Bench, _: &Runtime) -> Result<Table, String> {
+pub(crate) fn run(options: &Options) -> Result<(), String> {
     let consul = Consul::start();
     let mut cluster = Cluster::start(0);
     cluster.add_agent_with(&["--consul", &consul.addr()]);
@@ -35,9 +32,9 @@ pub(crate) fn run(bench: &Bench, _: &Runtime) -> Result<Table, String> {
     std::fs::create_dir(&stamps).map_err(|error| error.to_string())?;
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
     std::fs::set_permissions(&stamps, open).map_err(|error| error.to_string())?;
-    let mut found = Row::new("first instruction of a task, until its service passes", "ms");
-    let mut gone = Row::new("a task is killed, until its service does not", "ms");
-    for round in 0..bench.rounds {
+    let mut found = Row::new("task start until its service passes", "ms");
+    let mut gone = Row::new("task killed until its service stops passing", "ms");
+    for round in 0..usize::from(options.rounds) {
         let (name, stamp) = (format!("one-{round}"), stamps.join(round.to_string()));
         let limit = direct(&consul, round)?;
         cluster.submit(&service(&name, 1, &format!("date +%s%N > {}; exec sleep 1000", stamp.display())));
@@ -53,17 +50,14 @@ pub(crate) fn run(bench: &Bench, _: &Runtime) -> Result<Table, String> {
             return Err(stopped.stderr);
         }
     }
-    let steady = bench.size(STEADY);
+    let steady = options.size(STEADY);
     cluster.submit(&service("steady", steady, "exec sleep 100000"));
     until_count(&consul, "steady", steady)?;
-    std::thread::sleep(bench.span(SETTLED));
+    std::thread::sleep(options.duration(SETTLED));
     let mut asked = Row::new(format!("requests to Consul, {steady} steady services"), "/s");
     asked.add(requests(&consul)?);
-    let mut table = Table::default();
-    [found, gone, asked].into_iter().for_each(|row| table.push(row));
-    table.note("One Consul 1.8.7, which is the machine's agent too. Its health endpoint is asked again and again, which takes a part of a millisecond. The check is a program that ends with 0.");
-    table.note("Limit probe: a service is registered directly, as passing, and asked for in the same way. Requests are those that Consul itself has counted.");
-    Ok(table)
+    report::print(&[found, gone, asked]);
+    Ok(())
 }
 
 fn service(name: &str, count: usize, script: &str) -> String {
@@ -81,24 +75,24 @@ services: [{{checks: [{{script: ['true'], interval: 10s}}]}}]
 }
 
 /// Waits until so many of a service pass, and returns when that was.
-fn until_count(consul: &Consul, name: &str, count: usize) -> Result<Timestamp, String> {
+fn until_count(consul: &Consul, name: &str, count: usize) -> Result<SystemTime, String> {
     let begun = Instant::now();
     loop {
         let passing = consul.passing(name)?.len();
         if passing == count {
-            return Ok(now());
+            return Ok(SystemTime::now());
         }
-        if begun.elapsed() > SOON {
+        if begun.elapsed() > TIMEOUT {
             return Err(format!("{passing} of {name} pass, {count} should"));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn since_stamp(at: Timestamp, stamp: &Path) -> Result<f64, String> {
+fn since_stamp(at: SystemTime, stamp: &Path) -> Result<f64, String> {
     let text = std::fs::read_to_string(stamp).map_err(|error| error.to_string())?;
-    let begun: f64 = text.trim().parse().map_err(|_| format!("{text} is no time"))?;
-    Ok((at.0 as f64 - begun / 1e6).max(0.0))
+    let nanos: u64 = text.trim().parse().map_err(|_| format!("invalid timestamp: {text}"))?;
+    Ok(at.duration_since(UNIX_EPOCH + Duration::from_nanos(nanos)).unwrap_or_default().as_secs_f64() * 1e3)
 }
 
 /// Registers a service with Consul itself, and returns how long it takes until it is found, in milliseconds.

@@ -1,0 +1,69 @@
+//! Benchmarks that drive the `minijob` binary through its CLI and print Markdown tables. Start them with `tests/bench/run`.
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
+
+mod alerts;
+mod consul;
+mod report;
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::Parser;
+use clap::builder::{PossibleValue, PossibleValuesParser};
+
+type Benchmark = fn(&Options) -> Result<(), String>;
+
+const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
+    ("consul", "Time to register and deregister a service in Consul", consul::run),
+    ("alerts", "Time from a crash to its notification", alerts::run),
+];
+
+/// Measure the minijob binary that MINIJOB_BIN names
+#[derive(Debug, Parser)]
+#[command(bin_name = "tests/bench/run")]
+struct Options {
+    /// Benchmarks to run
+    #[arg(default_value = "all", value_parser = benchmark_names())]
+    benchmarks: Vec<String>,
+    /// Repeat each short measurement this many times
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Use a tenth of the tasks and of the waiting time, to check that a benchmark works
+    #[arg(long)]
+    quick: bool,
+}
+
+impl Options {
+    /// Returns `full`, or a tenth of it with `--quick`.
+    fn size(&self, full: usize) -> usize {
+        if self.quick { full.div_ceil(10) } else { full }
+    }
+
+    /// Returns `full`, or a tenth of it with `--quick`.
+    fn duration(&self, full: std::time::Duration) -> std::time::Duration {
+        if self.quick { full / 10 } else { full }
+    }
+}
+
+fn benchmark_names() -> PossibleValuesParser {
+    let names = BENCHMARKS.iter().map(|(name, help, _)| PossibleValue::new(name).help(help));
+    PossibleValuesParser::new(names.chain([PossibleValue::new("all")]))
+}
+
+fn main() -> ExitCode {
+    let options = Options::parse();
+    let mut code = ExitCode::SUCCESS;
+    for (name, _, run) in BENCHMARKS {
+        if !options.benchmarks.iter().any(|selected| selected == name || selected == "all") {
+            continue;
+        }
+        println!("## {name}\n");
+        let start = Instant::now();
+        if let Err(error) = run(&options) {
+            eprintln!("error: {error}");
+            code = ExitCode::FAILURE;
+        }
+        println!("\nFinished in {:.0} s.\n", start.elapsed().as_secs_f64());
+    }
+    code
+}
