@@ -8,9 +8,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tests::linear::{Operation, Violation, check};
-use tests::register::{Answer, Ask, Register};
-use tests::rng::Rng;
+use support::linearizability::{Operation, Violation, check};
+use support::register::{Answer, Ask, Register};
+use support::rng::Rng;
 
 use crate::people::Person;
 

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::Value;
-use tests::wait::until;
+use support::wait::until;
 
 use crate::credentials::Credentials;
 use crate::machine::Machine;

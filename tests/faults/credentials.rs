@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use tests::command::{Answer, bare};
-use tests::wait::until;
+use support::command::{Answer, bare};
+use support::wait::until;
 
 use crate::cluster::LONG;
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tests::command::bare;
-use tests::daemon::Daemon;
-use tests::process;
+use support::command::bare;
+use support::daemon::Daemon;
+use support::process;
 
 use crate::net::{Filter, SlowLane, Space, address};
 

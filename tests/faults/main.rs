@@ -1,18 +1,18 @@
-//! The cluster of real machines: three servers, an agent on every machine, and any of them may die. A machine is a network namespace
-//! with an address of its own, directories and real processes; what can happen to it is in [`faults`], what is promised in [`stories`].
+//! Fault tests on several hosts. Each host is a network namespace with its own address, directories and real processes. [`inject`] has
+//! the faults and [`scenarios`] has the tests.
 //!
-//! Only root can make machines; anybody else is told so. What a killed run left is swept away by the next one.
+//! They need root; run them with `tests/run`. A run removes whatever an earlier, killed run left behind.
 
 mod booted;
 mod chaos;
 mod clients;
 mod cluster;
 mod credentials;
-mod faults;
+mod inject;
 mod machine;
 mod measure;
 mod net;
 mod people;
+mod scenarios;
 mod slots;
-mod stories;
 mod writer;

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use tests::rng::Rng;
-use tests::wait::until;
+use support::rng::Rng;
+use support::wait::until;
 
 use crate::cluster::{Cluster, LONG};
 use crate::writer::Writer;

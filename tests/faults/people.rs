@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use serde_json::Value;
-use tests::cluster::live;
-use tests::command::{Answer, bare, fed};
-use tests::job;
-use tests::wait::until;
+use support::cluster::live;
+use support::command::{Answer, bare, fed};
+use support::job;
+use support::wait::until;
 
 use crate::cluster::{Cluster, LONG};
 use crate::net::Space;

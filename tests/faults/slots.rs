@@ -120,8 +120,8 @@ fn fault_of(lines: &[Line]) -> Option<String> {
 mod tests {
     use std::process::{Child, Command};
 
-    use ::tests::process::signal;
-    use ::tests::wait::{SOON, until};
+    use ::support::process::signal;
+    use ::support::wait::{SOON, until};
     use nix::sys::signal::Signal;
 
     use super::*;

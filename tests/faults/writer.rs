@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use tests::wait::until;
+use support::wait::until;
 
 use crate::cluster::{Cluster, LONG};
 use crate::people::Person;

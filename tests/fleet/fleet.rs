@@ -7,7 +7,7 @@ use proto::model::{NodeIdentity, Resources};
 use proto::time::Timestamp;
 use server::core::rules::{Collect, Health, Rule};
 use server::core::state::{Applied, Changes, Command, Kind, State};
-use tests::rng::Rng;
+use support::rng::Rng;
 
 use crate::leader::Leader;
 use crate::people::Person;

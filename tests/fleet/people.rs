@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::ids::JobKey;
 use proto::model::{Affinity, Group, Job, JobType, Placement, Port, Resources, Spread, Task};
 use server::core::state::Kind;
-use tests::rng::Rng;
+use support::rng::Rng;
 
 use crate::fleet::{Due, Fleet, HOUR};
 

@@ -13,7 +13,7 @@ use server::core::state::{Alloc, Command, DrainStep, Kind, Outcome, Settings};
 use crate::event::Event;
 use crate::log::Asker;
 use crate::sim::{Sim, TROUBLE, say};
-use tests::rng::Rng;
+use support::rng::Rng;
 
 /// What all people want.
 #[derive(Default)]

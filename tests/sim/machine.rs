@@ -12,7 +12,7 @@ use crate::agent::Life;
 use crate::driver::Process;
 use crate::event::{Attempt, Event};
 use crate::sim::{Sim, say};
-use tests::rng::Rng;
+use support::rng::Rng;
 
 /// A machine of the cluster.
 pub struct Machine {

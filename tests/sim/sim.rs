@@ -14,7 +14,7 @@ use crate::network::Conn;
 use crate::planted::Bug;
 use crate::servers::Server;
 use crate::trace::Trace;
-use tests::rng::Rng;
+use support::rng::Rng;
 
 /// The time of day at the beginning.
 const DAY: u64 = 1_700_000_000_000;

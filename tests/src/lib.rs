@@ -1,24 +1,7 @@
-//! What stories, simulation and benchmarks share: real clusters of real processes, jobs, and waiting with a reason.
+//! Scheduler workloads that tests and benchmarks share.
 
-pub mod cluster;
-pub mod command;
-pub mod consul;
-pub mod daemon;
-pub mod disk;
-pub mod engine;
-pub mod etcd;
-pub mod job;
 pub mod kernel;
-pub mod linear;
-pub mod notes;
 pub mod packing;
-pub mod process;
-pub mod prometheus;
-pub mod receivers;
-pub mod register;
-pub mod rng;
 pub mod sampled;
-pub mod shim;
-pub mod terminal;
-pub mod wait;
-pub mod zookeeper;
+
+pub use support::{cluster, consul, job, process, receivers};

@@ -5,8 +5,8 @@ use proto::ids::JobKey;
 use proto::model::{Job, Resources, Spread};
 
 use crate::kernel::{Kernel, machine, service};
-use crate::rng::Rng;
 use crate::sampled::Sampled;
+use support::rng::Rng;
 
 /// What all machines of a fleet have: 8 cores and 32 GiB.
 pub const MACHINE: Resources = Resources { cpu_millis: 8000, memory_bytes: 32 << 30 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::ids::JobKey;
 use proto::model::Resources;
 
-use crate::rng::Rng;
+use support::rng::Rng;
 
 /// Machines that are all alike, and what is on them.
 #[derive(Debug)]

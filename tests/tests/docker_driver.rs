@@ -11,7 +11,7 @@ use client::driver::{AttemptId, BoxFuture, Container, Driver, Known, KnownState,
 use client::keeper::{self, Choice, Connector};
 use proto::ids::AllocId;
 use serde_json::{Value, json};
-use tests::engine::Engine;
+use support::docker::Engine;
 
 const IMAGE: &str = "conformance/box:1";
 
@@ -91,9 +91,9 @@ async fn forgotten_start(host: &Host, engine: &Engine) {
     let known = engine.call(&format!("GET /containers/{name}/json"), &Value::Null).expect("it is there");
     engine.forget_start(known["Id"].as_str().expect("a number"));
     engine.begin();
-    assert!(tests::process::is_alive(first.pid), "the engine has left it alone");
+    assert!(support::process::is_alive(first.pid), "the engine has left it alone");
     driver.start(spec(2)).await.expect("an answer").expect("it starts");
-    assert!(!tests::process::is_alive(first.pid), "two attempts run at once");
+    assert!(!support::process::is_alive(first.pid), "two attempts run at once");
     driver.stop(spec(2).id, libc::SIGKILL, Duration::ZERO).await.expect("an answer").expect("it runs");
 }
 

@@ -9,8 +9,8 @@ use client::gauge::Gauge;
 use proto::model::{Auth, ImageName};
 use proto::time::{Timestamp, now};
 use serde_json::{Value, json};
-use tests::disk::{Disk, with_own_mounts};
-use tests::engine::{Engine, PASSWORD, Registry, USER};
+use support::disk::{Disk, with_own_mounts};
+use support::docker::{Engine, PASSWORD, Registry, USER};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::Signal;
-use tests::command::{Answer, program};
-use tests::process::signal;
-use tests::wait::until;
+use support::command::{Answer, program};
+use support::process::signal;
+use support::wait::until;
 
 use crate::cluster::LONG;
 use crate::net::{Net, Space};

@@ -5,7 +5,7 @@ mod schedule;
 use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
-use crate::faults::clock::WallClock;
+use crate::inject::clock::WallClock;
 
 pub(crate) use schedule::{Fault, Round, Who, schedule};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::rng::Rng;
+use support::rng::Rng;
 
 /// Whom it happens to.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use nix::mount::{MntFlags, umount2};
-use tests::process::is_alive;
+use support::process::is_alive;
 
 use super::PREFIX;
 use super::space::{SPACES, Space};
@@ -68,8 +68,5 @@ fn a_name_says_whose_it_is() {
         assert_eq!(run_of(&name), Some(run.clone()));
     }
     assert_eq!(owner(&run), Some(17));
-    assert_eq!(
-        [run_of("minijob-field-x-1"), run_of("minijob-story-1-1"), run_of(PREFIX)],
-        [None, None, None]
-    );
+    assert_eq!([run_of("minijob-faults-x-1"), run_of("minijob-e2e-1-1"), run_of(PREFIX)], [None, None, None]);
 }

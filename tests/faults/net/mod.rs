@@ -17,7 +17,7 @@ pub(crate) use space::Space;
 use run::ip;
 
 /// What the names of namespaces and directories begin with; the number of the process that owns them follows.
-const PREFIX: &str = "minijob-field-";
+const PREFIX: &str = "minijob-faults-";
 
 /// A switch and the machines' namespaces, and the directory of all files. Dropping it leaves nothing.
 pub(crate) struct Net {
@@ -33,10 +33,7 @@ impl Net {
     /// When this user may not, or a program or a part of the kernel is missing; says which.
     pub(crate) fn make() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        assert!(
-            nix::unistd::geteuid().is_root(),
-            "only root can make machines of its own: run the tests as root, or leave these out with `--test story`"
-        );
+        assert!(nix::unistd::geteuid().is_root(), "creating network namespaces needs root");
         leftovers::sweep();
         let name = format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let dir = std::env::temp_dir().join(&name);

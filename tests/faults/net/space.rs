@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
-use tests::process::{is_alive, signal};
+use support::process::{is_alive, signal};
 
 use super::run::{ip, run};
 

@@ -2,7 +2,7 @@
 //! `power_loss`. Arguments: directory, back-end, seed, ops, and `early` for the planted bug of acknowledging too soon.
 
 #[allow(dead_code, missing_docs)]
-#[path = "../../support/recorder/script.rs"]
+#[path = "../../power_loss/recorder/script.rs"]
 mod script;
 
 use std::fs::File;

@@ -1,0 +1,4 @@
+//! Alerts and their delivery to real receivers.
+
+mod notifications;
+mod receivers;

@@ -1,0 +1,18 @@
+//! Servers and agents: membership, crashes, backups and configuration.
+
+mod agent_crash;
+mod agent_shutdown;
+mod ansible;
+mod authentication;
+mod config_file;
+mod disk_full;
+mod drain;
+mod fences;
+mod hostile_input;
+mod membership;
+mod node_lost;
+mod server_crash;
+mod settings;
+mod snapshot;
+mod stale_data_dir;
+mod three_servers;

@@ -1,0 +1,8 @@
+//! Service registration and templates, with real Consul, etcd, ZooKeeper, Prometheus and nginx.
+
+mod consul;
+mod consul_tls;
+mod key_value;
+mod prometheus;
+mod registrator;
+mod templates;

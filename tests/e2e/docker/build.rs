@@ -1,0 +1,60 @@
+use std::fs::write;
+
+use serde_json::json;
+use support::cluster::Cluster;
+use support::docker::{Engine, Registry};
+
+const IMAGE: &str = "story/box:1";
+
+/// `run --build` makes the images of a project here. Without a registry the job stays on this machine; with one any node fetches them. The same files restart nothing.
+#[test]
+fn what_a_project_builds_is_built_before_it_runs() {
+    let engine = Engine::start(&[]);
+    let _inside = engine.enter();
+    engine.image(IMAGE, &json!({}));
+    let socket = engine.socket().to_str().expect("plain characters");
+    let mut cluster = Cluster::start(0);
+    cluster.add_agent_with(&["--docker-socket", socket]);
+    cluster.wait_for_nodes(1);
+    let folder = cluster.dir().join("built");
+    std::fs::create_dir(&folder).expect("writable");
+    let put = |name: &str, text: &str| write(folder.join(name), text).expect("writable");
+    put("compose.yml", "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n");
+    put(
+        "Dockerfile",
+        &format!(
+            "FROM {IMAGE}\nARG WORD\nCOPY . /site/\nRUN echo $WORD > /word\nCMD cat /word /site/*; exec sleep 1000\n"
+        ),
+    );
+    put(".dockerignore", "Dockerfile\ncompose.yml\nsecret\n");
+    put("page", "first\n");
+    put("secret", "hidden\n");
+    let run = |flags: &[&str]| {
+        let args = [&["run", "--docker-socket", socket][..], flags, &["built/compose.yml"]].concat();
+        cluster.run(&args)
+    };
+    let version = || cluster.status("built").expect("it is there")["version"].clone();
+
+    let refused = run(&[]);
+    assert!(refused.code == 2 && refused.stderr.contains("minijob run --build"), "{refused:?}");
+    let built = run(&["--build"]);
+    assert!(built.code == 0 && built.stdout.contains("stays on n0"), "{built:?}");
+    assert_eq!(cluster.run(&["logs", "built"]).stdout, "one\nfirst\n");
+    assert_eq!(run(&["--build"]).code, 0);
+    assert_eq!(version(), 1, "the same files are the same job");
+    put("page", "second\n");
+    let registry = Registry::start(&engine, false);
+    let pushed = run(&["--build", "--push", registry.addr()]);
+    assert!(pushed.code == 0 && pushed.stdout.contains("built and pushed"), "{pushed:?}");
+    assert_eq!(version(), 2);
+    let image = cluster.run(&["export", "built"]).stdout;
+    assert!(image.contains(&format!("{}/built-web:", registry.addr())), "{image}");
+
+    put("Dockerfile", &format!("FROM {IMAGE}\nRUN echo no compiler >&2; exit 3\n"));
+    let broken = run(&["--build"]);
+    assert!(
+        broken.code == 1 && broken.stderr.contains("no compiler") && broken.stderr.contains("`web`"),
+        "{broken:?}"
+    );
+    assert_eq!(version(), 2, "nothing was submitted");
+}

@@ -1,0 +1,7 @@
+//! Collecting, keeping and following task output.
+
+mod follow;
+mod high_volume;
+mod order;
+mod retention;
+mod sinks;

@@ -1,0 +1,6 @@
+//! `minijob dev` and `minijob supervise`, which need no separate server.
+
+mod dev;
+mod monexec;
+mod quick_start;
+mod supervise;

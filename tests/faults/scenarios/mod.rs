@@ -1,0 +1,20 @@
+//! The promises about machines that fail, one file each.
+
+mod agent_cut_off;
+mod clock_jumps;
+mod disks;
+mod forms;
+mod frozen;
+mod guide;
+mod leader_dies;
+mod lost_disk;
+mod mass_loss;
+mod minority;
+mod new_servers;
+mod old_copy;
+mod random_faults;
+mod reboot;
+mod servers_leave;
+mod slow_network;
+mod systemd;
+mod upgrade;

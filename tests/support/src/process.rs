@@ -1,0 +1,72 @@
+//! Processes of this machine, as `/proc` shows them.
+
+use std::path::Path;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// Returns whether a process is there and not a zombie.
+#[must_use]
+pub fn is_alive(pid: u32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let state = stat.rsplit(") ").next().and_then(|rest| rest.chars().next());
+    state.is_some_and(|state| state != 'Z' && state != 'X')
+}
+
+/// Sends a signal; a process that is gone is no error.
+pub fn signal(pid: u32, signal: Signal) {
+    kill(Pid::from_raw(pid as i32), signal).ok();
+}
+
+/// Returns every process whose command line or environment holds a path, such as that of a data directory, or that works below it.
+#[must_use]
+pub fn mentioning(text: &Path) -> Vec<u32> {
+    let needle = text.to_string_lossy().into_owned().into_bytes();
+    let holds = |file: String| {
+        let bytes = std::fs::read(file).unwrap_or_default();
+        bytes.windows(needle.len()).any(|window| window == needle)
+    };
+    // nginx, for one, writes its title over its environment.
+    let works_in =
+        |pid: u32| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|dir| dir.starts_with(text));
+    let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = pids.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
+    let me = std::process::id();
+    pids.filter(|pid| *pid != me && is_alive(*pid))
+        .filter(|pid| {
+            holds(format!("/proc/{pid}/cmdline")) || holds(format!("/proc/{pid}/environ")) || works_in(*pid)
+        })
+        .collect()
+}
+
+/// Kills everything that mentions a text, until nothing does.
+pub fn sweep(text: &Path) {
+    for _ in 0..200 {
+        let left = mentioning(text);
+        if left.is_empty() {
+            return;
+        }
+        for pid in left {
+            signal(pid, Signal::SIGKILL);
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+}
+
+/// Returns the resident memory of a process in bytes; none when it is gone.
+#[must_use]
+pub fn resident(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
+}
+
+/// Fails the test unless it runs as root.
+///
+/// # Panics
+/// When the user is not root.
+#[track_caller]
+pub fn require_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+}

@@ -1,0 +1,108 @@
+//! A real Alertmanager for tests: Debian's, which `tests/run` installs. Nothing of it outlives its test.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::webhook::Webhook;
+use crate::daemon::Daemon;
+use crate::docker::http;
+use crate::wait::{SOON, until};
+
+/// See the module. Dropped, it ends.
+pub struct Alertmanager {
+    _dir: tempfile::TempDir,
+    addr: String,
+    daemon: Option<Daemon>,
+}
+
+impl Alertmanager {
+    /// Starts one on a free port and waits until it answers. It tells a webhook of each alert by itself, at once, and when it is over.
+    ///
+    /// # Panics
+    /// When there is none, or it does not answer.
+    #[must_use]
+    pub fn start(webhook: &Webhook) -> Self {
+        let dir = tempfile::Builder::new().prefix("minijob-alertmanager-").tempdir().expect("a directory");
+        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let addr = free.local_addr().expect("it is bound").to_string();
+        drop(free);
+        let file = dir.path().join("alertmanager.yml");
+        // What is JSON is YAML. `...` stands for all labels, and none of the times may be zero but the first.
+        let config = json!({
+            "route": {"receiver": "test", "group_by": ["..."], "group_wait": "0s", "group_interval": "100ms", "repeat_interval": "1h"},
+            "receivers": [{"name": "test", "webhook_configs": [{"url": webhook.url("/alertmanager"), "send_resolved": true}]}],
+        });
+        std::fs::write(&file, config.to_string()).expect("ours");
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "prometheus-alertmanager", "--log.level=warn"]);
+        command.args(["--cluster.listen-address=", &format!("--web.listen-address={addr}")]);
+        command.arg(format!("--config.file={}", file.display()));
+        command.arg(format!("--storage.path={}", dir.path().join("data").display()));
+        let manager = Self { _dir: dir, addr, daemon: Some(Daemon::spawn(command)) };
+        until(SOON, "Alertmanager answers", || {
+            let said = || manager.daemon.as_ref().map(Daemon::said).unwrap_or_default();
+            manager.get("/api/v2/alerts").map_err(|error| format!("{error}; {}", said()))
+        });
+        manager
+    }
+
+    /// Returns where it listens, as `http://host:port`.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://{}", self.addr)
+    }
+
+    /// Returns the alerts that it has, as `GET /api/v2/alerts` does. It keeps quiet about those that are over: the webhook is told of them.
+    ///
+    /// # Panics
+    /// When it does not answer.
+    #[must_use]
+    pub fn alerts(&self) -> Value {
+        self.get("/api/v2/alerts").expect("it answers")
+    }
+
+    fn get(&self, path: &str) -> Result<Value, String> {
+        let stream = TcpStream::connect(&self.addr).map_err(|error| error.to_string())?;
+        let answer = http::call(stream, &format!("GET {path}"), &[], b"")?;
+        serde_json::from_slice(&answer).map_err(|error| error.to_string())
+    }
+}
+
+impl Drop for Alertmanager {
+    fn drop(&mut self) {
+        if let Some(daemon) = self.daemon.take() {
+            daemon.kill(Signal::SIGKILL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_webhook_is_told_of_both_ends() {
+        let webhook = Webhook::start();
+        let manager = Alertmanager::start(&webhook);
+        let post = |alert: Value| {
+            let stream = TcpStream::connect(&manager.addr).expect("it listens");
+            let lines = ["Content-Type: application/json"];
+            http::call(stream, "POST /api/v2/alerts", &lines, json!([alert]).to_string().as_bytes())
+                .expect("taken");
+        };
+        let labels = json!({"alertname": "down", "job": "web"});
+        post(json!({"labels": labels}));
+        let told = |status: &str| {
+            let status = format!("\"status\":\"{status}\"");
+            webhook.wait_for(&status, |got| String::from_utf8_lossy(&got.body).contains(&status));
+        };
+        told("firing");
+        assert_eq!(manager.alerts()[0]["labels"], labels);
+        post(json!({"labels": labels, "startsAt": "2020-01-01T00:00:00Z", "endsAt": "2020-01-01T00:00:01Z"}));
+        told("resolved");
+        assert_eq!(manager.alerts(), json!([]));
+    }
+}
