@@ -228,14 +228,14 @@ impl Service for Wanting {
                             previous_incarnation: 0,
                             heartbeat_ms: 100,
                             node_timeout_ms: 4000,
-                            beat_key: bytes::Bytes::new(),
                         };
                         vec![Kind::Registered(registered), Kind::Complete(set.clone())]
                     }
                     Some(Up::Heartbeat(beat)) => {
                         vec![Kind::HeartbeatAck(v1::HeartbeatAck {
                             boottime_ms: beat.boottime_ms,
-                            ..Default::default()
+                            heartbeat_ms: 100,
+                            node_timeout_ms: 4000,
                         })]
                     }
                     Some(Up::Status(batch)) => vec![Kind::StatusAck(v1::StatusAck { batch: batch.batch })],

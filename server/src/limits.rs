@@ -303,9 +303,6 @@ pub const STRANGER_ENDS_WITHIN: Duration = Duration::from_secs(1);
 pub const STRANGERS_MAX: usize = 1_000;
 /// Connections that the kernel keeps until there is a place: as many as there are places.
 pub const CONNECTIONS_QUEUED: i32 = 1_000;
-/// Heartbeats in datagrams that wait, as the kernel counts them, with 768 bytes each: those of 10,000 agents while the server stands still
-/// for half a second.
-pub const BEATS_QUEUED_BYTES: usize = 4 << 20;
 /// Bytes buffered of one HTTP/1 connection; the head of a request must fit.
 pub const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 /// Bytes of the head of a request over HTTP/2.

@@ -1,14 +1,13 @@
 //! Every decision of the agent, and nothing else: no clock, no I/O, no tasks, no randomness.
 //!
 //! Reading order: `spec` is what an allocation runs; `assignments` what to do about what servers want; `restart` and
-//! `task_machine` what happens to one task; `course` and `lifecycle` whose turn it is; `fence` until when; `beats` which way servers hear that this node lives; `alloc_status` what that makes of the
+//! `task_machine` what happens to one task; `course` and `lifecycle` whose turn it is; `fence` until when; `alloc_status` what that makes of the
 //! allocation, `registry` what others find of it in Consul, `adoption` what they find there of containers that others started; `retention` is what is kept of it afterwards, `images` of what containers were made of;
 //! `units` is how units of systemd are; `take_over` is what becomes of containers that were there before.
 
 pub mod adoption;
 pub mod alloc_status;
 pub mod assignments;
-pub mod beats;
 pub mod checks;
 pub mod course;
 pub mod fence;

@@ -145,7 +145,7 @@ async fn secured(membership: &Membership, endpoint: Endpoint, addr: &str) -> Res
 }
 
 /// Returns what of an address a connection needs.
-pub(super) fn host_and_port(server: &str) -> &str {
+fn host_and_port(server: &str) -> &str {
     let rest = server.split_once("://").map_or(server, |(_, rest)| rest);
     rest.trim_end_matches('/')
 }

@@ -1,7 +1,7 @@
 //! The agent's one connection to the servers.
 //!
 //! Reading order: `route` is whom to dial next, and `search` does so until one leads;
-//! `uplink` what goes up, heartbeats first; `heart` is what sends those; `dial` opens connections; `follow`
+//! `uplink` what goes up, heartbeats first; `heartbeat` sends those; `dial` opens connections; `follow`
 //! does what servers want; `report` tells them what is, `stale` what waits for a restart and `neighbours` what runs beside their work; `logs` reads output for them on a connection of its own; `reach` is how they
 //! reach running tasks: `ask` answers small questions, `exec` runs commands; `connection` is one session, and the loop that always
 //! wants one; `over` is why one has ended.
@@ -11,7 +11,7 @@ pub mod connection;
 pub mod dial;
 mod exec;
 mod follow;
-mod heart;
+mod heartbeat;
 mod logs;
 mod neighbours;
 mod over;

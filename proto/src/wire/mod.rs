@@ -3,7 +3,6 @@
 //! Decoding never trusts: what a model type cannot hold is a [`BadMessage`] that names the field.
 
 pub mod agent;
-pub mod beat;
 mod container;
 mod dependency;
 pub mod job;

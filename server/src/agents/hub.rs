@@ -1,7 +1,6 @@
 //! Who is connected: one session per node, the newest.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::asks::{self, Asks, Question};
-use super::beats::Beats;
 use super::dials::{Dial, Dials};
 use super::exec::{ExecSpec, ExecWires, Joint};
 use super::leases::LeaseBook;
@@ -40,7 +38,6 @@ pub struct Hub {
 struct Shared {
     cluster: Cluster,
     leases: LeaseBook,
-    beats: Beats,
     turns: Turns,
     neighbours: Neighbours,
     seats: Mutex<HashMap<NodeId, Seat>>,
@@ -71,7 +68,6 @@ impl Hub {
         let shared = Shared {
             cluster,
             leases,
-            beats: Beats::default(),
             turns: Turns::default(),
             neighbours: Neighbours::default(),
             seats: Mutex::default(),
@@ -82,11 +78,6 @@ impl Hub {
             closing: CancellationToken::new(),
         };
         Self { shared: Arc::new(shared) }
-    }
-
-    /// Does all that sessions need, until it is dropped: see [`Hub::run`], and takes their heartbeats from this port's number.
-    pub async fn run_at(self, port: SocketAddr) {
-        tokio::join!(self.clone().run(), self.hear_beats(port));
     }
 
     /// Wakes the sessions of nodes whose agent must be told something, until it is dropped.
@@ -234,7 +225,6 @@ impl Hub {
             seats.remove(&node);
         }
         drop(seats);
-        self.shared.beats.forget(node, generation);
         self.shared.turns.forget(node, generation);
         self.shared.neighbours.forget(node, generation);
         self.shared.asks.abandon(node, generation);
@@ -258,10 +248,6 @@ impl Hub {
     #[must_use]
     pub fn neighbours(&self) -> &Neighbours {
         &self.shared.neighbours
-    }
-
-    pub(super) fn beats(&self) -> &Beats {
-        &self.shared.beats
     }
 
     pub(super) fn asks(&self) -> &Asks {

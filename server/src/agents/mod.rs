@@ -2,10 +2,6 @@
 
 /// What is asked of an agent and answered on its control stream.
 mod asks;
-/// Heartbeats beside the stream.
-mod beats;
-/// Many datagrams with one call.
-mod datagrams;
 /// Connections that agents dial on request.
 mod dials;
 /// Commands beside tasks.

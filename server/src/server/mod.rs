@@ -170,7 +170,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     tasks.spawn(stop.clone().run_until_cancelled_owned(tell_that_nobody_leads(alerts.clone())));
     let duties = Duties { cluster: cluster.clone(), leases, turns, neighbours, overrides, snapshots, alerts };
     tasks.spawn(leader::run(duties, cluster.leadership(), stop.clone()));
-    keep_company((&tasks, &stop), &cluster, (&hub, addr), &forming, enrolment.clone());
+    keep_company((&tasks, &stop), &cluster, &hub, &forming, enrolment.clone());
     let services = services(&hub, &forming, enrolment.as_ref(), &cluster);
     let context = api::Context {
         cluster: cluster.clone(),
@@ -198,11 +198,11 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
 fn keep_company(
     (tasks, stop): (&TaskTracker, &CancellationToken),
     cluster: &Cluster,
-    (hub, addr): (&Hub, SocketAddr),
+    hub: &Hub,
     forming: &Forming,
     enrolment: Option<Enrolment>,
 ) {
-    tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run_at(addr)));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(forming.clone().run()));
     if let Some(enrolment) = enrolment {
         tasks.spawn(stop.clone().run_until_cancelled_owned(enrolment.run(cluster.clone())));

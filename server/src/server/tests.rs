@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use proto::ids::{JobKey, NodeId, RequestId, Revision, random_request_id};
 use proto::model::{AllocState, Liveness};
-use proto::wire::beat::{BEAT_BYTES, BeatKey};
 use proto::wire::v1::{self, agent_message, server_message};
-
-use tokio::net::UdpSocket;
 
 use super::*;
 use crate::agents::LogsSpec;
@@ -144,42 +141,6 @@ async fn an_agent_asks_for_turns_of_its_own_allocations_alone() {
     let waiting = waiting.expect("it is heard").expect("the server lives").clone();
     let said: Vec<_> = waiting.values().map(|(_, stale)| stale.clone()).collect();
     assert_eq!(said, [[own[0].id].into()]);
-    served.server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn heartbeats_in_datagrams_keep_a_node_and_one_that_comes_again_does_not() {
-    let served = Served::start().await;
-    let mut agent = served.agent(1).await;
-    agent.fall_silent();
-    let (node, key) = (agent.identity.id, BeatKey::new(&agent.registered.beat_key).expect("it takes them"));
-    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    socket.connect(served.server.addr()).await.unwrap();
-    let mut datagram = [0; 64];
-    let mut last = [0; BEAT_BYTES];
-    let begun = tokio::time::Instant::now();
-    while begun.elapsed() < 2 * NODE_TIMEOUT {
-        let sent = proto::time::boottime().0;
-        last = key.beat(node, sent);
-        socket.send(&last).await.unwrap();
-        let answered = tokio::time::timeout(PATIENCE, socket.recv(&mut datagram)).await;
-        let length = answered.expect("it is answered in time").unwrap();
-        let answer = key.read_answer(&datagram[..length]).expect("signed");
-        assert_eq!((answer.boottime_ms, answer.heartbeat_ms), (sent, 100));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let liveness = |state: &State| state.nodes.get(&node).map(|node| node.liveness);
-    assert_eq!(liveness(&served.state()), Some(Liveness::Up), "by datagrams alone");
-    let again = tokio::spawn(async move {
-        loop {
-            socket.send(&last).await.unwrap();
-            let answered = tokio::time::timeout(Duration::from_millis(50), socket.recv(&mut datagram)).await;
-            assert!(answered.is_err(), "one that came already was answered");
-        }
-    });
-    served.until("the node is lost", |state| liveness(state) == Some(Liveness::Down)).await;
-    assert!(!again.is_finished());
-    again.abort();
     served.server.stop().await;
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use proto::ids::Incarnation;
 use proto::model::NodeIdentity;
 use proto::time::BootTime;
-use proto::wire::beat::BeatKey;
 use proto::wire::v1::server_message::Kind as Down;
 use proto::wire::v1::{self, ServerMessage, agent_message::Kind as Up};
 use proto::wire::{WIRE_VERSION, agent};
@@ -17,9 +16,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::dial::{Way, host_and_port};
+use super::dial::Way;
 use super::follow::News;
-use super::heart::{Heart, Pulse, Target};
+use super::heartbeat::{self, Schedule};
 use super::over::Over;
 use super::reach::Reach;
 use super::route::Route;
@@ -31,7 +30,6 @@ use crate::allocs::outbox::Outbox;
 use crate::allocs::stale::Stale;
 use crate::clock::Clock;
 use crate::core::assignments::{self, position_from_wire, position_to_wire};
-use crate::core::beats::STREAM_TURN;
 use crate::limits::{FOLLOW_QUEUE, LOG_STREAMS_MAX, REGISTER_PATIENCE};
 use crate::neighbours::Neighbours;
 
@@ -129,7 +127,7 @@ async fn one_session(
     let told = identity.borrow_and_update().clone();
     let mut leftovers = needs.manager.leftovers();
     let known = leftovers.borrow_and_update().clone();
-    let session = match register(needs, server, greeted, told).await {
+    let session = match register(needs, greeted, told).await {
         Ok(session) => session,
         Err(over) => return over,
     };
@@ -149,8 +147,6 @@ struct Session {
     uplink: Uplink,
     down: Streaming<ServerMessage>,
     pace: Pace,
-    /// Where heartbeats may go beside the stream.
-    target: Option<Target>,
 }
 
 /// How fast servers and agents miss each other; a setting of the cluster, which may change while a session lasts.
@@ -168,33 +164,6 @@ impl Pace {
         // Who leads next waits one timeout for this node: it must have given up the last one, paused and asked around by then.
         let patience = Duration::from_millis(node_timeout_ms) * 3 / 4;
         Self { heartbeat, patience: patience.max(heartbeat * 3) }
-    }
-
-    /// Takes over what an answer to a heartbeat says; an older server says nothing.
-    fn heed(&mut self, ack: &v1::HeartbeatAck) {
-        if ack.heartbeat_ms > 0 {
-            *self = Self::of(ack.heartbeat_ms, ack.node_timeout_ms);
-        }
-    }
-}
-
-/// When the server was heard last.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    on_stream: Instant,
-    at_all: Instant,
-}
-
-impl Heard {
-    fn on_stream() -> Self {
-        let now = Instant::now();
-        Self { on_stream: now, at_all: now }
-    }
-
-    /// Returns when it counts as gone: it says nothing, or nothing on the stream, by which orders come, though that had its turn.
-    fn gone_at(&self, pace: Pace) -> Instant {
-        let turn = pace.heartbeat * STREAM_TURN;
-        (self.at_all + pace.patience).min(self.on_stream + turn + pace.patience)
     }
 }
 
@@ -224,12 +193,7 @@ async fn knock(way: &Way, server: String) -> Result<Greeted, Over> {
     }
 }
 
-async fn register(
-    needs: &Needs,
-    server: &str,
-    greeted: Greeted,
-    identity: NodeIdentity,
-) -> Result<Session, Over> {
+async fn register(needs: &Needs, greeted: Greeted, identity: NodeIdentity) -> Result<Session, Over> {
     let Greeted { uplink, mut down, seen } = greeted;
     let refused = |status: tonic::Status| Over::at_opening(&status, &needs.way);
     // Looked up only now: what has begun before the greeting is named, see `Hello`.
@@ -252,12 +216,7 @@ async fn register(
                 Some(registered.previous_incarnation).filter(|number| *number != 0).map(Incarnation);
             needs.manager.greet(theirs, previous).await.map_err(|_| Over::Stopped)??;
             let pace = Pace::of(registered.heartbeat_ms, registered.node_timeout_ms);
-            let target = BeatKey::new(&registered.beat_key).map(|key| Target {
-                server: host_and_port(server).to_owned(),
-                node: identity.id,
-                key,
-            });
-            Ok(Session { uplink, down, pace, target })
+            Ok(Session { uplink, down, pace })
         }
         Some(Down::Redirect(redirect)) => Err(Over::Redirect(redirect.leader)),
         _ => Err(Over::Protocol("the answer to a registration is neither a registration nor a redirect")),
@@ -271,32 +230,26 @@ impl Session {
         let log_slots = Arc::new(Semaphore::new(LOG_STREAMS_MAX));
         let mut beside = JoinSet::new();
         let mut fence = needs.manager.fence();
-        let (pulse, beats) = watch::channel(Pulse::of(self.pace.heartbeat, *fence.borrow_and_update()));
-        let (heart, mut answered) = self.heart(needs.clock, beats);
-        beside.spawn(heart.beat());
+        let schedule = watch::Sender::new(Schedule::new(self.pace.heartbeat, *fence.borrow_and_update()));
+        beside.spawn(heartbeat::run(self.uplink.clone(), needs.clock, schedule.subscribe()));
         beside.spawn(follow::run(needs.manager.clone(), self.uplink.clone(), messages));
         beside.spawn(neighbours::run(needs.neighbours.watch(), self.uplink.clone()));
         beside.spawn(stale::run(needs.stale.watch(), self.uplink.clone()));
         beside.spawn(report::run(needs.outbox.clone(), self.uplink.clone(), needs.clock));
-        let mut heard = Heard::on_stream();
+        let mut last_message = Instant::now();
         loop {
             while beside.try_join_next().is_some() {}
             let message = tokio::select! {
-                message = tokio::time::timeout_at(heard.gone_at(self.pace), self.down.message()) => message,
-                Some(ack) = answered.recv() => {
-                    heard.at_all = Instant::now();
-                    self.heed(&ack, &pulse, *fence.borrow());
-                    continue;
-                }
+                message = tokio::time::timeout_at(last_message + self.pace.patience, self.down.message()) => message,
                 // Without its owner nothing changes any more.
                 Ok(()) = fence.changed() => {
-                    pulse.send_replace(Pulse::of(self.pace.heartbeat, *fence.borrow_and_update()));
+                    schedule.send_replace(Schedule::new(self.pace.heartbeat, *fence.borrow_and_update()));
                     continue;
                 }
             };
             let message =
                 message.map_err(|_| Over::Silent(self.pace.patience))?.map_err(|status| Over::of(&status))?;
-            heard = Heard::on_stream();
+            last_message = Instant::now();
             let Some(message) = message else { return Ok(()) };
             let unreadable = |_| Over::Protocol("a set without a position");
             match message.kind {
@@ -332,29 +285,15 @@ impl Session {
                 }
                 Some(Down::Ask(ask)) => ask::serve(&needs.reach, &self.uplink, ask),
                 Some(Down::Redirect(redirect)) => return Err(Over::Redirect(redirect.leader)),
-                // A newer server may say what this agent does not know.
-                Some(Down::HeartbeatAck(ack)) => self.heed(&ack, &pulse, *fence.borrow()),
+                Some(Down::HeartbeatAck(ack)) => {
+                    self.pace = Pace::of(ack.heartbeat_ms, ack.node_timeout_ms);
+                    let new = Schedule::new(self.pace.heartbeat, *fence.borrow());
+                    schedule.send_if_modified(|old| std::mem::replace(old, new) != new);
+                }
+                // `None` is a message kind that a newer server has added.
                 Some(Down::Registered(_) | Down::Hello(_)) | None => {}
             }
         }
-    }
-
-    /// Returns what beats for this session, and the answers to its datagrams: the newest says all.
-    fn heart(
-        &mut self,
-        clock: Clock,
-        pulse: watch::Receiver<Pulse>,
-    ) -> (Heart, mpsc::Receiver<v1::HeartbeatAck>) {
-        let (answers, answered) = mpsc::channel(1);
-        let (uplink, target) = (self.uplink.clone(), self.target.take());
-        (Heart { uplink, clock, pulse, target, answers }, answered)
-    }
-
-    /// Takes over what an answer to a heartbeat says.
-    fn heed(&mut self, ack: &v1::HeartbeatAck, pulse: &watch::Sender<Pulse>, shortest: Option<Duration>) {
-        self.pace.heed(ack);
-        let now = Pulse::of(self.pace.heartbeat, shortest);
-        pulse.send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 }
 

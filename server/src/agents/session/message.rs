@@ -1,6 +1,5 @@
 //! Messages to an agent; every set carries the place in the state's history that it was made from.
 
-use bytes::Bytes;
 use prost::Message as _;
 use proto::ids::{Incarnation, Revision};
 use proto::time::millis;
@@ -21,15 +20,13 @@ pub fn position(state: &State) -> v1::Position {
 }
 
 /// Answers a registration of an agent that knows a life of the cluster, or none: if that one is over, it hears that this one goes on from it.
-/// `beat_key` is for its heartbeats in datagrams.
-pub(super) fn registered(state: &State, known: Option<Incarnation>, beat_key: Bytes) -> Kind {
+pub(super) fn registered(state: &State, known: Option<Incarnation>) -> Kind {
     let previous = known.filter(|known| state.descends_from(*known)).or(state.previous_incarnation);
     Kind::Registered(v1::Registered {
         position: Some(position(state)),
         previous_incarnation: previous.map_or(0, |id| id.0),
         heartbeat_ms: millis(state.settings.heartbeat),
         node_timeout_ms: millis(state.settings.node_timeout),
-        beat_key,
     })
 }
 

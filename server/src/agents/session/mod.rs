@@ -223,7 +223,17 @@ impl Session {
 
     /// Makes sure that the state still knows this session.
     fn check(&self, state: &State) -> Result<(), End> {
-        is_known(state, self.reign, self.node, self.generation)
+        if state.reign.map(|record| record.reign) != Some(self.reign) {
+            return Err(End::NotLeading);
+        }
+        match state.nodes.get(&self.node).filter(|node| node.generation == self.generation) {
+            Some(node) if node.liveness == Liveness::Up => Ok(()),
+            Some(_) => Err(conflict(
+                "this node did not answer in time and is taken for lost: it must register again",
+            )
+            .into()),
+            None => Err(superseded().into()),
+        }
     }
 
     fn send(&self, kind: server_message::Kind) -> Result<(), End> {
@@ -232,21 +242,6 @@ impl Session {
             tracing::warn!(node = %self.node, "the agent does not read what it is sent and is disconnected");
             End::Gone
         })
-    }
-}
-
-/// Makes sure that the state knows a node's session as its present one, under the reign in which it began.
-pub(super) fn is_known(state: &State, reign: Reign, node: NodeId, generation: Generation) -> Result<(), End> {
-    if state.reign.map(|record| record.reign) != Some(reign) {
-        return Err(End::NotLeading);
-    }
-    match state.nodes.get(&node) {
-        Some(node) if node.generation == generation && node.liveness == Liveness::Up => Ok(()),
-        Some(node) if node.generation == generation => {
-            Err(conflict("this node did not answer in time and is taken for lost: it must register again")
-                .into())
-        }
-        _ => Err(superseded().into()),
     }
 }
 

@@ -81,8 +81,7 @@ pub(super) async fn open(
         checked: Revision(0),
         fences: Confirming::default(),
     };
-    let beat_key = hub.beats().admit(node, generation, reign);
-    session.send(message::registered(&state, known, beat_key))?;
+    session.send(message::registered(&state, known))?;
     session.tell_everything()?;
     hub.open_way(node, generation, out.clone());
     Ok(session)

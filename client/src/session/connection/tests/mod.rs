@@ -142,47 +142,8 @@ async fn an_agent_beats_as_the_last_answer_to_a_heartbeat_says() {
     let silence =
         async { while tokio::time::timeout(Duration::from_millis(500), peer.up.message()).await.is_ok() {} };
     within(silence, "it stops beating every 50 ms").await;
-    // An older server says nothing of it.
-    peer.say(ack(0)).await;
     peer.say(ack(50)).await;
     for _ in 0..3 {
-        assert!(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)));
-    }
-}
-
-#[tokio::test]
-async fn heartbeats_go_in_datagrams_as_long_as_those_are_answered() {
-    let mut server = Server::new().await;
-    let socket = tokio::net::UdpSocket::bind(server.address).await.expect("the port is free for UDP too");
-    let dir = tempfile::tempdir().expect("a scratch folder");
-    let agent = agent(&dir, &Mock::default(), &[&server]).await;
-    let (mut peer, _) = server.session().await;
-    let secret = [7; 32];
-    peer.say(Down::Registered(v1::Registered {
-        position: at(CLUSTER, 1, 10),
-        previous_incarnation: 0,
-        heartbeat_ms: 100,
-        node_timeout_ms: 30_000,
-        beat_key: bytes::Bytes::copy_from_slice(&secret),
-    }))
-    .await;
-    let key = BeatKey::new(&secret).expect("it is as long as keys are");
-    let (mut by_stream, mut datagram) = (0, [0; 64]);
-    for _ in 0..20 {
-        let (length, from) = loop {
-            tokio::select! {
-                received = socket.recv_from(&mut datagram) => break received.expect("it comes"),
-                _ = peer.next("a heartbeat") => by_stream += 1,
-            }
-        };
-        let boottime_ms = key.read_beat(&datagram[..length]).expect("signed");
-        assert_eq!(proto::wire::beat::says_to_be(&datagram[..length]), Some(agent.identity().id));
-        let answer = v1::HeartbeatAck { boottime_ms, heartbeat_ms: 100, node_timeout_ms: 30_000 };
-        socket.send_to(&key.answer(&answer), from).await.expect("it goes");
-    }
-    assert!((1..=10).contains(&by_stream), "{by_stream} of about 22");
-    // From here on nobody answers: the stream is asked at once.
-    for _ in 0..5 {
         assert!(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)));
     }
 }

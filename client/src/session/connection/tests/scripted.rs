@@ -125,7 +125,6 @@ impl Peer {
             previous_incarnation,
             heartbeat_ms: 50,
             node_timeout_ms: 30_000,
-            beat_key: bytes::Bytes::new(),
         }))
         .await;
     }

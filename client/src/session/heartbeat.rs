@@ -1,0 +1,84 @@
+//! Sends heartbeats on the session stream.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::uplink::Uplink;
+use crate::clock::Clock;
+use crate::core::fence;
+
+/// How often heartbeats are sent, and whether they renew fences.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Schedule {
+    interval: Duration,
+    fenced: bool,
+}
+
+impl Schedule {
+    /// Uses the servers' `interval`, or a shorter one if the shortest fence on this node requires it.
+    pub(super) fn new(interval: Duration, shortest_fence: Option<Duration>) -> Self {
+        Self { interval: fence::pace(interval, shortest_fence), fenced: shortest_fence.is_some() }
+    }
+}
+
+/// Sends heartbeats until the session ends. The first one, and the first after a change of the schedule, are sent
+/// immediately.
+pub(super) async fn run(uplink: Uplink, clock: Clock, mut schedule: watch::Receiver<Schedule>) {
+    loop {
+        let Schedule { interval, fenced } = *schedule.borrow_and_update();
+        let next = Instant::now() + interval;
+        if uplink.beat(clock.boot(), fenced).is_err() {
+            return;
+        }
+        tokio::select! {
+            () = sleep_until(next) => {}
+            Ok(()) = schedule.changed() => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use proto::wire::v1::agent_message::Kind;
+
+    use super::super::uplink::uplink;
+    use super::*;
+
+    fn clock() -> Clock {
+        Clock::Runtime { start: Instant::now() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_overtakes_whatever_waits() {
+        let (up, stream) = uplink();
+        for _ in 0..crate::limits::UPLINK_QUEUE {
+            up.need_complete().await.expect("there is room");
+        }
+        let (_pace, schedule) = watch::channel(Schedule::new(Duration::from_secs(1), None));
+        let beating = tokio::spawn(run(up, clock(), schedule));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let mut stream = std::pin::pin!(stream);
+        let first = stream.next().await.and_then(|message| message.kind);
+        assert!(matches!(first, Some(Kind::Heartbeat(_))), "{first:?}");
+        beating.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_changed_interval_holds_from_a_heartbeat_at_once() {
+        let (up, stream) = uplink();
+        let (pace, schedule) = watch::channel(Schedule::new(Duration::from_secs(60), None));
+        let beating = tokio::spawn(run(up, clock(), schedule));
+        let mut stream = std::pin::pin!(stream);
+        stream.next().await.expect("the first");
+        let changed = Instant::now();
+        pace.send_replace(Schedule::new(Duration::from_millis(300), None));
+        for elapsed in [0, 300, 600] {
+            stream.next().await.expect("the next");
+            assert_eq!(changed.elapsed().as_millis(), elapsed);
+        }
+        beating.abort();
+    }
+}
