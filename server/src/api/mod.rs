@@ -6,8 +6,6 @@ mod access;
 mod exec;
 /// Requests that only the leader answers.
 mod forward;
-/// Answers that leave together.
-mod gathering;
 /// The control service.
 mod grpc;
 /// The JSON endpoints.

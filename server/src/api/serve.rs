@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::response::Response;
+use axum::routing::future::RouteFuture;
 use bytes::Bytes;
 use http::Request;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -23,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpConnectInfo;
 use tower::Service;
 
-use super::gathering::{Answering, Gathering, UnderWay};
 use crate::limits;
 
 /// The pause after an accept that failed for want of descriptors: others must end first.
@@ -165,9 +165,8 @@ impl Accepted {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let Self { peer, gate, router, stop } = self;
-        let under_way = UnderWay::default();
-        let stream = TokioIo::new(Gathering::new(stream, under_way.clone()));
-        let service = OfConnection { router, gate: gate.clone(), info, known, under_way };
+        let stream = TokioIo::new(stream);
+        let service = OfConnection { router, gate: gate.clone(), info, known };
         let builder = builder();
         let mut serving = pin!(builder.serve_connection(stream, TowerToHyperService::new(service)));
         let grace = tokio::select! {
@@ -194,7 +193,6 @@ struct OfConnection {
     gate: Arc<Gate>,
     info: TcpConnectInfo,
     known: Option<Peer>,
-    under_way: UnderWay,
 }
 
 impl<B> Service<Request<B>> for OfConnection
@@ -204,7 +202,7 @@ where
 {
     type Response = Response;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = RouteFuture<Infallible>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Service::<Request<Body>>::poll_ready(&mut self.router, context)
@@ -217,7 +215,7 @@ where
         if let Some(known) = &self.known {
             request.extensions_mut().insert(known.clone());
         }
-        self.under_way.until(self.router.call(request))
+        self.router.call(request)
     }
 }
 
