@@ -44,9 +44,9 @@ pub fn write(addr: &str, token: &str) -> io::Result<Left> {
 
 /// Returns what must be removed should this process be killed: its note, if by then it is still the one there.
 #[must_use]
-pub fn removal() -> Option<client::keeper::Removal> {
+pub fn removal() -> Option<executor::Removal> {
     let pid = std::process::id();
-    Some(client::keeper::Removal { path: place()?, if_it_holds: Some(format!("\"pid\":{pid},")) })
+    Some(executor::Removal { path: place()?, if_it_holds: Some(format!("\"pid\":{pid},")) })
 }
 
 /// A note that was left; dropping it takes it away, unless a newer one has replaced it.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use client::driver::docker::DEFAULT_SOCKET;
+use client::drivers::docker::DEFAULT_SOCKET;
 
 use crate::config::engine_socket;
 

@@ -1,10 +1,10 @@
-//! Plays the agent's first lines for tests: ensures a keeper, says so on standard output, and stays until it is killed or
-//! its standard input ends. Usage: `keeper_host DATA_DIR [auto|v2|v1|off] [END_WITH_AGENT_MS]`.
+//! Plays the agent's first lines for tests: ensures an executor, says so on standard output, and stays until it is killed or
+//! its standard input ends. Usage: `executor_host DATA_DIR [auto|v2|v1|off] [END_WITH_AGENT_MS]`.
 
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use client::keeper::{self, Choice, Config};
+use executor::{Choice, Config};
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
@@ -17,8 +17,8 @@ fn main() {
         Some(other) => panic!("{other} is no choice of control groups"),
     };
     let end_with_agent = arguments.next().map(|ms| Duration::from_millis(ms.parse().expect("milliseconds")));
-    let line = match keeper::ensure(&Config { end_with_agent, cgroups, ..Config::new(data_dir) }) {
-        Ok(keeper) => format!("ok {} {} {}", keeper.keeper_pid, keeper.guard_pid, keeper.found),
+    let line = match executor::ensure(&Config { end_with_agent, cgroups, ..Config::new(data_dir) }) {
+        Ok(executor) => format!("ok {} {} {}", executor.executor_pid, executor.reaper_pid, executor.found),
         Err(error) => format!("error {error}"),
     };
     let mut out = std::io::stdout();

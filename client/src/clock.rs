@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use proto::time::{BootTime, Timestamp};
-use tokio::time::Instant;
 
 /// Longest single sleep. The runtime's timers do not count suspend, time since boot does: after a suspend a delay that
 /// has passed meanwhile is noticed this late at most.
@@ -15,9 +14,10 @@ pub enum Clock {
     /// The machine's clocks.
     Machine,
     /// The runtime's, as if the machine had booted an hour before `start`: for tests with paused time.
+    #[cfg(test)]
     Runtime {
         /// When it was made.
-        start: Instant,
+        start: tokio::time::Instant,
     },
 }
 
@@ -27,6 +27,7 @@ impl Clock {
     pub fn boot(self) -> BootTime {
         match self {
             Self::Machine => proto::time::boottime(),
+            #[cfg(test)]
             Self::Runtime { start } => BootTime(3_600_000).plus(start.elapsed()),
         }
     }
@@ -36,6 +37,7 @@ impl Clock {
     pub fn wall(self) -> Timestamp {
         match self {
             Self::Machine => proto::time::now(),
+            #[cfg(test)]
             Self::Runtime { start } => Timestamp(1_700_000_000_000).plus(start.elapsed()),
         }
     }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -20,8 +21,13 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Observer, Status};
-use crate::limits::{PROBE_PATIENCE, PROBES_AT_ONCE};
-use crate::registry as registries;
+use crate::discovery as registries;
+
+/// Maximum number of concurrent probe connections.
+const PROBES_AT_ONCE: usize = 16;
+
+/// Maximum lifetime of a probe connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A whole number that is never negative.
 type Amount = Gauge<u64, AtomicU64>;
@@ -52,13 +58,13 @@ pub async fn serve(
         // The kernel keeps who waits for a place; the semaphore is never closed.
         while let Ok(place) = places.clone().acquire_owned().await {
             let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(PROBE_PATIENCE / 10).await;
+                tokio::time::sleep(PROBE_TIMEOUT / 10).await;
                 continue;
             };
             let (agent, bearer) = (agent.clone(), bearer.clone());
             tokio::spawn(async move {
                 // Whoever is slow loses the place; there is nothing to tell.
-                let _ = tokio::time::timeout(PROBE_PATIENCE, connection(stream, agent, bearer)).await;
+                let _ = tokio::time::timeout(PROBE_TIMEOUT, connection(stream, agent, bearer)).await;
                 drop(place);
             });
         }
@@ -170,8 +176,9 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::agent::{Agent, Config};
-    use crate::driver::mock::Mock;
+    use crate::agent::Agent;
+    use crate::config::Config;
+    use crate::drivers::testing::mock::Mock;
 
     async fn ask(address: std::net::SocketAddr, head: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();

@@ -1,19 +1,21 @@
 //! Goal: an agent runs real processes for servers, and its own end touches none of them.
-//! Method: a real keeper, an agent, and a server in this process that wants the same set in every session.
+//! Method: a real executor, an agent, and a server in this process that wants the same set in every session.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::agent::{Agent, Config, Handle};
-use client::allocs::view::View;
-use client::driver::process::Processes;
-use client::keeper::{self, Choice};
-use client::tasks::user::DefaultUser;
+use client::agent::{Agent, Handle};
+use client::config::Config;
+use client::drivers::process::Processes;
+use client::runner::allocs::view::View;
+use client::runner::tasks::user::DefaultUser;
+use executor::Choice;
 use proto::ids::AllocId;
 use proto::model::{AllocState, EndReason};
 use proto::wire::v1::agent_server::{Agent as Service, AgentServer};
-use proto::wire::v1::{self, AgentMessage, LogsDown, LogsUp, ServerMessage, server_message::Kind};
+use proto::wire::v1::server_message::Kind;
+use proto::wire::v1::{self, AgentMessage, LogsDown, LogsUp, ServerMessage};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -23,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 fn main() {
     let dir = tempfile::tempdir().expect("a scratch folder");
     // Before any thread exists; it ends what it runs soon after this process.
-    let keeper = keeper::ensure(&keeper::Config {
+    let executor = executor::ensure(&executor::Config {
         data_dir: dir.path().to_owned(),
         end_with_agent: Some(Duration::from_millis(500)),
         cgroups: Choice::Auto,
@@ -31,10 +33,10 @@ fn main() {
     })
     .expect("a keeper starts");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("a runtime").block_on(story(dir.path(), &keeper));
+    runtime.expect("a runtime").block_on(story(dir.path(), &executor));
 }
 
-async fn story(dir: &Path, keeper: &keeper::Connector) {
+async fn story(dir: &Path, executor: &executor::Connector) {
     let server = serve(vec![
         assignment(
             1,
@@ -47,7 +49,7 @@ async fn story(dir: &Path, keeper: &keeper::Connector) {
         as_nobody(assignment(5, v1::JobType::Batch, "id -un >whoami && echo shared >$MINIJOB_ALLOC_DIR/x")),
     ])
     .await;
-    let agent = start(dir, keeper, &server).await;
+    let agent = start(dir, executor, &server).await;
 
     let first = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
     let pid = first.status.tasks[0].pid;
@@ -77,7 +79,7 @@ async fn story(dir: &Path, keeper: &keeper::Connector) {
     // The agent goes and comes back: nobody noticed.
     until(&agent, 4, |view| view.status.state == AllocState::Running).await;
     agent.stop().await;
-    let agent = start(dir, keeper, &server).await;
+    let agent = start(dir, executor, &server).await;
     let again = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
     assert_eq!((again.status.tasks[0].pid, again.status.tasks[0].attempt), (pid, 1));
 
@@ -90,7 +92,7 @@ async fn story(dir: &Path, keeper: &keeper::Connector) {
     agent.stop().await;
 }
 
-async fn start(dir: &Path, keeper: &keeper::Connector, server: &str) -> Handle {
+async fn start(dir: &Path, executor: &executor::Connector, server: &str) -> Handle {
     let config = Config {
         name: Some("vm7".into()),
         servers: vec![server.to_owned()],
@@ -98,7 +100,7 @@ async fn start(dir: &Path, keeper: &keeper::Connector, server: &str) -> Handle {
         allow_root: true,
         ..Config::new(dir.to_owned())
     };
-    Agent::start(config, Arc::new(Processes::new(keeper))).await.expect("it starts")
+    Agent::start(config, Arc::new(Processes::new(executor))).await.expect("it starts")
 }
 
 async fn until(agent: &Handle, id: u64, holds: impl Fn(&View) -> bool) -> View {

@@ -1,4 +1,4 @@
-//! Tasks outlive the agent, the keeper and the guard; nothing else does.
+//! Tasks outlive the agent, the executor and the reaper; nothing else does.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -8,10 +8,10 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::driver::conformance::end_of;
-use client::driver::process::Status;
-use client::driver::{Driver, EndCause, Ended, KnownState, StartSpec, Started};
-use client::keeper::{self, Choice, Config, EnsureError};
+use client::drivers::process::Status;
+use client::drivers::testing::conformance::end_of;
+use client::drivers::{Driver, EndCause, Ended, KnownState, StartSpec, Started};
+use executor::{Choice, Config, EnsureError};
 use support::{Host, STUBBORN, alive, children, kill, wait_for};
 
 async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
@@ -31,9 +31,9 @@ async fn a_killed_agent_costs_its_tasks_nothing() {
     let started = start(&driver, &spec).await;
     host.printed(&spec, "begun").await;
     drop(driver);
-    let (keeper, guard) = (host.keeper, host.guard);
+    let (executor, reaper) = (host.executor, host.reaper);
     let host = host.restart_agent();
-    assert_eq!((host.keeper, host.guard, host.found), (keeper, guard, true));
+    assert_eq!((host.executor, host.reaper, host.found), (executor, reaper, true));
     let driver = host.connect();
     let known = driver.list().await.unwrap();
     assert_eq!((known.len(), known[0].pid), (1, started.pid));
@@ -48,7 +48,7 @@ async fn a_killed_agent_costs_its_tasks_nothing() {
 }
 
 #[tokio::test]
-async fn a_killed_keeper_costs_no_task_and_no_status() {
+async fn a_killed_executor_costs_no_task_and_no_status() {
     for cgroups in ["auto", "off"] {
         let host = Host::new(cgroups);
         let driver = host.connect();
@@ -66,8 +66,8 @@ async fn a_killed_keeper_costs_no_task_and_no_status() {
         host.printed(&stubborn, "ready").await;
         driver.stop(stubborn.id.clone(), libc::SIGTERM, Duration::from_millis(800)).await.unwrap().unwrap();
         host.printed(&long, "one").await;
-        kill(host.keeper);
-        // The stop's deadline and both ends are the next keeper's.
+        kill(host.executor);
+        // The stop's deadline and both ends are the next executor's.
         let end = ended(&driver, &short).await;
         assert_eq!(end.cause, EndCause::Exit(3), "{cgroups}");
         let end = ended(&driver, &stubborn).await;
@@ -86,25 +86,25 @@ async fn a_killed_keeper_costs_no_task_and_no_status() {
             early_end,
             "an end the old keeper knew, with its tail"
         );
-        let new = wait_for("one keeper", || children(host.guard).first().cloned()).await;
-        assert_ne!(new.0, host.keeper);
+        let new = wait_for("one keeper", || children(host.reaper).first().cloned()).await;
+        assert_ne!(new.0, host.executor);
     }
 }
 
 #[tokio::test]
-async fn a_killed_guard_is_replaced_by_the_keeper() {
+async fn a_killed_reaper_is_replaced_by_the_executor() {
     for cgroups in ["auto", "off"] {
         let host = Host::new(cgroups);
         let driver = host.connect();
         let running = host.script("trap 'exit 4' TERM; echo ready; while :; do sleep 0.02; done");
         let pid = start(&driver, &running).await.pid;
         host.printed(&running, "ready").await;
-        kill(host.guard);
-        wait_for("the guard's end", || (!alive(host.guard)).then_some(())).await;
-        // New work is taken at once, by the same process in its new place or the keeper beneath it.
+        kill(host.reaper);
+        wait_for("the guard's end", || (!alive(host.reaper)).then_some(())).await;
+        // New work is taken at once, by the same process in its new place or the executor beneath it.
         let next = host.script("sleep 0.1; exit 6");
         let mut status = driver.status();
-        let wanted = |status: &client::driver::process::Status| matches!(status, client::driver::process::Status::Connected { keeper_pid, .. } if *keeper_pid != host.keeper);
+        let wanted = |status: &client::drivers::process::Status| matches!(status, client::drivers::process::Status::Connected { executor_pid, .. } if *executor_pid != host.executor);
         tokio::time::timeout(support::PATIENCE, status.wait_for(wanted))
             .await
             .expect("another keeper")
@@ -121,7 +121,7 @@ async fn a_killed_guard_is_replaced_by_the_keeper() {
 }
 
 #[tokio::test]
-async fn when_guard_and_keeper_die_ends_are_kept_and_nothing_runs_twice() {
+async fn when_reaper_and_executor_die_ends_are_kept_and_nothing_runs_twice() {
     for cgroups in ["auto", "v1", "off"] {
         let mut host = Host::new(cgroups);
         let driver = host.connect();
@@ -130,11 +130,11 @@ async fn when_guard_and_keeper_die_ends_are_kept_and_nothing_runs_twice() {
         start(&driver, &done).await;
         ended(&driver, &done).await;
         let pid = start(&driver, &running).await.pid;
-        kill(host.guard);
-        kill(host.keeper);
-        wait_for("both ends", || (!alive(host.guard) && !alive(host.keeper)).then_some(())).await;
+        kill(host.reaper);
+        kill(host.executor);
+        wait_for("both ends", || (!alive(host.reaper) && !alive(host.executor)).then_some(())).await;
         host.kill_agent();
-        // Between the two kills the keeper may have become a guard and made another keeper: then that one is found.
+        // Between the two kills the executor may have become a reaper and made another executor: then that one is found.
         let host = Host::at(Arc::clone(&host.dir), cgroups).expect("a new keeper");
         let end = ended(&driver, &done).await;
         assert_eq!((end.cause, end.tail.as_str()), (EndCause::Exit(3), "fine\n"));
@@ -153,7 +153,7 @@ async fn in_dev_nothing_is_left_behind() {
     let pid = start(&driver, &spec).await.pid;
     drop(driver);
     host.kill_agent();
-    wait_for("the end of all", || (![pid, host.guard, host.keeper].into_iter().any(alive)).then_some(()))
+    wait_for("the end of all", || (![pid, host.reaper, host.executor].into_iter().any(alive)).then_some(()))
         .await;
     assert!(!host.data().join("keeper.sock").exists());
     let name = fs::read_to_string(host.data().join("keeper/name")).unwrap();
@@ -166,10 +166,10 @@ async fn in_dev_nothing_is_left_behind() {
 }
 
 #[tokio::test]
-async fn there_is_never_a_second_keeper() {
+async fn there_is_never_a_second_executor() {
     let host = Host::new("auto");
     let second = Host::at(Arc::clone(&host.dir), "auto").unwrap();
-    assert_eq!((second.keeper, second.found), (host.keeper, true));
+    assert_eq!((second.executor, second.found), (host.executor, true));
     // Somebody holds the lock and answers nothing.
     let dir = Arc::new(tempfile::tempdir().unwrap());
     fs::create_dir(dir.path().join("data")).unwrap();
@@ -182,23 +182,23 @@ async fn there_is_never_a_second_keeper() {
 #[test]
 fn a_process_with_threads_is_not_forked() {
     let config = Config { cgroups: Choice::Off, ..Config::new("/nonexistent") };
-    assert!(matches!(keeper::ensure(&config), Err(EnsureError::Threads { count: 2.. })));
+    assert!(matches!(executor::ensure(&config), Err(EnsureError::Threads { count: 2.. })));
 }
 
 #[tokio::test]
-async fn a_fence_is_kept_when_agent_and_keeper_are_dead() {
+async fn a_fence_is_kept_when_agent_and_executor_are_dead() {
     let mut host = Host::new("auto");
     let driver = host.connect();
     let spec = host.script(STUBBORN);
     let pid = start(&driver, &spec).await.pid;
-    let deadline = keeper::clock::boot_ms() + 700;
+    let deadline = executor::clock::boot_ms() + 700;
     driver.set_deadline(spec.id.clone(), Some(deadline)).await.unwrap().unwrap();
     host.kill_agent();
-    kill(host.keeper);
+    kill(host.executor);
     drop(driver);
     wait_for("the fence", || (!alive(pid)).then_some(())).await;
-    let late = keeper::clock::boot_ms().saturating_sub(deadline);
-    assert!(keeper::clock::boot_ms() >= deadline && late < 500, "{late} ms after the deadline");
+    let late = executor::clock::boot_ms().saturating_sub(deadline);
+    assert!(executor::clock::boot_ms() >= deadline && late < 500, "{late} ms after the deadline");
     assert_eq!(ended(&host.connect(), &spec).await.cause, EndCause::Lease);
 }
 
@@ -206,12 +206,12 @@ async fn a_fence_is_kept_when_agent_and_keeper_are_dead() {
 async fn an_agent_that_does_not_read_delays_nobody() {
     let host = Host::new("auto");
     let deaf = std::os::unix::net::UnixStream::connect(host.data().join("keeper.sock")).unwrap();
-    let hello = keeper::message::Request {
+    let hello = executor::protocol::Request {
         seq: 1,
-        ask: Some(keeper::message::Ask::Hello(keeper::message::Hello { version: 1, watch: true })),
+        ask: Some(executor::protocol::Ask::Hello(executor::protocol::Hello { version: 1, watch: true })),
     };
     let mut bytes = Vec::new();
-    keeper::frame::encode(&hello, &mut bytes).unwrap();
+    executor::protocol::frame::encode(&hello, &mut bytes).unwrap();
     std::io::Write::write_all(&mut &deaf, &bytes).unwrap();
     let driver = host.connect();
     let text = "x".repeat(3000);
@@ -225,7 +225,7 @@ async fn an_agent_that_does_not_read_delays_nobody() {
     assert_eq!(known.len(), 500);
 }
 
-/// Starts 200 attempts while a process of the keeper's is killed again and again; each must have run once. Returns their ends.
+/// Starts 200 attempts while a process of the executor's is killed again and again; each must have run once. Returns their ends.
 async fn start_under_fire(host: &Host, rounds: u64, victim: impl Fn(u32) -> u32) -> Vec<EndCause> {
     let driver = host.connect();
     let mut status = driver.status();
@@ -233,10 +233,10 @@ async fn start_under_fire(host: &Host, rounds: u64, victim: impl Fn(u32) -> u32)
         for round in 0..rounds {
             let connected =
                 status.wait_for(|status| matches!(status, Status::Connected { .. })).await.unwrap().clone();
-            let Status::Connected { keeper_pid, .. } = connected else { unreachable!() };
+            let Status::Connected { executor_pid, .. } = connected else { unreachable!() };
             // Different distances into whatever it is doing.
             tokio::time::sleep(Duration::from_micros(700 * round + 100)).await;
-            kill(victim(keeper_pid));
+            kill(victim(executor_pid));
             status.wait_for(|status| matches!(status, Status::Away { .. })).await.unwrap();
         }
     };
@@ -245,7 +245,7 @@ async fn start_under_fire(host: &Host, rounds: u64, victim: impl Fn(u32) -> u32)
     let specs: Vec<StartSpec> = (0..200).map(|number| host.script(&script(number))).collect();
     let starter = async {
         for spec in &specs {
-            // A start that meets the guard's death may fail, and leaves nothing then: the agent tries again.
+            // A start that meets the reaper's death may fail, and leaves nothing then: the agent tries again.
             while let Err(failure) = driver.start(spec.clone()).await.expect("reached") {
                 assert!(!failure.hopeless, "{failure:?}");
             }
@@ -264,28 +264,28 @@ async fn start_under_fire(host: &Host, rounds: u64, victim: impl Fn(u32) -> u32)
 }
 
 #[tokio::test]
-async fn killing_the_keeper_at_any_moment_runs_every_attempt_once() {
-    let causes = start_under_fire(&Host::new("auto"), 8, |keeper| keeper).await;
+async fn killing_the_executor_at_any_moment_runs_every_attempt_once() {
+    let causes = start_under_fire(&Host::new("auto"), 8, |executor| executor).await;
     for (number, cause) in causes.into_iter().enumerate() {
         assert_eq!(cause, EndCause::Exit(number as i32 % 100), "attempt {number}");
     }
 }
 
 #[tokio::test]
-async fn killing_the_guard_at_any_moment_runs_every_attempt_once() {
+async fn killing_the_reaper_at_any_moment_runs_every_attempt_once() {
     for cgroups in ["auto", "off"] {
         let causes =
-            start_under_fire(&Host::new(cgroups), 5, |keeper| support::stat(keeper).unwrap().1).await;
+            start_under_fire(&Host::new(cgroups), 5, |executor| support::stat(executor).unwrap().1).await;
         for (number, cause) in causes.into_iter().enumerate() {
             let expected = EndCause::Exit(number as i32 % 100);
-            // Only a guard knows the status of what ended as it died.
+            // Only a reaper knows the status of what ended as it died.
             assert!(cause == expected || cause == EndCause::Lost, "attempt {number}: {cause:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn an_upgraded_agent_uses_a_busy_keeper_and_replaces_an_empty_one() {
+async fn an_upgraded_agent_uses_a_busy_executor_and_replaces_an_empty_one() {
     let host = Host::new("auto");
     let newer = host.dir.path().join("newer");
     fs::copy(support::host_binary(), &newer).unwrap();
@@ -293,14 +293,15 @@ async fn an_upgraded_agent_uses_a_busy_keeper_and_replaces_an_empty_one() {
     let spec = host.script("exec sleep 1000");
     let pid = start(&driver, &spec).await.pid;
     let upgraded = Host::of(&newer, Arc::clone(&host.dir), "auto").unwrap();
-    assert_eq!((upgraded.found, upgraded.keeper), (true, host.keeper));
+    assert_eq!((upgraded.found, upgraded.executor), (true, host.executor));
     assert!(alive(pid));
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(5)).await.unwrap().unwrap();
     ended(&driver, &spec).await;
     driver.collect(spec.id.clone()).await.unwrap().unwrap();
     let upgraded = Host::of(&newer, Arc::clone(&host.dir), "auto").unwrap();
-    assert!(!upgraded.found && upgraded.keeper != host.keeper);
-    wait_for("the old ones to be gone", || (!alive(host.keeper) && !alive(host.guard)).then_some(())).await;
+    assert!(!upgraded.found && upgraded.executor != host.executor);
+    wait_for("the old ones to be gone", || (!alive(host.executor) && !alive(host.reaper)).then_some(()))
+        .await;
     // The driver of the running agent finds the new one by itself.
     let next = host.script("exit 2");
     start(&driver, &next).await;
@@ -308,25 +309,26 @@ async fn an_upgraded_agent_uses_a_busy_keeper_and_replaces_an_empty_one() {
 }
 
 #[tokio::test]
-async fn a_sigterm_ends_the_keeper_only_with_its_last_task_and_agent() {
+async fn a_sigterm_ends_the_executor_only_with_its_last_task_and_agent() {
     let host = Host::new("auto");
     let driver = host.connect();
     let spec = host.script("exec sleep 1000");
     let pid = start(&driver, &spec).await.pid;
-    for pid in [host.guard, host.keeper] {
+    for pid in [host.reaper, host.executor] {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid as i32), nix::sys::signal::Signal::SIGTERM)
             .unwrap();
     }
     assert_eq!(driver.list().await.unwrap().len(), 1);
-    assert!(alive(pid) && alive(host.keeper) && alive(host.guard));
+    assert!(alive(pid) && alive(host.executor) && alive(host.reaper));
     kill(pid);
-    // As long as an agent is connected it needs its keeper.
+    // As long as an agent is connected it needs its executor.
     ended(&driver, &spec).await;
     assert_eq!(driver.list().await.unwrap().len(), 1);
-    assert!(alive(host.keeper) && alive(host.guard));
+    assert!(alive(host.executor) && alive(host.reaper));
     drop(driver);
-    wait_for("guard and keeper to leave", || (!alive(host.keeper) && !alive(host.guard)).then_some(())).await;
-    // The end was journaled: the next keeper still has it.
+    wait_for("guard and keeper to leave", || (!alive(host.executor) && !alive(host.reaper)).then_some(()))
+        .await;
+    // The end was journaled: the next executor still has it.
     let next = Host::at(Arc::clone(&host.dir), "auto").unwrap();
     assert!(!next.found);
     assert_eq!(ended(&next.connect(), &spec).await.cause, EndCause::Signal(libc::SIGKILL));
@@ -339,7 +341,7 @@ async fn a_long_data_directory_is_no_obstacle() {
     fs::create_dir(&deep).unwrap();
     std::os::unix::fs::symlink(&deep, dir.path().join("data")).unwrap();
     let host = Host::at(dir, "auto").unwrap();
-    let driver = client::driver::process::Processes::at(deep.join("keeper.sock"));
+    let driver = client::drivers::process::Processes::at(deep.join("keeper.sock"));
     let spec = host.script("exit 5");
     start(&driver, &spec).await;
     assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(5));
@@ -364,7 +366,7 @@ async fn garbage_and_crowds_on_the_socket_disturb_nobody() {
     drop(crowd);
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(5)).await.unwrap().unwrap();
     assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGTERM));
-    assert_eq!(fs::read_to_string(format!("/proc/{}/comm", host.keeper)).unwrap(), "minijob keeper\n");
+    assert_eq!(fs::read_to_string(format!("/proc/{}/comm", host.executor)).unwrap(), "minijob keeper\n");
 }
 
 #[tokio::test]

@@ -7,9 +7,9 @@ mod support;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use client::driver::confine::Rlimit;
-use client::driver::conformance::end_of;
-use client::driver::{
+use client::drivers::isolation::Rlimit;
+use client::drivers::testing::conformance::end_of;
+use client::drivers::{
     Bind, Driver, EndCause, Ended, Limits, Program, StartFailure, StartSpec, Started, UserIds,
 };
 use proto::model::Isolate;
@@ -98,7 +98,7 @@ async fn a_fork_bomb_meets_its_limit_and_dies_with_the_stop() {
         let spec = StartSpec { limits, env: path(), ..host.script(script) };
         start(&driver, &spec).await;
         wait_for("the limit", || {
-            let text = host.output(&spec, client::logs::Stream::Stderr).to_lowercase();
+            let text = host.output(&spec, executor::logs::Stream::Stderr).to_lowercase();
             text.contains("fork").then_some(())
         })
         .await;
@@ -177,12 +177,12 @@ async fn limits_of_the_kernel_are_what_was_asked_for() {
     );
     spec.env = path();
     spec.user = nobody();
-    spec.confine.rlimits = vec![
+    spec.isolation.rlimits = vec![
         Rlimit { resource: 7, soft: Some(100), hard: Some(200) },
         Rlimit { resource: 4, soft: Some(0), hard: None },
     ];
-    spec.confine.nice = Some(-3);
-    spec.confine.oom_score_adj = Some(321);
+    spec.isolation.nice = Some(-3);
+    spec.isolation.oom_score_adj = Some(321);
     assert_eq!(output(&host, spec).await, "100\n200\n0\nunlimited\n-3\n321\nNoNewPrivs:\t1\n");
 }
 
@@ -192,7 +192,7 @@ async fn new_privileges_are_gained_only_where_a_job_says_so() {
     for (allowed, seen) in [(false, "NoNewPrivs:\t1\n"), (true, "NoNewPrivs:\t0\n")] {
         let mut spec = host.script("grep NoNewPrivs /proc/self/status");
         spec.env = path();
-        spec.confine.new_privileges = allowed;
+        spec.isolation.new_privileges = allowed;
         assert_eq!(output(&host, spec).await, seen);
     }
 }
@@ -212,7 +212,7 @@ async fn a_task_has_exactly_the_capabilities_it_was_given() {
         let mut spec = host.script("exec cat /proc/self/status");
         spec.env = path();
         spec.user = user.clone();
-        spec.confine.capabilities = capabilities;
+        spec.isolation.capabilities = capabilities;
         let status = output(&host, spec).await;
         let set = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -236,7 +236,7 @@ async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended(
         let driver = host.connect();
         let isolated = |script: &str| {
             let mut spec = StartSpec { env: path(), ..host.script(script) };
-            spec.confine.isolate.pid = true;
+            spec.isolation.isolate.pid = true;
             spec
         };
         let spec = isolated("echo $$; ls /proc | grep -c '^[0-9]'; kill -TERM $$; sleep 10");
@@ -255,7 +255,7 @@ async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended(
         let pid = start(&driver, &spec).await.pid;
         host.printed(&spec, "ready").await;
         let inits =
-            || support::children(host.guard).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
+            || support::children(host.reaper).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
         assert_eq!(inits().count(), 1, "{cgroups}");
         driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
         assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(5), "{cgroups}");
@@ -269,18 +269,18 @@ fn comm(pid: u32) -> String {
 }
 
 #[tokio::test]
-async fn a_pid_namespace_outlives_the_keeper_and_ends_with_its_task() {
+async fn a_pid_namespace_outlives_the_executor_and_ends_with_its_task() {
     for cgroups in ["auto", "off"] {
         let host = Host::new(cgroups);
         let driver = host.connect();
         let mut spec = StartSpec { env: path(), ..host.script("sleep 1000 & echo ready; wait; exit 4") };
-        spec.confine.isolate.pid = true;
+        spec.isolation.isolate.pid = true;
         let pid = start(&driver, &spec).await.pid;
         host.printed(&spec, "ready").await;
-        kill(host.keeper);
+        kill(host.executor);
         let known = driver.list().await.unwrap();
         assert_eq!(known[0].pid, pid);
-        // The next keeper starts others outside of it.
+        // The next executor starts others outside of it.
         let mut plain = StartSpec { env: path(), ..host.script("readlink /proc/self/ns/pid") };
         plain.user = None;
         let own = fs::read_link("/proc/self/ns/pid").unwrap().display().to_string();
@@ -288,7 +288,7 @@ async fn a_pid_namespace_outlives_the_keeper_and_ends_with_its_task() {
         kill(pid);
         assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
         wait_for("only the keeper beneath the guard", || {
-            (support::children(host.guard).len() == 1).then_some(())
+            (support::children(host.reaper).len() == 1).then_some(())
         })
         .await;
     }
@@ -300,10 +300,10 @@ async fn a_start_that_fails_leaves_no_init() {
     let driver = host.connect();
     let mut spec = host.script("exit 0");
     spec.program = Program::Command("/no/such/program".into());
-    spec.confine.isolate.pid = true;
+    spec.isolation.isolate.pid = true;
     assert_eq!(refused(&driver, &spec).await.step, "exec");
-    wait_for("only the keeper", || (support::children(host.guard).len() == 1).then_some(())).await;
-    assert!(alive(host.keeper));
+    wait_for("only the keeper", || (support::children(host.reaper).len() == 1).then_some(())).await;
+    assert!(alive(host.executor));
 }
 
 #[tokio::test]
@@ -311,7 +311,7 @@ async fn without_the_machines_network_only_loopback_is_left_and_works() {
     let host = Host::new("auto");
     let mut spec = host.script("cut -d: -f1 -s /proc/net/dev; cat /sys/class/net/lo/flags 2>/dev/null; cat /proc/net/fib_trie | grep -c 127.0.0.1; exit 0");
     spec.env = path();
-    spec.confine.isolate = Isolate { network: true, ipc: true, ..Isolate::default() };
+    spec.isolation.isolate = Isolate { network: true, ipc: true, ..Isolate::default() };
     let text = output(&host, spec).await;
     let names: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     assert_eq!(names[0], "lo", "{text}");
@@ -336,7 +336,7 @@ async fn its_own_mounts_hide_tmp_and_keep_its_folders() {
         folder.display()
     );
     let mut spec = StartSpec { env: path(), workdir: Some(folder.clone()), ..host.script(&script) };
-    spec.confine.isolate.mount = true;
+    spec.isolation.isolate.mount = true;
     spec.folders = vec![folder.clone()];
     let text = output(&host, spec).await;
     fs::remove_file(outside).unwrap();
@@ -360,7 +360,7 @@ async fn a_task_of_another_user_reaches_its_folder_and_its_volumes_through_what_
         let script = "pwd; cat deep/data/row; id -u";
         let mut spec = StartSpec { env: path(), workdir: Some(folder.clone()), ..host.script(script) };
         spec.user = Some(UserIds { uid: 65534, gid: 65534, groups: vec![65534] });
-        spec.confine.isolate.mount = own_tmp;
+        spec.isolation.isolate.mount = own_tmp;
         spec.folders = vec![folder.clone()];
         spec.binds = vec![Bind { source: data.clone(), target: folder.join("deep/data"), read_only: false }];
         assert_eq!(output(&host, spec).await, format!("{}\n165534\n", folder.display()), "{own_tmp}");
@@ -419,9 +419,10 @@ async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
 }
 
 #[tokio::test]
-async fn a_keeper_without_tasks_leaves_with_its_data_directory() {
+async fn an_executor_without_tasks_leaves_with_its_data_directory() {
     let mut host = Host::staying();
     host.kill_agent();
     fs::remove_dir_all(host.data()).unwrap();
-    wait_for("guard and keeper to leave", || (!alive(host.keeper) && !alive(host.guard)).then_some(())).await;
+    wait_for("guard and keeper to leave", || (!alive(host.executor) && !alive(host.reaper)).then_some(()))
+        .await;
 }

@@ -1,4 +1,4 @@
-//! What the keeper costs, printed: `cargo test -p client --test keeper_measure -- --ignored --nocapture`.
+//! What the executor costs, printed: `cargo test -p client --test executor_measure -- --ignored --nocapture`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement prints, and fails by panicking")]
 
@@ -7,7 +7,7 @@ mod support;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use client::driver::{Driver, Program, StartSpec};
+use client::drivers::{Driver, Program, StartSpec};
 use support::Host;
 
 fn pss_kb(pid: u32) -> u64 {
@@ -36,11 +36,13 @@ async fn start_latency_and_density() {
     for cgroups in ["v2", "v1", "off"] {
         let host = Host::new(cgroups);
         let driver = host.connect();
-        let (before, threads) =
-            ([pss_kb(host.keeper), pss_kb(host.guard)], fs::read_dir(format!("/proc/{}/task", host.keeper)));
+        let (before, threads) = (
+            [pss_kb(host.executor), pss_kb(host.reaper)],
+            fs::read_dir(format!("/proc/{}/task", host.executor)),
+        );
         let mut latencies = Vec::new();
         let begun = Instant::now();
-        let cpu = cpu_ms(host.keeper);
+        let cpu = cpu_ms(host.executor);
         for _ in 0..1000 {
             let one = Instant::now();
             driver.start(sleeper(&host)).await.unwrap().unwrap();
@@ -48,22 +50,22 @@ async fn start_latency_and_density() {
         }
         let all = begun.elapsed();
         latencies.sort();
-        let after = [pss_kb(host.keeper), pss_kb(host.guard)];
+        let after = [pss_kb(host.executor), pss_kb(host.reaper)];
         println!(
             "{cgroups}: start p50 {:?} p99 {:?} max {:?}, 1000 in {all:?}, keeper cpu {} ms, threads {}",
             latencies[500],
             latencies[990],
             latencies[999],
-            cpu_ms(host.keeper) - cpu,
+            cpu_ms(host.executor) - cpu,
             threads.unwrap().count(),
         );
         println!(
             "{cgroups}: PSS keeper {} -> {} kB, guard {} -> {} kB",
             before[0], after[0], before[1], after[1]
         );
-        let (cpu, idle) = (cpu_ms(host.keeper) + cpu_ms(host.guard), Duration::from_secs(5));
+        let (cpu, idle) = (cpu_ms(host.executor) + cpu_ms(host.reaper), Duration::from_secs(5));
         tokio::time::sleep(idle).await;
-        println!("{cgroups}: idle cpu {} ms in {idle:?}", cpu_ms(host.keeper) + cpu_ms(host.guard) - cpu);
+        println!("{cgroups}: idle cpu {} ms in {idle:?}", cpu_ms(host.executor) + cpu_ms(host.reaper) - cpu);
         drop(driver);
         let begun = Instant::now();
         let host = host.restart_agent();
@@ -73,7 +75,7 @@ async fn start_latency_and_density() {
             "{cgroups}: re-adopted {known} in {:?}, of which the agent's start {ensured:?}",
             begun.elapsed()
         );
-        support::kill(host.keeper);
+        support::kill(host.executor);
         let begun = Instant::now();
         let known = host.connect().list().await.unwrap().len();
         println!("{cgroups}: {known} after the keeper's death in {:?}", begun.elapsed());
@@ -102,13 +104,13 @@ async fn a_loud_task_and_its_neighbours() {
         args: vec!["-c".into(), "exec yes 0123456789012345678901234567890".into()],
         ..host.script("")
     };
-    loud.logs = client::logs::Policy { files: 3, file_bytes: 10 << 20 };
+    loud.logs = executor::logs::Policy { files: 3, file_bytes: 10 << 20 };
     let read = |pid: u32| -> u64 {
         let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
         io.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
     };
     driver.start(loud).await.unwrap().unwrap();
-    let (begun, bytes, cpu) = (Instant::now(), read(host.keeper), cpu_ms(host.keeper));
+    let (begun, bytes, cpu) = (Instant::now(), read(host.executor), cpu_ms(host.executor));
     let mut latencies = Vec::new();
     while begun.elapsed() < Duration::from_secs(5) {
         let one = Instant::now();
@@ -116,13 +118,13 @@ async fn a_loud_task_and_its_neighbours() {
         latencies.push(one.elapsed());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let rate = (read(host.keeper) - bytes) as f64 / begun.elapsed().as_secs_f64() / 1e6;
+    let rate = (read(host.executor) - bytes) as f64 / begun.elapsed().as_secs_f64() / 1e6;
     latencies.sort();
     println!(
         "loud: {rate:.0} MB/s, keeper cpu {} ms in 5 s, neighbours start p50 {:?} max {:?}, keeper PSS {} kB",
-        cpu_ms(host.keeper) - cpu,
+        cpu_ms(host.executor) - cpu,
         latencies[latencies.len() / 2],
         latencies.last().unwrap(),
-        pss_kb(host.keeper)
+        pss_kb(host.executor)
     );
 }

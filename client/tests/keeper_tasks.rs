@@ -1,4 +1,4 @@
-//! What a task gets from the keeper, and what is left of it afterwards: nothing.
+//! What a task gets from the executor, and what is left of it afterwards: nothing.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -7,9 +7,9 @@ mod support;
 use std::fs;
 use std::time::Duration;
 
-use client::driver::conformance::end_of;
-use client::driver::{Driver, EndCause, Ended, Program, StartSpec, Started, UserIds};
-use client::logs::{Policy, Stream};
+use client::drivers::testing::conformance::end_of;
+use client::drivers::{Driver, EndCause, Ended, Program, StartSpec, Started, UserIds};
+use executor::logs::{Policy, Stream};
 use support::{Host, alive, children, wait_for};
 
 async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
@@ -72,10 +72,10 @@ async fn two_hundred_quick_starts_leave_no_zombie() {
         }
         assert!(driver.list().await.unwrap().is_empty());
         let left = wait_for("only the keeper beneath the guard", || {
-            let children = children(host.guard);
+            let children = children(host.reaper);
             (children.len() == 1).then_some(children)
         });
-        assert_eq!(left.await[0].0, host.keeper);
+        assert_eq!(left.await[0].0, host.executor);
         assert!(
             tokio::time::timeout(Duration::from_millis(50), ends.next()).await.is_err(),
             "all are collected"
@@ -91,7 +91,7 @@ async fn a_task_that_prints_without_end_disturbs_nobody() {
     loud.logs = Policy { files: 3, file_bytes: 1 << 20 };
     start(&driver, &loud).await;
     wait_for("three files", || {
-        let numbers = client::logs::files::numbers(&host.logs(), &loud.id.task, Stream::Stdout).ok()?;
+        let numbers = executor::logs::files::numbers(&host.logs(), &loud.id.task, Stream::Stdout).ok()?;
         (numbers.len() >= 3 && *numbers.last()? > 10).then_some(())
     })
     .await;
@@ -104,9 +104,9 @@ async fn a_task_that_prints_without_end_disturbs_nobody() {
         slowest = slowest.max(begun.elapsed());
     }
     assert!(slowest < Duration::from_secs(2), "a neighbour took {slowest:?}");
-    let kept = client::logs::files::numbers(&host.logs(), &loud.id.task, Stream::Stdout).unwrap();
+    let kept = executor::logs::files::numbers(&host.logs(), &loud.id.task, Stream::Stdout).unwrap();
     assert!(kept.len() <= 4, "{kept:?}");
-    let status = fs::read_to_string(format!("/proc/{}/status", host.keeper)).unwrap();
+    let status = fs::read_to_string(format!("/proc/{}/status", host.executor)).unwrap();
     let anonymous: u64 = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok())
@@ -130,7 +130,7 @@ async fn a_task_gets_what_is_given_and_nothing_else() {
         }),
         ..host.script(script)
     };
-    // The log directory belongs to the keeper; the task needs none of it.
+    // The log directory belongs to the executor; the task needs none of it.
     start(&driver, &spec).await;
     let end = ended(&driver, &spec).await;
     let own = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap();
@@ -167,7 +167,7 @@ async fn a_start_that_fails_says_which_step_and_why() {
     let failure = fail(&|spec| spec.deadline_boot_ms = Some(1)).await;
     assert_eq!((failure.step.as_str(), failure.hopeless), ("lease", false));
     assert!(driver.list().await.unwrap().is_empty());
-    let none = wait_for("no zombie", || (children(host.guard).len() == 1).then_some(())).await;
+    let none = wait_for("no zombie", || (children(host.reaper).len() == 1).then_some(())).await;
     assert_eq!(none, ());
 }
 
@@ -188,7 +188,7 @@ async fn a_tree_that_forks_while_it_is_killed_ends_too() {
         let end = ended(&driver, &spec).await;
         assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
         assert!(!alive(pid));
-        wait_for("only the keeper beneath the guard", || (children(host.guard).len() == 1).then_some(()))
+        wait_for("only the keeper beneath the guard", || (children(host.reaper).len() == 1).then_some(()))
             .await;
     }
 }
@@ -200,7 +200,7 @@ async fn a_full_disk_under_the_logs_costs_output_and_nothing_else() {
     let spec = host.script("for i in 1 2 3; do echo lost $i; sleep 0.02; done; echo kept >&2; exit 5");
     fs::create_dir_all(host.logs()).unwrap();
     // Every write to /dev/full says that the disk is full.
-    let path = client::logs::files::path(&host.logs(), &spec.id.task, Stream::Stdout, 0);
+    let path = executor::logs::files::path(&host.logs(), &spec.id.task, Stream::Stdout, 0);
     std::os::unix::fs::symlink("/dev/full", path).unwrap();
     start(&driver, &spec).await;
     let end = ended(&driver, &spec).await;
@@ -210,7 +210,7 @@ async fn a_full_disk_under_the_logs_costs_output_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn output_also_goes_to_a_file_of_the_node_beyond_the_keepers_death() {
+async fn output_also_goes_to_a_file_of_the_node_beyond_the_executors_death() {
     let host = Host::new("auto");
     let driver = host.connect();
     let also = host.data().join("all.log");
@@ -224,7 +224,7 @@ async fn output_also_goes_to_a_file_of_the_node_beyond_the_keepers_death() {
     let read = || fs::read_to_string(&also).unwrap();
     start(&driver, &spec).await;
     wait_for("both streams", || (read().contains("out\n") && read().contains("err\n")).then_some(())).await;
-    support::kill(host.keeper);
+    support::kill(host.executor);
     fs::write(&go, "").unwrap();
     wait_for("what came after the keeper's death", || read().contains("later\n").then_some(())).await;
     assert!(read().starts_with("before\n"));

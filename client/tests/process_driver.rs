@@ -4,7 +4,7 @@
 
 mod support;
 
-use client::driver::conformance;
+use client::drivers::testing::conformance;
 use support::Host;
 
 #[tokio::test]

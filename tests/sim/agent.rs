@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::allocs::outbox::Outbox;
-use client::allocs::reattach;
-use client::core::assignments::{
-    self, Action, Decision, Order, Wanted, complete_from_wire, increment_from_wire,
-};
-use client::core::fence::pace;
-use client::driver::{AttemptId, Known, KnownState};
+use client::drivers::{AttemptId, Known, KnownState};
+use client::runner::allocs::outbox::Outbox;
+use client::runner::allocs::reattach;
 use client::session::route::Route;
 use client::store::record::Record;
+use client_core::assignments::{
+    self, Action, Decision, DesiredStatus, Wanted, complete_from_wire, increment_from_wire,
+};
+use client_core::fence::pace;
 use proto::ids::{AllocId, Incarnation, Revision};
 use proto::model::{AllocState, AllocStatus, Resources};
 use proto::time::BootTime;
@@ -330,8 +330,12 @@ impl Sim {
                 (*id, assignments::Held { spec, has_ended: alloc.record.state.has_ended() })
             })
             .collect();
-        let ordered: BTreeSet<AllocId> =
-            wanted.orders.iter().filter(|(_, order)| **order == Order::Stop).map(|(id, _)| *id).collect();
+        let ordered: BTreeSet<AllocId> = wanted
+            .orders
+            .iter()
+            .filter(|(_, order)| **order == DesiredStatus::Stop)
+            .map(|(id, _)| *id)
+            .collect();
         let named: BTreeSet<AllocId> = wanted.orders.keys().chain(&wanted.released).copied().collect();
         let base = one.base;
         let believed = self.bug.newest(newest, position);

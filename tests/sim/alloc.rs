@@ -1,13 +1,13 @@
-//! One allocation on its agent: the shipped record and machines, driven as `client::allocs::alloc` does. The agent may be
+//! One allocation on its agent: the shipped record and machines, driven as `client::runner::allocs::alloc` does. The agent may be
 //! killed before any effect.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use client::core::alloc_status::alloc_state;
-use client::core::lifecycle::{self, has_ended};
-use client::core::spec::Spec;
-use client::core::task_machine::{self, AttemptEnd, Effect, Phase, Rules, TaskEvent};
 use client::store::record::Record;
+use client_core::alloc_status::alloc_state;
+use client_core::lifecycle::{self, has_ended};
+use client_core::spec::Spec;
+use client_core::task_machine::{self, AttemptEnd, Effect, Phase, Rules, TaskEvent};
 use proto::ids::AllocId;
 use proto::model::{AllocStatus, Lifecycle, TaskPhase};
 use proto::time::BootTime;
@@ -272,7 +272,7 @@ impl Sim {
         let (gate, confirmed) = (one.gate, one.confirmed);
         let Some(alloc) = one.allocs.get_mut(&attempt.alloc) else { return };
         let task = alloc.record.tasks.get(&attempt.task);
-        let wanted = |task: &client::core::task_machine::TaskState| {
+        let wanted = |task: &client_core::task_machine::TaskState| {
             task.phase == Phase::Starting && task.attempt == attempt.number
         };
         if !task.is_some_and(wanted) {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use client::core::spec::Spec;
-use client::driver::{AttemptId, EndCause, Ended};
+use client::drivers::{AttemptId, EndCause, Ended};
+use client_core::spec::Spec;
 use proto::model::{EndReason, JobType, Lifecycle};
 use proto::time::BootTime;
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use client::core::fence::{self, deadline};
-use client::core::task_machine::{Phase, TaskEvent, TaskState};
+use client_core::fence::{self, deadline};
+use client_core::task_machine::{Phase, TaskEvent, TaskState};
 use proto::ids::AllocId;
 use proto::model::EndReason;
 use proto::time::BootTime;

@@ -1,7 +1,7 @@
 //! I5: absence is never a stop. An agent ends an allocation only on an explicit order whose position is not older than the newest
 //! that it has seen, and only when servers do not want it to run.
 
-use client::core::assignments::Position;
+use client_core::assignments::Position;
 use proto::ids::AllocId;
 use proto::model::Desired;
 use server::core::state::State;

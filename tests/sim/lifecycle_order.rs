@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use client::core::task_machine::{Outcome, Phase};
 use client::store::record::Record;
+use client_core::task_machine::{Outcome, Phase};
 use proto::model::Lifecycle;
 
 use crate::driver::Process;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::core::assignments::Position;
 use client::session::route::Route;
 use client::store::record::Record;
+use client_core::assignments::Position;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{NodeIdentity, Resources};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::core::assignments::{Action, Decision, Held, Position};
-use client::core::task_machine::{Effect, Outcome, Phase, TaskState};
+use client_core::assignments::{Action, Decision, Held, Position};
+use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, RequestId};
 use server::core::rules::fence::Fences;
 use server::core::state::{Applied, Command, Kind, State};

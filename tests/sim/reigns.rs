@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use client::core::assignments::Position;
+use client_core::assignments::Position;
 use server::core::state::Kind;
 
 use crate::laws::{Step, must};

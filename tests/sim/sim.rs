@@ -196,9 +196,9 @@ impl Sim {
     }
 
     /// The clocks of a machine.
-    pub fn machine_time(&self, machine: usize) -> client::core::task_machine::Now {
+    pub fn machine_time(&self, machine: usize) -> client_core::task_machine::Now {
         let machine = &self.machines[machine];
-        client::core::task_machine::Now {
+        client_core::task_machine::Now {
             boot: BootTime(1000 + self.now - machine.booted_at),
             wall: Timestamp(DAY + self.now + machine.skew),
         }

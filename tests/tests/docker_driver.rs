@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::driver::conformance::{self, Behaviour, Subject};
-use client::driver::docker::{self, Containers};
-use client::driver::process::Processes;
-use client::driver::{AttemptId, BoxFuture, Container, Driver, Known, KnownState, Program, StartSpec};
-use client::keeper::{self, Choice, Connector};
+use client::drivers::docker::{self, Containers};
+use client::drivers::process::Processes;
+use client::drivers::testing::conformance::{self, Behaviour, Subject};
+use client::drivers::{AttemptId, BoxFuture, Container, Driver, Known, KnownState, Program, StartSpec};
+use executor::{Choice, Connector};
 use proto::ids::AllocId;
 use serde_json::{Value, json};
 use support::docker::Engine;
@@ -173,6 +173,6 @@ fn name_of(engine: &Engine, owner: &Path, alloc: u64) -> String {
 fn ensure(dir: &Path) -> Connector {
     let end_with_agent = Some(Duration::from_millis(500));
     let config =
-        keeper::Config { end_with_agent, cgroups: Choice::Auto, ..keeper::Config::new(dir.to_owned()) };
-    keeper::ensure(&config).expect("a keeper starts")
+        executor::Config { end_with_agent, cgroups: Choice::Auto, ..executor::Config::new(dir.to_owned()) };
+    executor::ensure(&config).expect("a keeper starts")
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bollard::{API_DEFAULT_VERSION, Docker};
-use client::driver::docker::images::{Config, Images, Progress, Refusal, Wanted};
-use client::gauge::Gauge;
+use client::drivers::docker::images::{Config, ImageError, Images, Progress, Wanted};
+use client::node::disk_usage::DiskUsage;
 use proto::model::{Auth, ImageName};
 use proto::time::{Timestamp, now};
 use serde_json::{Value, json};
@@ -82,12 +82,12 @@ async fn who_is_refused_hears_it_from_the_registry_and_who_is_cut_off_may_try_ag
     };
 
     let missing = refused(&images(None), wanted(&format!("{}/none:1", open.addr()))).await;
-    assert!(matches!(&missing, Refusal::Final(words) if words.contains("not found")), "{missing:?}");
+    assert!(matches!(&missing, ImageError::Final(words) if words.contains("not found")), "{missing:?}");
     let stranger = refused(&images(None), wanted(&name)).await;
-    assert!(matches!(&stranger, Refusal::Final(words) if words.contains("no basic auth")), "{stranger:?}");
+    assert!(matches!(&stranger, ImageError::Final(words) if words.contains("no basic auth")), "{stranger:?}");
     let auth = |password: &str| Some(Auth { username: USER.into(), password: password.into() });
     let wrong = refused(&images(None), Wanted { auth: auth("guess"), ..wanted(&name) }).await;
-    assert!(matches!(&wrong, Refusal::Final(words) if words.contains("unauthorized")), "{wrong:?}");
+    assert!(matches!(&wrong, ImageError::Final(words) if words.contains("unauthorized")), "{wrong:?}");
 
     let file = dir.path().join("registries.json");
     std::fs::write(&file, json!({ "credHelpers": { closed.addr(): "of-nobody" } }).to_string())
@@ -104,7 +104,7 @@ async fn who_is_refused_hears_it_from_the_registry_and_who_is_cut_off_may_try_ag
     let away = format!("{}/none:1", open.addr());
     drop(open);
     let away = refused(&images(None), wanted(&away)).await;
-    assert!(matches!(&away, Refusal::Passing(words) if words.contains("refused")), "{away:?}");
+    assert!(matches!(&away, ImageError::Passing(words) if words.contains("refused")), "{away:?}");
     let silent = {
         let _inside = engine.enter();
         std::net::TcpListener::bind("127.0.0.1:0").expect("a port")
@@ -112,7 +112,7 @@ async fn who_is_refused_hears_it_from_the_registry_and_who_is_cut_off_may_try_ag
     let silent = format!("{}/none:1", silent.local_addr().expect("bound"));
     let silent = refused(&images(None), wanted(&silent)).await;
     assert!(
-        matches!(&silent, Refusal::Passing(words) if words.ends_with("nothing has come for 1s")),
+        matches!(&silent, ImageError::Passing(words) if words.ends_with("nothing has come for 1s")),
         "{silent:?}"
     );
 }
@@ -144,7 +144,7 @@ async fn only_images_of_ours_that_nobody_uses_are_removed() {
 
     // On a full disk what was not used a moment ago goes before anything is pulled.
     engine.call("DELETE /containers/keeps", &Value::Null).expect("it goes");
-    let full = Config { gauge: Gauge::Set(std::sync::Arc::default()), ..Config::new(dir.path()) };
+    let full = Config { gauge: DiskUsage::Set(std::sync::Arc::default()), ..Config::new(dir.path()) };
     let images = Images::new(full);
     assert!(images.sweep(&client, later(15)).await.expect("it answers").is_empty(), "it was used just now");
     assert_eq!(images.sweep(&client, later(16)).await.expect("it answers").len(), 1);
@@ -185,7 +185,10 @@ fn a_full_disk_loses_what_nobody_uses_and_takes_what_is_wanted() {
             images.pull(&client, wanted(&old)).outcome().await.expect("it fits");
             disk.leave(4 << 20);
             let full = images.pull(&client, wanted(&new)).outcome().await.expect_err("there is no room");
-            assert!(matches!(&full, Refusal::Passing(words) if words.contains("no space left")), "{full:?}");
+            assert!(
+                matches!(&full, ImageError::Passing(words) if words.contains("no space left")),
+                "{full:?}"
+            );
             assert!(has(&engine, &old), "it was pulled just now, and its container may be about to be made");
             let later = Timestamp(now().0 + Duration::from_secs(11 * 60).as_millis() as u64);
             assert_eq!(images.sweep(&client, later).await.expect("it answers").len(), 1);

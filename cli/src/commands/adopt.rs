@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use client::adoption::{self, Change, Kind as What};
+use client::discovery::registrator::{self, Change, Kind as What};
 use proto::error::{Error, Kind};
 use serde::Serialize;
 
@@ -76,7 +76,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let own = settings.advertise.value.unwrap_or_else(|| "127.0.0.1".into());
     let adopt = settings.adopt.value.resolve(&settings.docker.value.socket, &own);
     let changes = runtime::small(async {
-        let changes = adoption::preview(&adopt, consul).await;
+        let changes = registrator::preview(&adopt, consul).await;
         Ok(changes.map_err(|why| Error::new(Kind::Refused, why))?)
     })?;
     show(&changes, &mut Out::new(global))

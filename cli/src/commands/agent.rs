@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use client::{adoption, registry};
+use client::discovery::{self, registrator};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use tokio_util::sync::CancellationToken;
@@ -57,7 +57,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Err(nobody_is_told().into());
     }
     let key = key(config.key_file.value.as_deref())?;
-    let is_member = key.is_some() || client::enrolment::has_enrolled(&config.data_dir.value);
+    let is_member = key.is_some() || client::enrollment::has_enrolled(&config.data_dir.value);
     let token = match token::given(global.token.as_deref(), config.token_file.value.as_deref())? {
         Some(token) => Some(token),
         None => token::find(None, &config.servers.value, None)?,
@@ -121,7 +121,7 @@ fn nobody_is_told() -> Error {
 }
 
 /// Announces containers until it is told to end.
-fn alone(config: &Config, registries: Vec<registry::Config>, global: &Global) -> Result<Exit, Failure> {
+fn alone(config: &Config, registries: Vec<discovery::Config>, global: &Global) -> Result<Exit, Failure> {
     if registries.is_empty() {
         return Err(nobody_is_told().into());
     }
@@ -132,10 +132,10 @@ fn alone(config: &Config, registries: Vec<registry::Config>, global: &Global) ->
         let mut signals = Signals::new()?;
         let address = config.advertise.value.clone().unwrap_or_else(|| "127.0.0.1".into());
         let adopt = config.adopt.value.resolve(&config.docker.value.socket, &address);
-        let names: Vec<&str> = registries.iter().map(registry::Config::name).collect();
+        let names: Vec<&str> = registries.iter().map(discovery::Config::name).collect();
         info!("announcing the containers of {} in {}", adopt.policy.hostname, names.join(", "));
         let stop = CancellationToken::new();
-        let mut announcing = std::pin::pin!(adoption::alone(adopt, registries, data_dir, stop.clone()));
+        let mut announcing = std::pin::pin!(registrator::alone(adopt, registries, data_dir, stop.clone()));
         let ended = tokio::select! {
             ended = &mut announcing => ended,
             () = signals.next() => {

@@ -3,8 +3,9 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use client::agent::{Agent, Config};
-use client::driver::docker;
+use client::agent::Agent;
+use client::config::Config;
+use client::drivers::docker;
 use proto::error::{Error, Kind};
 
 use super::up;
@@ -139,7 +140,7 @@ pub fn end_tasks(data_dir: &Path, engine: &docker::Config) -> Result<(), Failure
         agent.stop_tasks().await.ok();
         agent.stop().await;
         drivers.containers.sweep(true).await;
-        tokio::task::spawn_blocking(move || client::keeper::dismiss(&keeper)).await.ok();
+        tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
         Ok(())
     })
 }

@@ -4,8 +4,8 @@ use std::net::ToSocketAddrs;
 use std::path::Path;
 use std::time::Duration;
 
-use client::adoption;
-use client::core::adoption::{Policy, is_known_name};
+use client::discovery::registrator;
+use client_core::registry::registrator::{Policy, is_known_name};
 use proto::units::show_duration;
 use proto::yaml::{Node, Reader};
 
@@ -58,7 +58,7 @@ impl Default for Adopt {
 impl Adopt {
     /// Returns what the agent is told. `socket` is where the engine listens, `address` where others reach this machine, unless its own name says that.
     #[must_use]
-    pub fn resolve(&self, socket: &Path, address: &str) -> adoption::Config {
+    pub fn resolve(&self, socket: &Path, address: &str) -> registrator::Config {
         let hostname = host_name();
         let policy = Policy {
             address: address_of(&hostname).unwrap_or_else(|| address.to_owned()),
@@ -69,7 +69,7 @@ impl Adopt {
             explicit: self.explicit,
             tags: self.tags.clone(),
         };
-        adoption::Config {
+        registrator::Config {
             socket: socket.to_owned(),
             policy,
             on_success: self.on_success,

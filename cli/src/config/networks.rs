@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::fingerprint::networks::address;
+use client::node::fingerprint::networks::address;
 use proto::error::{Error, Kind};
 use proto::yaml::{Node, Reader};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use client::core::registry::key::Layout;
-use client::registry::consul::{self, Token};
-use client::registry::keys::Kind;
-use client::registry::link::Place;
-use client::registry::{self, keys};
+use client::discovery::consul::{self, Token};
+use client::discovery::http::Endpoint;
+use client::discovery::kv::Kind;
+use client::discovery::{self, kv};
+use client_core::registry::key::Layout;
 use pki::tls::Files;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::yaml::{Node, Reader};
@@ -54,14 +54,14 @@ macro_rules! with_tls {
 
 impl Tls {
     /// Returns where an address is, with all that TLS needs if it speaks that.
-    fn place(&self, address: &str) -> Place {
+    fn place(&self, address: &str) -> Endpoint {
         let (address, is_tls) = match address.strip_prefix(SECURED) {
             Some(address) => (address.to_owned(), true),
             None => (address.to_owned(), false),
         };
         let own = self.cert_file.clone().zip(self.key_file.clone());
         let files = Files { ca: self.ca_file.clone(), own, name: self.server_name.clone() };
-        Place { address, tls: is_tls.then_some(files) }
+        Endpoint { address, tls: is_tls.then_some(files) }
     }
 
     fn or(self, variable: impl Fn(&str) -> Option<String>) -> Self {
@@ -165,10 +165,13 @@ impl Registries {
     ///
     /// # Errors
     /// [`Error`] of the kind `Invalid` for an address that is none.
-    pub fn resolve(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Vec<registry::Config>, Error> {
+    pub fn resolve(
+        &self,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Vec<discovery::Config>, Error> {
         let mut all = Vec::new();
         if let Some(consul) = &self.consul {
-            all.push(registry::Config::Consul(consul.resolve(&variable)?));
+            all.push(discovery::Config::Consul(consul.resolve(&variable)?));
         }
         for tree in self.trees.values() {
             let Tree { endpoints, kind, layout, token_file, tls } = tree.clone();
@@ -179,7 +182,7 @@ impl Registries {
             } else {
                 (endpoints.iter().map(|endpoint| tls.place(endpoint)).collect(), Token::None)
             };
-            all.push(registry::Config::Keys(keys::Config { kind, endpoints, layout, token }));
+            all.push(discovery::Config::Keys(kv::Config { kind, endpoints, layout, token }));
         }
         Ok(all)
     }
@@ -379,6 +382,6 @@ mod tests {
         let variables = [("CONSUL_HTTP_ADDR", "h"), ("CONSUL_HTTP_SSL", "true"), ("CONSUL_CACERT", "/ca")];
         let place = resolved(&Consul::default(), &variables).expect("valid").place;
         let files = Files { ca: Some("/ca".into()), ..Files::default() };
-        assert_eq!(place, Place { address: "h:8501".into(), tls: Some(files) });
+        assert_eq!(place, Endpoint { address: "h:8501".into(), tls: Some(files) });
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use client::driver::docker;
+use client::drivers::docker;
 use proto::limits::META_ENTRIES;
 use proto::names;
 use proto::units;

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::agent::Config;
-use client::driver::both::Both;
-use client::driver::docker;
-use client::driver::process::{Processes, Status};
-use client::keeper::Connector;
+use client::config::Config;
+use client::discovery;
+use client::drivers::docker;
+use client::drivers::process::{Processes, Status};
+use client::drivers::router::DriverRouter;
 use client::probes;
-use client::registry;
-use client::tasks::user::DefaultUser;
-use client::tasks::volumes::VolumePolicy;
+use client::runner::tasks::user::DefaultUser;
+use client::runner::tasks::volumes::VolumePolicy;
+use executor::Connector;
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use proto::model::Resources;
@@ -60,7 +60,7 @@ pub struct Options {
     /// Its container engine.
     pub docker: docker::Config,
     /// Where others learn what its tasks offer.
-    pub registries: Vec<registry::Config>,
+    pub registries: Vec<discovery::Config>,
     /// Which containers of others they learn of too.
     pub adopt: Adopt,
     /// Units of systemd that it looks at.
@@ -100,7 +100,7 @@ impl Rules {
             cpu_millis: amounts.cpu.map_or(rest.cpu_millis, u64::from),
             memory_bytes: amounts.memory.unwrap_or(rest.memory_bytes),
         };
-        config.capacity = Some(given(self.capacity, client::fingerprint::read().capacity));
+        config.capacity = Some(given(self.capacity, client::node::fingerprint::read().capacity));
         config.reserve = given(self.reserve, Resources::default());
         config.meta = self.meta;
         config.failure_domain = self.failure_domain;
@@ -188,7 +188,7 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
             containers.sweep(true).await;
         }
         // It would find out by itself that nobody needs it, some time later. One that holds anything stays.
-        tokio::task::spawn_blocking(move || client::keeper::dismiss(&keeper)).await.ok();
+        tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
         Ok(())
     });
     Ok(Agent { running, rules })
@@ -229,7 +229,7 @@ async fn answer_probes(
 /// What runs tasks, and how it is.
 pub struct Drivers {
     /// The drivers of a node, put together.
-    pub driver: Arc<Both>,
+    pub driver: Arc<DriverRouter>,
     /// The one of containers.
     pub containers: Arc<docker::Containers>,
     /// Whether the keeper can be reached.
@@ -244,7 +244,7 @@ pub fn drivers(keeper: &Connector, engine: &docker::Config, data_dir: &Path) -> 
     let processes = Processes::new(keeper);
     let containers = Arc::new(docker::Containers::new(&processes, engine, data_dir));
     let (keeper, engine) = (processes.status(), containers.status());
-    Drivers { driver: Arc::new(Both::new(processes, containers.clone())), containers, keeper, engine }
+    Drivers { driver: Arc::new(DriverRouter::new(processes, containers.clone())), containers, keeper, engine }
 }
 
 /// Waits for what is known first of the engine, for a moment: servers need not be told twice.
@@ -259,11 +259,11 @@ const fn engine_is_up(status: &docker::Status) -> bool {
 
 /// Waits until the registry is otherwise than servers were told; for ever where there is none.
 async fn registry_settled(
-    registry: Option<&mut watch::Receiver<registry::Status>>,
-    told: registry::Status,
-) -> registry::Status {
+    registry: Option<&mut watch::Receiver<discovery::Status>>,
+    told: discovery::Status,
+) -> discovery::Status {
     match registry {
-        Some(registry) => settled(registry, Some(told), |status| *status == registry::Status::Up).await,
+        Some(registry) => settled(registry, Some(told), |status| *status == discovery::Status::Up).await,
         None => std::future::pending().await,
     }
 }
@@ -370,7 +370,7 @@ fn address_towards(servers: &[String]) -> String {
 mod tests {
     use super::*;
 
-    const HERE: Status = Status::Connected { keeper_pid: 7, deaths: 0 };
+    const HERE: Status = Status::Connected { executor_pid: 7, deaths: 0 };
 
     fn away(why: &str) -> Status {
         Status::Away { why: why.to_owned() }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use client::keeper::{self, Choice, Connector, Removal};
+use executor::{Choice, Connector, Removal};
 use proto::error::{Error, Kind};
 
 /// How long after a killed `dev` its tasks are ended.
@@ -16,15 +16,15 @@ const DEV_GRACE: Duration = Duration::from_secs(5);
 /// # Errors
 /// What keeps it from running.
 pub fn ensure(data_dir: &Path, leaves: Option<Vec<Removal>>) -> Result<Connector, Error> {
-    let config = keeper::Config {
+    let config = executor::Config {
         data_dir: data_dir.to_owned(),
         end_with_agent: leaves.is_some().then_some(DEV_GRACE),
         cgroups: Choice::Auto,
         remove_at_end: leaves.unwrap_or_default(),
     };
-    keeper::ensure(&config).map_err(|error| {
+    executor::ensure(&config).map_err(|error| {
         let kind = match error {
-            keeper::EnsureError::Threads { .. } | keeper::EnsureError::Fork(_) => Kind::Internal,
+            executor::EnsureError::Threads { .. } | executor::EnsureError::Fork(_) => Kind::Internal,
             _ => Kind::Refused,
         };
         Error::new(kind, super::chain(&error))

@@ -1,131 +1,51 @@
 //! The agent, put together.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pki::{Member, Role};
 use proto::ids::{AllocId, NodeId};
-use proto::key::ClusterKey;
 use proto::model::{NodeIdentity, Resources};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::adoption;
-use crate::allocs::alloc::Shared;
-use crate::allocs::closing::Closing;
-use crate::allocs::manager::{self, Gone, Parts};
-use crate::allocs::outbox::Outbox;
-use crate::allocs::reattach;
-use crate::allocs::stale::Stale;
-use crate::allocs::view::View;
-use crate::checks::Asker;
-use crate::clock::Clock;
-use crate::driver::{Driver, docker};
-use crate::enrolment::{Membership, Trouble};
-use crate::fingerprint;
-use crate::gauge::Gauge;
-use crate::limits::{DISK_AT_ONCE, LEAVE_GRACE, LEAVE_LOOKS, SWEEP_EVERY};
-use crate::neighbours::{Neighbours, machine, units};
-use crate::registry;
-use crate::registry::board::Board;
-use crate::registry::lookup::Lookup;
+use crate::config::Config;
+use crate::discovery;
+use crate::discovery::desired::DesiredServices;
+use crate::discovery::lookup::Lookup;
+use crate::discovery::registrator;
+use crate::drivers::{Driver, docker};
+use crate::enrollment::{EnrollmentError, Membership};
+use crate::node::{Observations, conditions, external_services, fingerprint};
+use crate::runner::allocs::alloc::Shared;
+use crate::runner::allocs::manager::{self, Gone, Parts};
+use crate::runner::allocs::outbox::Outbox;
+use crate::runner::allocs::reattach;
+use crate::runner::allocs::shutdown::Closing;
+use crate::runner::allocs::template_restarts::PendingRestarts;
+use crate::runner::allocs::view::View;
+use crate::runner::checks::CheckRunner;
+use crate::runner::tasks::node_settings::NodeSettings;
+use crate::runner::tasks::perform::{Context, DISK_AT_ONCE};
+use crate::runner::tasks::user::UserPolicy;
+use crate::runner::tasks::variables::{NodeVariables, inherited};
 use crate::session::connection::{self, Link, Needs};
 use crate::session::dial::Way;
 use crate::session::reach::Reach;
 use crate::store::allocs::{Allocs, AllocsError};
 use crate::store::data_dir::{DataDir, DataDirError};
 use crate::store::position::{self, PositionError};
-use crate::tasks::facts::{NodeFacts, inherited};
-use crate::tasks::local::Local;
-use crate::tasks::perform::Context;
-use crate::tasks::user::{DefaultUser, UserPolicy};
-use crate::tasks::volumes::VolumePolicy;
+
+/// How long a leaving agent waits for tasks to stop after the drain deadline.
+pub const LEAVE_GRACE: Duration = Duration::from_secs(60);
+
+/// How often a leaving agent checks for remaining allocations.
+const LEAVE_POLL: Duration = Duration::from_millis(100);
 
 /// Where Docker keeps images and volumes unless it is told otherwise: often a disk of its own.
 const ENGINE_ROOT: &str = "/var/lib/docker";
-
-/// What an agent is told.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Where it keeps everything; made when it is missing.
-    pub data_dir: PathBuf,
-    /// Unique among live nodes; none: the host name.
-    pub name: Option<String>,
-    /// `host:port` of servers, dialled in turn. Without any the agent only keeps what it has.
-    pub servers: Vec<String>,
-    /// What servers know it by, where they speak without TLS.
-    pub token: Option<String>,
-    /// The cluster's key, to enrol with; none: it has enrolled, or servers speak without TLS.
-    pub key: Option<ClusterKey>,
-    /// The address that others reach its tasks at.
-    pub address: String,
-    /// Whom tasks run as that name nobody.
-    pub default_user: DefaultUser,
-    /// Whether tasks may name root.
-    pub allow_root: bool,
-    /// For constraints; shown as attributes `meta.<key>`.
-    pub meta: BTreeMap<String, String>,
-    /// What this machine fails together with; none: with nothing but itself.
-    pub failure_domain: Option<String>,
-    /// What this machine has; none: what the kernel says.
-    pub capacity: Option<Resources>,
-    /// What of it is kept for the machine itself: tasks may take the rest.
-    pub reserve: Resources,
-    /// What of its disk tasks may use. Host volumes are shown as attributes `volume.<name>`.
-    pub volumes: VolumePolicy,
-    /// Whether the container engine answers, shown as the attribute `driver.docker`, else why not as `docker.away`; none: it has none to ask.
-    pub engine: Option<docker::Status>,
-    /// Other addresses of this machine by name, shown as attributes `network.<name>`.
-    pub networks: BTreeMap<String, String>,
-    /// Where others learn what its tasks offer.
-    pub registries: Vec<registry::Config>,
-    /// Which containers of others they learn of too; none: of none.
-    pub adopt: Option<adoption::Config>,
-    /// Units of systemd that it looks at, and tells servers of.
-    pub watch: Vec<String>,
-    /// How they are. What is wrong with the first is shown as the attribute `consul.away`, or by its other name, with the reason.
-    pub announced: registry::Status,
-    /// How much room its disk has.
-    pub gauge: Gauge,
-    /// How often it compares what runs with what should; every 30 s by default.
-    pub sweep_every: Duration,
-    /// Where time comes from.
-    pub clock: Clock,
-}
-
-impl Config {
-    /// Returns the defaults: host name, no servers, loopback address, `nobody` for root.
-    #[must_use]
-    pub fn new(data_dir: PathBuf) -> Self {
-        Self {
-            data_dir,
-            name: None,
-            servers: Vec::new(),
-            token: None,
-            key: None,
-            address: "127.0.0.1".into(),
-            default_user: DefaultUser::for_this_process(),
-            allow_root: false,
-            meta: BTreeMap::new(),
-            failure_domain: None,
-            capacity: None,
-            reserve: Resources::default(),
-            volumes: VolumePolicy::default(),
-            engine: None,
-            networks: BTreeMap::new(),
-            registries: Vec::new(),
-            adopt: None,
-            watch: Vec::new(),
-            announced: registry::Status::Up,
-            gauge: Gauge::Machine,
-            sweep_every: SWEEP_EVERY,
-            clock: Clock::Machine,
-        }
-    }
-}
 
 /// Why an agent does not start.
 #[derive(Debug, thiserror::Error)]
@@ -138,7 +58,7 @@ pub enum StartError {
     Position(#[from] PositionError),
     /// Its certificate cannot be used.
     #[error(transparent)]
-    Enrolment(#[from] Trouble),
+    Enrolment(#[from] EnrollmentError),
     /// It cannot know what it runs.
     #[error(transparent)]
     Allocs(#[from] AllocsError),
@@ -160,7 +80,7 @@ pub struct Status {
     /// How many of them servers have still to learn something of.
     pub unreported: usize,
     /// How many services a registry should show, and whether it does; none: none is told.
-    pub announced: Option<(usize, registry::Status)>,
+    pub announced: Option<(usize, discovery::Status)>,
 }
 
 /// Starts agents.
@@ -171,10 +91,10 @@ pub struct Agent;
 #[derive(Debug)]
 pub struct Handle {
     identity: watch::Sender<NodeIdentity>,
-    local: watch::Sender<Arc<Local>>,
+    local: watch::Sender<Arc<NodeSettings>>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
-    board: Option<Arc<Board>>,
+    board: Option<Arc<DesiredServices>>,
     link: watch::Receiver<Link>,
     cancel: CancellationToken,
     tracker: TaskTracker,
@@ -198,15 +118,15 @@ impl Agent {
 
         let cancel = CancellationToken::new();
         let tracker = TaskTracker::new();
-        let (outbox, stale) = (Arc::new(Outbox::default()), Arc::new(Stale::default()));
+        let (outbox, stale) = (Arc::new(Outbox::default()), Arc::new(PendingRestarts::default()));
         let (gate, may_start) = watch::channel(!found.has_rebooted);
         let ends = driver.ends();
-        let asker = Asker::new(driver.clone(), config.clock);
+        let asker = CheckRunner::new(driver.clone(), config.clock);
         let (local_sender, local) = watch::channel(Arc::new(local_of(&config, &identity)));
         let lookup = Lookup::new(consul_of(&config), tracker.clone(), cancel.clone());
         let disk = Semaphore::new(DISK_AT_ONCE);
         let tasks = Arc::new(Context { driver, store, local, tracker: tracker.clone(), lookup, disk });
-        let board = (!config.registries.is_empty()).then(|| Arc::new(Board::default()));
+        let board = (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::default()));
         let shared = Shared {
             tasks: tasks.clone(),
             asker,
@@ -261,10 +181,10 @@ impl Agent {
 }
 
 /// Returns the Consul that templates ask: the one that is told of services.
-fn consul_of(config: &Config) -> Option<registry::consul::Config> {
+fn consul_of(config: &Config) -> Option<discovery::consul::Config> {
     config.registries.iter().find_map(|registry| match registry {
-        registry::Config::Consul(consul) => Some(consul.clone()),
-        registry::Config::Keys(_) => None,
+        discovery::Config::Consul(consul) => Some(consul.clone()),
+        discovery::Config::Keys(_) => None,
     })
 }
 
@@ -274,15 +194,15 @@ fn watched(
     membership: Option<&Membership>,
     tracker: &TaskTracker,
     stop: &CancellationToken,
-) -> Neighbours {
-    let neighbours = Neighbours::default();
+) -> Observations {
+    let neighbours = Observations::default();
     let named = config.volumes.named.values().chain(&config.volumes.allowed).cloned();
     let paths = named.chain([config.data_dir.clone(), "/".into(), ENGINE_ROOT.into()]).collect();
     let credentials = membership.map(|membership| membership.credentials().clone());
-    let looking = machine::follow(paths, config.gauge.clone(), credentials, neighbours.clone());
+    let looking = conditions::follow(paths, config.gauge.clone(), credentials, neighbours.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(looking));
     if !config.watch.is_empty() {
-        let looking = units::follow(config.watch.clone(), neighbours.clone());
+        let looking = external_services::follow(config.watch.clone(), neighbours.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(looking));
     }
     neighbours
@@ -292,19 +212,19 @@ fn watched(
 fn announce(
     config: &Config,
     node: NodeId,
-    (board, neighbours): (&Arc<Board>, &Neighbours),
+    (board, neighbours): (&Arc<DesiredServices>, &Observations),
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) {
     if let Some(adopt) = config.adopt.clone() {
-        tracker.spawn(stop.clone().run_until_cancelled_owned(adoption::run(
+        tracker.spawn(stop.clone().run_until_cancelled_owned(registrator::run(
             adopt,
             board.clone(),
             neighbours.clone(),
         )));
     }
     for registry in config.registries.clone() {
-        tracker.spawn(registry::announce(registry, node, board.clone(), config.clock, stop.clone()));
+        tracker.spawn(discovery::announce(registry, node, board.clone(), config.clock, stop.clone()));
     }
 }
 
@@ -314,7 +234,7 @@ pub struct Observer {
     identity: watch::Receiver<NodeIdentity>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
-    board: Option<Arc<Board>>,
+    board: Option<Arc<DesiredServices>>,
     link: watch::Receiver<Link>,
 }
 
@@ -373,7 +293,7 @@ impl Handle {
             if (left == 0 && status.unreported == 0) || tokio::time::Instant::now() >= over {
                 return Ok(left);
             }
-            tokio::time::sleep(LEAVE_LOOKS).await;
+            tokio::time::sleep(LEAVE_POLL).await;
         }
     }
 
@@ -416,7 +336,7 @@ impl Handle {
 
     /// Returns whether the registry shows what it should, as that changes; none: none is told.
     #[must_use]
-    pub fn announced(&self) -> Option<watch::Receiver<registry::Status>> {
+    pub fn announced(&self) -> Option<watch::Receiver<discovery::Status>> {
         self.board.as_ref().map(|board| board.status())
     }
 
@@ -446,8 +366,8 @@ fn identity_of(config: &Config, id: NodeId) -> NodeIdentity {
         docker::Status::Away { why } => ("docker.away".to_owned(), why),
     });
     let registry = match &config.announced {
-        registry::Status::Up => None,
-        registry::Status::Refuses { registry, why } | registry::Status::Away { registry, why } => {
+        discovery::Status::Up => None,
+        discovery::Status::Refuses { registry, why } | discovery::Status::Away { registry, why } => {
             Some((format!("{registry}.away"), why.clone()))
         }
     };
@@ -482,11 +402,11 @@ const fn less(all: Resources, kept: Resources) -> Resources {
 }
 
 /// What tasks find here.
-fn local_of(config: &Config, identity: &NodeIdentity) -> Local {
+fn local_of(config: &Config, identity: &NodeIdentity) -> NodeSettings {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    Local {
-        node: NodeFacts {
+    NodeSettings {
+        node: NodeVariables {
             name: identity.name.clone(),
             address: identity.address.clone(),
             attributes: identity.attributes.clone(),

@@ -10,14 +10,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use executor::logs::files::Stream;
+use executor::logs::times::Clock;
 use proto::time::Timestamp;
 
-use super::files::Stream;
 use super::reader::{Cursor, blocking};
-use super::source::{Open, Source};
+use super::source::{LOG_CHUNK_BYTES, Open, Source};
 use super::tail;
-use super::times::Clock;
-use crate::limits::{LOG_CHUNK_BYTES, LOG_LINE_BYTES};
+
+/// Maximum number of bytes of an incomplete line that are buffered so that lines of two streams do not
+/// interleave.
+const LOG_LINE_BYTES: usize = 64 << 10;
 
 /// Lines of one stream that were written at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,8 +209,9 @@ mod tests {
     use std::path::PathBuf;
     use std::time::{Duration, UNIX_EPOCH};
 
-    use super::super::files;
-    use super::super::times::Marker;
+    use executor::logs::files;
+    use executor::logs::times::Marker;
+
     use super::*;
 
     /// Writes a file of a log: at these moments these bytes.

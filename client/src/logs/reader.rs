@@ -7,14 +7,17 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use executor::logs::files::Stream;
 use tokio::sync::watch;
 
-use super::files::Stream;
 use super::source::Source;
 use super::tail;
-use crate::limits::LOG_FOLLOW_POLL;
+
+/// Polling interval when following a log.
+pub(crate) const LOG_FOLLOW_POLL: Duration = Duration::from_millis(100);
 
 /// A place in a stream; later places are greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -160,13 +163,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::files::{self, Policy};
-    use super::super::writer::{Place, Sink};
+    use executor::logs::files::{self, Policy};
+    use executor::logs::writer::{LogTarget, Sink};
+
     use super::*;
 
     fn write(dir: &Path, sink: &mut Sink, lines: std::ops::Range<u32>) {
         let policy = Policy { files: 3, file_bytes: 4096 };
-        let place = Place { dir, task: "web", stream: Stream::Stdout, policy };
+        let place = LogTarget { dir, task: "web", stream: Stream::Stdout, policy };
         for line in lines {
             sink.write(place, format!("this is line {line}\n").as_bytes());
         }

@@ -6,12 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use executor::logs::files::{self, Stream};
+use executor::logs::times;
 use proto::time::Timestamp;
 
-use super::files::{self, Stream};
 use super::reader::{Chunk, Cursor};
-use super::times;
-use crate::limits::LOG_CHUNK_BYTES;
+
+/// Maximum number of bytes that one log read returns.
+pub(crate) const LOG_CHUNK_BYTES: usize = 64 << 10;
 
 /// A stream of a task.
 #[derive(Debug)]

@@ -5,12 +5,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use executor::logs::times::Clock;
 use proto::time::Timestamp;
 
 use super::reader::Cursor;
-use super::source::Source;
-use super::times::Clock;
-use crate::limits::{LOG_CHUNK_BYTES, LOG_TAIL_SCAN_BYTES};
+use super::source::{LOG_CHUNK_BYTES, Source};
+
+/// Maximum number of bytes scanned backward for the last lines. Bounds the cost of very long lines.
+const LOG_TAIL_SCAN_BYTES: u64 = 16 << 20;
 
 /// Returns where to begin in each stream so that together, by their times, these are the last `lines` lines; fewer when the last
 /// 16 MiB of a stream hold fewer.

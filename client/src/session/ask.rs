@@ -1,6 +1,7 @@
 //! Small questions and orders of servers, answered on the control stream.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use proto::error::{Error, Kind};
@@ -12,10 +13,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::reach::{Reach, does_not_run, refused};
 use super::uplink::Uplink;
-use crate::limits::{DIGESTS_AT_ONCE, DIGESTS_WITHIN};
-use crate::registry::lookup::NotAsked;
-use crate::tasks::additions;
-use crate::tasks::perform::attempt_id;
+use crate::discovery::lookup::NotAsked;
+use crate::runner::tasks::additions;
+use crate::runner::tasks::perform::attempt_id;
+
+/// Timeout for resolving image tags to digests. A job submission waits for this, and continues without the
+/// digests.
+pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum number of concurrent digest lookups.
+const DIGESTS_AT_ONCE: usize = 8;
 
 /// Answers one, beside the loop that reads them. One that was asked before, by its request id, is not done again.
 pub(super) fn serve(reach: &Arc<Reach>, uplink: &Uplink, ask: Ask) {
@@ -72,9 +79,9 @@ async fn set_service(reach: &Reach, id: AllocId, order: v1::SetService) -> Resul
     Ok(answer::Kind::Done(v1::Done {}))
 }
 
-/// Asks registries what images are now, all within [`DIGESTS_WITHIN`].
+/// Asks registries what images are now, all within [`DIGEST_TIMEOUT`].
 async fn digests(reach: &Reach, images: Vec<v1::read_digests::Image>) -> answer::Kind {
-    let until = Instant::now() + DIGESTS_WITHIN;
+    let until = Instant::now() + DIGEST_TIMEOUT;
     let asked = images.into_iter().map(|image| async move {
         let auth = image.auth.map(|v1::Auth { username, password }| Auth { username, password });
         let answer = timeout_at(until, reach.driver().digest(image.name.clone(), auth)).await;

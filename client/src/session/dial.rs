@@ -11,8 +11,13 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use crate::enrolment::{Membership, Trouble};
-use crate::limits::{DIAL_PATIENCE, SERVER_MESSAGE_BYTES_MAX};
+use crate::enrollment::{EnrollmentError, Membership};
+
+/// Timeout of one connection attempt.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum size of a server message: a full assignment set with thousands of allocations.
+const SERVER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// How often an idle connection is probed. That of a session is not: its stream has a heartbeat more often, and who misses the answer
 /// does not wait for probes.
@@ -35,7 +40,7 @@ pub enum DialError {
         /// Where.
         server: String,
         /// Why.
-        source: Box<Trouble>,
+        source: Box<EnrollmentError>,
     },
     /// Nobody answered there.
     #[error("cannot reach the server {server}")]
@@ -111,10 +116,10 @@ fn endpoint(server: &str) -> Result<Endpoint, DialError> {
     let endpoint = Endpoint::from_shared(url)
         .map_err(|source| DialError::Address { server: server.to_owned(), source })?;
     Ok(endpoint
-        .connect_timeout(DIAL_PATIENCE)
+        .connect_timeout(DIAL_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(PROBE_EVERY)
-        .keep_alive_timeout(DIAL_PATIENCE)
+        .keep_alive_timeout(DIAL_TIMEOUT)
         .keep_alive_while_idle(true))
 }
 

@@ -2,6 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{Error, Kind};
@@ -20,12 +21,24 @@ use tonic::Streaming;
 
 use super::dial::Way;
 use super::reach::{Reach, does_not_run, refused};
-use crate::driver::{Known, KnownState};
-use crate::exec::place::{Place, PlaceError, hold};
-use crate::exec::spawn::{Ended, Running, SpawnError, Spec, Wires, spawn};
-use crate::exec::wire::{Wire, watched};
-use crate::limits::{EXEC_CHUNK_BYTES, EXEC_LAST_BYTES, EXEC_LAST_WORD, EXEC_QUEUE, EXEC_QUIET};
-use crate::tasks::user;
+use crate::drivers::{Known, KnownState};
+use crate::runner::exec::EXEC_QUIET;
+use crate::runner::exec::context::{ExecContext, ExecContextError, hold};
+use crate::runner::exec::spawn::{Ended, Running, SpawnError, Spec, Wires, spawn};
+use crate::runner::exec::wire::{Wire, watched};
+use crate::runner::tasks::user;
+
+/// Capacity of one command's outgoing queue. The command blocks when it is full.
+const EXEC_QUEUE: usize = 4;
+
+/// Maximum output bytes per message: half the capacity of a pipe.
+const EXEC_CHUNK_BYTES: usize = 32 << 10;
+
+/// Maximum number of bytes forwarded after a command exits: the largest pipe capacity.
+const EXEC_LAST_BYTES: usize = 1 << 20;
+
+/// Timeout for sending a command's exit status over a stalled connection.
+const EXIT_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// End of transmission: what a terminal takes for the end of its input.
 const EOT: &[u8] = &[4];
@@ -74,7 +87,7 @@ pub(super) async fn serve(
         // The server closes when it has all of it.
         while let Ok(Some(_)) = down.message().await {}
     };
-    if timeout(EXEC_LAST_WORD, last).await.is_err() {
+    if timeout(EXIT_SEND_TIMEOUT, last).await.is_err() {
         tracing::debug!("the end of a command was not taken");
     }
 }
@@ -138,14 +151,14 @@ async fn begin(reach: &Reach, ask: OpenExec) -> Result<(AsyncFd<OwnedFd>, Runnin
 }
 
 /// Finds where a task runs, and as whom the command is to run there.
-async fn place(reach: &Reach, id: AllocId, task: &str, command: &ExecCommand) -> Result<Place, Error> {
+async fn place(reach: &Reach, id: AllocId, task: &str, command: &ExecCommand) -> Result<ExecContext, Error> {
     let attempt = reach.attempt(id, task).await?;
     let view = reach.view(id).await?;
     let pid =
         view.status.tasks.iter().find(|one| one.name == task).map(|one| one.pid).filter(|pid| *pid != 0);
     let pid = pid.ok_or_else(|| does_not_run(task, id))?;
-    let cannot = |error: PlaceError| match error {
-        PlaceError::Ended { .. } => does_not_run(task, id),
+    let cannot = |error: ExecContextError| match error {
+        ExecContextError::Ended { .. } => does_not_run(task, id),
         error => {
             let by_hand = reach.driver().by_hand(&attempt);
             let beside = by_hand.map(|command| format!(", or type this on its node: {command}"));
@@ -163,7 +176,7 @@ async fn place(reach: &Reach, id: AllocId, task: &str, command: &ExecCommand) ->
     if !listed.iter().any(runs) {
         return Err(does_not_run(task, id));
     }
-    let mut place = Place::of(pid, pidfd).map_err(cannot)?;
+    let mut place = ExecContext::of(pid, pidfd).map_err(cannot)?;
     if let Some(terminal) = &command.terminal {
         place.set("TERM", if terminal.term.is_empty() { "xterm" } else { &terminal.term });
     }
@@ -173,7 +186,7 @@ async fn place(reach: &Reach, id: AllocId, task: &str, command: &ExecCommand) ->
     Ok(place)
 }
 
-async fn change_user(reach: &Reach, place: &mut Place, name: String) -> Result<(), Error> {
+async fn change_user(reach: &Reach, place: &mut ExecContext, name: String) -> Result<(), Error> {
     let policy = reach.tasks.local.borrow().users.clone();
     let found = reach.tasks.on_disk(move || user::become_named(&name, &policy)).await;
     let found =

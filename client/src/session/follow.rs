@@ -1,14 +1,18 @@
 //! Does what servers want, message by message, beside the loop that reads them: the disk is slow, acknowledgements are not.
 
+use std::time::Duration;
+
+use client_core::assignments::Wanted;
 use proto::ids::Revision;
 use proto::time::BootTime;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::uplink::{Closed, Uplink};
-use crate::allocs::manager::{Followed, Handle};
-use crate::core::assignments::Wanted;
-use crate::limits::COMPLETE_RETRY;
+use crate::runner::allocs::manager::{Followed, Handle};
+
+/// How often the full assignment set is requested until the session has received one.
+const COMPLETE_RETRY: Duration = Duration::from_secs(5);
 
 /// What servers say that is followed in its order.
 pub(super) enum News {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use client_core::fence;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::uplink::Uplink;
 use crate::clock::Clock;
-use crate::core::fence;
 
 /// How often heartbeats are sent, and whether they renew fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_overtakes_whatever_waits() {
         let (up, stream) = uplink();
-        for _ in 0..crate::limits::UPLINK_QUEUE {
+        for _ in 0..crate::session::uplink::UPLINK_QUEUE {
             up.need_complete().await.expect("there is room");
         }
         let (_pace, schedule) = watch::channel(Schedule::new(Duration::from_secs(1), None));

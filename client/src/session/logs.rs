@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
+use executor::logs::Stream;
 use proto::ids::AllocId;
 use proto::time::{Timestamp, now};
 use proto::wire::v1::{LogLines, LogsUp, OpenLogs};
@@ -11,12 +12,14 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::dial::Way;
-use crate::allocs::manager::Handle;
-use crate::allocs::view::View;
-use crate::limits::{LOG_FOLLOW_POLL, LOG_QUEUE};
-use crate::logs::Stream;
 use crate::logs::ordered::{Lines, Ordered};
-use crate::tasks::folders::Folders;
+use crate::logs::reader::LOG_FOLLOW_POLL;
+use crate::runner::allocs::manager::Handle;
+use crate::runner::allocs::view::View;
+use crate::runner::tasks::folders::Folders;
+
+/// Capacity of one log stream's outgoing queue.
+const LOG_QUEUE: usize = 4;
 
 /// Serves one ticket: dials the server, and sends until the end of the output, or until the server has enough.
 pub(super) async fn serve(manager: Handle, allocs: PathBuf, server: String, way: Way, ask: OpenLogs) {

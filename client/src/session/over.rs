@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::error::Error;
 
 use super::dial::{DialError, Way};
-use crate::allocs::manager::GreetError;
+use crate::runner::allocs::manager::GreetError;
 
 /// Why a session ended, or never began.
 #[derive(Debug, thiserror::Error)]

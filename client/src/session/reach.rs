@@ -10,11 +10,19 @@ use proto::ids::AllocId;
 use proto::wire::v1::{Refused, answer};
 use tokio::sync::{OnceCell, Semaphore};
 
-use crate::allocs::manager::Handle;
-use crate::allocs::view::View;
-use crate::driver::{AttemptId, Driver};
-use crate::limits::{ANSWERS_KEPT, ASKS_AT_ONCE, EXEC_AT_ONCE};
-use crate::tasks::perform::{Context, attempt_id};
+use crate::drivers::{AttemptId, Driver};
+use crate::runner::allocs::manager::Handle;
+use crate::runner::allocs::view::View;
+use crate::runner::tasks::perform::{Context, attempt_id};
+
+/// Maximum number of concurrent exec commands. Each one uses a connection, a thread and a process.
+const EXEC_AT_ONCE: usize = 16;
+
+/// Maximum number of server requests handled concurrently.
+const ASKS_AT_ONCE: usize = 64;
+
+/// Number of responses cached by request id. Retries arrive within seconds.
+const ANSWERS_KEPT: usize = 256;
 
 /// See the module.
 pub struct Reach {

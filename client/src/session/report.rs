@@ -1,13 +1,16 @@
 //! Tells servers what is: the first change at once, those that follow gathered for a moment, until all is acknowledged.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::wire::v1::agent_message::Kind;
 
 use super::uplink::Uplink;
-use crate::allocs::outbox::Outbox;
 use crate::clock::Clock;
-use crate::limits::{STATUS_GATHER, STATUS_RESEND};
+use crate::runner::allocs::outbox::{Outbox, STATUS_RESEND};
+
+/// The first status change is sent immediately; later ones are batched for this long.
+const STATUS_GATHER: Duration = Duration::from_millis(20);
 
 /// Reports until the session ends.
 pub(super) async fn run(outbox: Arc<Outbox>, uplink: Uplink, clock: Clock) {

@@ -2,7 +2,14 @@
 
 use std::time::Duration;
 
-use crate::limits::{DIAL_HEAD_START, DIAL_RETRY_FIRST, DIAL_RETRY_MAX};
+/// Initial backoff between connection attempts.
+const DIAL_RETRY_FIRST: Duration = Duration::from_millis(100);
+
+/// Maximum backoff between connection attempts.
+const DIAL_RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// Delay before the next server is dialed in parallel (the connection attempt delay of RFC 8305).
+pub(crate) const DIAL_HEAD_START: Duration = Duration::from_millis(250);
 
 /// Redirects to one server that are followed at once: servers that disagree about who leads must not be asked in a circle.
 const REDIRECTS_AT_ONCE: usize = 3;

@@ -56,7 +56,8 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::limits::{DIAL_HEAD_START, DIAL_PATIENCE};
+    use crate::session::dial::DIAL_TIMEOUT;
+    use crate::session::route::DIAL_HEAD_START;
 
     /// Searches among servers that behave as they are called. Returns who opened, when, and who was asked.
     async fn among(servers: &[&str]) -> (Option<String>, Duration, Vec<String>) {
@@ -67,8 +68,8 @@ mod tests {
             async move {
                 match server.split_once(' ') {
                     Some(("names", leader)) => Err(Some(leader.to_owned())),
-                    Some(("gone", _)) => sleep(DIAL_PATIENCE).map(|()| Err(None)).await,
-                    Some(("slow", _)) => sleep(DIAL_PATIENCE).map(Ok).await,
+                    Some(("gone", _)) => sleep(DIAL_TIMEOUT).map(|()| Err(None)).await,
+                    Some(("slow", _)) => sleep(DIAL_TIMEOUT).map(Ok).await,
                     _ => Ok(()),
                 }
             }
@@ -97,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_leader_is_asked_once_and_waited_for() {
         let (found, took, asked) = among(&["slow leader", "names slow leader"]).await;
-        assert_eq!((found.as_deref(), took), (Some("slow leader"), DIAL_PATIENCE));
+        assert_eq!((found.as_deref(), took), (Some("slow leader"), DIAL_TIMEOUT));
         assert_eq!(asked.iter().filter(|server| *server == "slow leader").count(), 1);
         assert!(asked.len() < 10, "nor are the others flooded: {asked:?}");
     }

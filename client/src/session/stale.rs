@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use proto::ids::AllocId;
-use proto::wire::v1::{Stale, agent_message::Kind};
+use proto::wire::v1::Stale;
+use proto::wire::v1::agent_message::Kind;
 use tokio::sync::watch;
 
 use super::uplink::Uplink;

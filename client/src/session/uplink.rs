@@ -3,11 +3,13 @@
 use futures::Stream;
 use futures::stream::{self, PollNext};
 use proto::time::BootTime;
-use proto::wire::v1::{AgentMessage, Heartbeat, NeedComplete, agent_message::Kind};
+use proto::wire::v1::agent_message::Kind;
+use proto::wire::v1::{AgentMessage, Heartbeat, NeedComplete};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::limits::UPLINK_QUEUE;
+/// Capacity of the queue of outgoing messages other than heartbeats.
+pub(crate) const UPLINK_QUEUE: usize = 4;
 
 /// Sends to the servers of one session.
 #[derive(Clone, Debug)]

@@ -10,7 +10,10 @@ use proto::time::Timestamp;
 use super::data_dir::DataDir;
 use super::file::{self, FileError};
 use super::record::{Record, RecordError, VERSION};
-use crate::limits::RECORD_BYTES_MAX;
+
+/// Maximum size of an allocation record. A job has at most 192 KiB, and each task adds at most 4 KiB of
+/// output.
+const RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// The records of one data directory. Every method blocks on the disk.
 #[derive(Clone, Debug)]
@@ -24,12 +27,12 @@ pub struct Loaded {
     /// Whole records, in the order of their ids.
     pub records: Vec<Record>,
     /// Records that could not be understood, and where they are kept now.
-    pub spoilt: Vec<Spoilt>,
+    pub spoilt: Vec<Corrupt>,
 }
 
 /// A record that could not be understood.
 #[derive(Debug)]
-pub struct Spoilt {
+pub struct Corrupt {
     /// Whose.
     pub id: AllocId,
     /// Where it is kept for people to look at.
@@ -175,11 +178,11 @@ fn make_folder(folder: &Path) -> io::Result<()> {
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o711))
 }
 
-fn put_aside(id: AllocId, path: &Path, error: RecordError, now: Timestamp) -> Spoilt {
+fn put_aside(id: AllocId, path: &Path, error: RecordError, now: Timestamp) -> Corrupt {
     let kept = path.with_file_name(format!("record.spoilt-{}", now.0));
     // Left where it is, it is found again on the next start: no worse.
     let kept = std::fs::rename(path, &kept).map_or_else(|_| path.to_owned(), |()| kept);
-    Spoilt { id, kept, error }
+    Corrupt { id, kept, error }
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@
 
 use std::path::PathBuf;
 
+use client_core::assignments::{Position, position_from_wire, position_to_wire};
 use prost::Message;
 use proto::wire::v1;
 
 use super::data_dir::DataDir;
 use super::file::{self, FileError};
-use crate::core::assignments::{Position, position_from_wire, position_to_wire};
 
 /// Bytes of the file: three numbers and a checksum.
 const POSITION_BYTES: u64 = 256;

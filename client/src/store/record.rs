@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use client_core::alloc_lifecycle::AllocLifecycle;
+use client_core::restart::RestartTracker;
+use client_core::spec::{self, Spec};
+use client_core::task_machine::{Outcome, Phase, TaskState};
 use prost::Message;
 use proto::ids::{AllocId, Incarnation};
 use proto::model::{AllocState, AllocStatus};
 use proto::time::{BootTime, Timestamp};
 use proto::wire::{BadMessage, status, v1};
-
-use crate::core::course::Course;
-use crate::core::restart::Tries;
-use crate::core::spec::{self, Spec};
-use crate::core::task_machine::{Outcome, Phase, TaskState};
 
 /// The first bytes of every record.
 const MAGIC: &[u8; 4] = b"MJAL";
@@ -34,7 +33,7 @@ pub struct Record {
     /// What was reported last.
     pub state: AllocState,
     /// What is known of it as a whole.
-    pub course: Course,
+    pub course: AllocLifecycle,
     /// When servers said that they know its end.
     pub released_at: Option<Timestamp>,
     /// Its tasks by name: those of the spec.
@@ -73,7 +72,16 @@ impl Record {
     pub fn new(id: AllocId, incarnation: Incarnation, spec: Spec, boot_id: String) -> Self {
         let tasks = spec.group.tasks.keys().map(|name| (name.clone(), TaskState::default())).collect();
         let state = AllocState::Pending;
-        Self { id, incarnation, spec, boot_id, state, course: Course::default(), released_at: None, tasks }
+        Self {
+            id,
+            incarnation,
+            spec,
+            boot_id,
+            state,
+            course: AllocLifecycle::default(),
+            released_at: None,
+            tasks,
+        }
     }
 
     /// Returns whether the times in it are of an earlier boot, and brings it over to this one.
@@ -258,7 +266,7 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
     for task in seen.tasks {
         let more = stored.tasks.get(&task.name).ok_or(need("tasks"))?;
         let phase = phase_of(more.phase, BootTime(more.backoff_until_boot_ms)).ok_or(need("phase"))?;
-        let tries = Tries {
+        let tries = RestartTracker {
             window_start: more.window_start_boot_ms.map(BootTime),
             used: more.used,
             series: more.series,
@@ -284,7 +292,7 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
         spec,
         boot_id: stored.boot_id,
         state: seen.state,
-        course: Course {
+        course: AllocLifecycle {
             stop_ordered: stored.stop_ordered,
             halts: false,
             timed_out: stored.timed_out,
@@ -300,11 +308,11 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
 pub(crate) mod tests {
     use std::time::Duration;
 
+    use client_core::testing::spec;
     use proptest::prelude::*;
     use proto::model::{EndReason, JobType, TaskEnd};
 
     use super::*;
-    use crate::core::spec::tests::spec;
 
     pub(crate) fn record(id: u64) -> Record {
         let spec = spec(JobType::Service, &["shipper", "web"]);
@@ -316,7 +324,7 @@ pub(crate) mod tests {
         let web = record.tasks.get_mut("web").expect("it is there");
         web.phase = Phase::Backoff(BootTime(90_000));
         web.attempt = 3;
-        web.tries = Tries { window_start: Some(BootTime(70_000)), used: 2, series: 2 };
+        web.tries = RestartTracker { window_start: Some(BootTime(70_000)), used: 2, series: 2 };
         web.started_at = Some(Timestamp(1_700_000_000_000));
         web.last_end = Some(TaskEnd {
             reason: EndReason::Signal(11),
@@ -351,7 +359,7 @@ pub(crate) mod tests {
         assert!(record.adopt_boot("boot-2", BootTime(5)));
         let web = &record.tasks["web"];
         assert_eq!(web.phase, Phase::Backoff(BootTime(5)));
-        assert_eq!(web.tries, Tries { window_start: Some(BootTime(0)), used: 2, series: 2 });
+        assert_eq!(web.tries, RestartTracker { window_start: Some(BootTime(0)), used: 2, series: 2 });
     }
 
     proptest! {

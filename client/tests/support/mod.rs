@@ -1,4 +1,4 @@
-//! A keeper of its own for each test, made by a process that plays the agent.
+//! An executor of its own for each test, made by a process that plays the agent.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
 
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use client::driver::conformance::{Behaviour, Subject};
-use client::driver::process::Processes;
-use client::driver::{AttemptId, BoxFuture, Driver, Program, StartSpec};
+use client::drivers::process::Processes;
+use client::drivers::testing::conformance::{Behaviour, Subject};
+use client::drivers::{AttemptId, BoxFuture, Driver, Program, StartSpec};
 
 /// Nothing a test waits for takes longer.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -20,18 +20,18 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 /// A script that only SIGKILL ends, and says when it has come to that.
 pub const STUBBORN: &str = "trap '' TERM; echo ready; while :; do sleep 0.02; done";
 
-/// A data directory and the agent that ensured its keeper.
+/// A data directory and the agent that ensured its executor.
 pub struct Host {
     pub dir: Arc<tempfile::TempDir>,
     pub agent: Child,
-    pub keeper: u32,
-    pub guard: u32,
+    pub executor: u32,
+    pub reaper: u32,
     pub found: bool,
     cgroups: &'static str,
 }
 
 impl Host {
-    /// Makes a keeper that ends everything shortly after the test's last connection.
+    /// Makes an executor that ends everything shortly after the test's last connection.
     pub fn new(cgroups: &'static str) -> Host {
         Host::at(Arc::new(tempfile::tempdir().unwrap()), cgroups).expect("a keeper")
     }
@@ -46,7 +46,7 @@ impl Host {
         Host::play(program, dir, cgroups, &["1500"])
     }
 
-    /// Makes a keeper that stays, as that of an agent does. The test has to see to its end.
+    /// Makes an executor that stays, as that of an agent does. The test has to see to its end.
     pub fn staying() -> Host {
         Host::play(&host_binary(), Arc::new(tempfile::tempdir().unwrap()), "auto", &[]).expect("a keeper")
     }
@@ -68,9 +68,9 @@ impl Host {
         BufReader::new(agent.stdout.take().unwrap()).read_line(&mut line).unwrap();
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
-            ["ok", keeper, guard, found] => Ok(Host {
-                keeper: keeper.parse().unwrap(),
-                guard: guard.parse().unwrap(),
+            ["ok", executor, reaper, found] => Ok(Host {
+                executor: executor.parse().unwrap(),
+                reaper: reaper.parse().unwrap(),
                 found: found == "true",
                 agent,
                 dir,
@@ -119,11 +119,11 @@ impl Host {
     }
 
     /// All output of a stream that is kept.
-    pub fn output(&self, spec: &StartSpec, stream: client::logs::Stream) -> String {
-        let numbers = client::logs::files::numbers(&self.logs(), &spec.id.task, stream).unwrap();
+    pub fn output(&self, spec: &StartSpec, stream: executor::logs::Stream) -> String {
+        let numbers = executor::logs::files::numbers(&self.logs(), &spec.id.task, stream).unwrap();
         numbers
             .into_iter()
-            .map(|number| client::logs::files::path(&self.logs(), &spec.id.task, stream, number))
+            .map(|number| executor::logs::files::path(&self.logs(), &spec.id.task, stream, number))
             .map(|path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned())
             .collect()
     }
@@ -134,7 +134,7 @@ impl Host {
     }
 
     pub fn stdout(&self, spec: &StartSpec) -> String {
-        self.output(spec, client::logs::Stream::Stdout)
+        self.output(spec, executor::logs::Stream::Stdout)
     }
 }
 
@@ -143,7 +143,7 @@ impl Drop for Host {
         self.kill_agent();
         if std::thread::panicking() {
             let log = fs::read_to_string(self.data().join("keeper/log")).unwrap_or_default();
-            eprintln!("keeper {} guard {}:\n{log}", self.keeper, self.guard);
+            eprintln!("keeper {} guard {}:\n{log}", self.executor, self.reaper);
         }
     }
 }

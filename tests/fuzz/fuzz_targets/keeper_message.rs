@@ -3,8 +3,8 @@
 #![no_main]
 
 use bytes::BytesMut;
-use client::keeper::frame::{decode, encode};
-use client::keeper::message::{
+use executor::protocol::frame::{decode, encode};
+use executor::protocol::{
     Answer, Ask, Collect, Done, Ended, Hello, Id, Item, Leave, List, Listing, Refused, Request, Say,
     SetDeadline, Signal, Start, StartFailed, Started, Stop, User, Variable, Welcome,
 };

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use client::core::spec::Spec;
 use client::store::record::Record;
+use client_core::spec::Spec;
 use fuzz::{job, seed};
 use libfuzzer_sys::fuzz_target;
 use proto::ids::{AllocId, Incarnation, JobVersion};

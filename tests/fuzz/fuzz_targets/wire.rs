@@ -4,10 +4,10 @@
 //! The first byte chooses the message.
 #![no_main]
 
-use client::core::assignments::{
+use client_core::assignments::{
     complete_from_wire, increment_from_wire, position_from_wire, position_to_wire,
 };
-use client::core::spec;
+use client_core::spec;
 use fuzz::{job as sample, seed, status as report};
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
@@ -108,7 +108,8 @@ fn seeds() -> Vec<Vec<u8>> {
         spec: Some(spec::to_wire(&spec)),
     };
     let assignments = vec![assignment(v1::Order::Run), assignment(v1::Order::Stop)];
-    let complete = v1::CompleteSet { position, assignments: assignments.clone(), released: vec![4], more: true };
+    let complete =
+        v1::CompleteSet { position, assignments: assignments.clone(), released: vec![4], more: true };
     let increment = v1::Increment { position, base: 8, assignments, released: vec![4] };
     let registered = v1::Registered { position, ..Default::default() };
     let up = |kind| chosen(1, v1::AgentMessage { kind: Some(kind) }.encode_to_vec());

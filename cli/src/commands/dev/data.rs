@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use client::keeper::Removal;
+use executor::Removal;
 use proto::error::{Error, Kind};
 use tempfile::TempDir;
 

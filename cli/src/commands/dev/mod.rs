@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use client::driver::docker;
-use client::keeper::Connector;
+use client::drivers::docker;
+use executor::Connector;
 use proto::error::Error;
 use proto::model::Job;
 
@@ -54,7 +54,7 @@ pub struct Args {
         long,
         env = "RUST_LOG",
         // What befalls allocations its events tell in better words.
-        default_value = "warn,openraft=off,client::allocs::alloc=error",
+        default_value = "warn,openraft=off,client::runner::allocs::alloc=error",
         value_name = "LEVEL",
         hide_env_values = true,
         hide_default_value = true

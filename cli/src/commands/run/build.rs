@@ -1,6 +1,6 @@
 //! `run --build`: images are made before the job is submitted that needs them.
 
-use client::driver::docker::local::Local;
+use client::drivers::docker::local::Local;
 use proto::convert::compose::{Build, Facts};
 use proto::error::{Error, Kind};
 use proto::model::{ImageName, Job, Pull};

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use client::core::take_over::{Old, objections, steps};
-use client::driver::docker::local::Local;
+use client::drivers::docker::local::Local;
+use client_core::take_over::{Old, objections, steps};
 use futures::future::join_all;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use client::keeper::Removal;
+use executor::Removal;
 use proto::error::{Error, Kind};
 use tempfile::TempDir;
 

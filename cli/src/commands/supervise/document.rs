@@ -1,6 +1,6 @@
 //! What happens to tasks as scripts read it: a document a line.
 
-use client::supervise::{Line, Then, What};
+use client::standalone::{Line, Then, What};
 use proto::model::EndReason;
 use proto::time::Timestamp;
 use serde::Serialize;

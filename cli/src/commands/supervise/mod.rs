@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use client::driver::Driver;
-use client::driver::docker;
-use client::driver::process::Processes;
-use client::keeper::Connector;
-use client::supervise::{self, Config, Sinks, Supervisor};
+use client::drivers::Driver;
+use client::drivers::docker;
+use client::drivers::process::Processes;
+use client::standalone::{self, Config, Sinks, Supervisor};
+use executor::Connector;
 use proto::convert::Format;
 use proto::error::{Error, Kind};
 use proto::model::{Job, Placement};
@@ -104,7 +104,7 @@ impl Source {
                 .map_err(|error| files::or_command(error, &self.files, "supervise"))
                 .map_err(|error| files::no_harm(error, "nothing was started"))?,
         };
-        let clashes = supervise::clashes(&loaded.jobs);
+        let clashes = standalone::clashes(&loaded.jobs);
         if clashes.is_empty() {
             return Ok(loaded);
         }
@@ -164,7 +164,7 @@ async fn life(
     keeper: Connector,
 ) -> Result<Exit, Failure> {
     let broken = |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
-    client::supervise::init::reap_if_first().map_err(|cause| broken(&cause))?;
+    client::standalone::init::reap_if_first().map_err(|cause| broken(&cause))?;
     let signals = listen::Signals::new()?;
     let voice = Voice::new(global);
     let (sinks, output, lines) = Sinks::new();
@@ -202,7 +202,7 @@ async fn life(
         drivers.containers.sweep(true).await;
     }
     // It would find out by itself that nobody needs it, some seconds later.
-    tokio::task::spawn_blocking(move || client::keeper::dismiss(&keeper)).await.ok();
+    tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
     Ok(listening.forced().unwrap_or(Exit(code)))
 }
 

@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 
-use client::logs::Stream;
-use client::supervise::{Line, Output, What};
+use client::standalone::{Line, Output, What};
+use executor::logs::Stream;
 use proto::time::{Timestamp, now};
 use tokio::sync::mpsc;
 

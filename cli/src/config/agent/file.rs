@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::driver::docker;
+use client::drivers::docker;
 use proto::yaml::{Node, Reader};
 
 use crate::address::Address;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::driver::docker;
+use client::drivers::docker;
 use proto::error::Error;
 
 use super::adopt::Adopt;

@@ -86,7 +86,7 @@ async fn a_stop_that_comes_during_a_restart_is_the_end() {
     let spec = restarted(scripted(JobType::Service, &[("web", "health bad; ignore-term; run forever")]));
     rig.run(1, spec).await;
     rig.until(1, "told to end", |status| task(status, "web").phase == TaskPhase::Stopping).await;
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     let status = rig.until_ended(1).await;
     assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(EndReason::Stopped)));
     assert_eq!(rig.attempts(), [1]);

@@ -1,10 +1,10 @@
 //! What has a fence starts with a deadline, lives on what servers confirm, and ends for good without it.
 
+use client_core::spec::Fence;
 use proto::model::Lifecycle;
 use proto::time::{BootTime, boottime};
 
 use super::*;
-use crate::core::spec::Fence;
 
 const AFTER: Duration = Duration::from_secs(2);
 

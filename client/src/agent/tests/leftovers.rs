@@ -23,7 +23,7 @@ async fn what_runs_without_a_record_is_found_told_and_left_alone() {
 
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(leftovers().await, [AllocId(1)].into(), "nobody ordered its end");
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     rig.until_forgotten(1).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let left = rig.agent.as_ref().expect("it runs").status().await.expect("it runs").leftovers;

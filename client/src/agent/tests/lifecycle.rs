@@ -111,7 +111,7 @@ async fn a_stop_ends_main_then_sidecars_then_runs_poststop_which_cannot_hang_for
     ];
     rig.run(1, hooked(JobType::Service, &tasks)).await;
     rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     let stopping = rig.until_task("web", TaskPhase::Stopping).await;
     assert_eq!(task(&stopping, "proxy").phase, TaskPhase::Running, "it lives as long as the main task does");
     rig.until_task("sweep", TaskPhase::Running).await;

@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use client_core::assignments::{DesiredStatus, Position, Wanted};
+use client_core::spec::Spec;
+use client_core::testing::spec;
 use proto::ids::{Incarnation, Revision};
 use proto::model::{
     AllocState, AllocStatus, EndReason, Interval, JobType, TaskPhase, TaskStatus, Volume, VolumeSource,
@@ -11,12 +14,12 @@ use proto::time::BootTime;
 use tokio::time::Instant;
 
 use super::*;
-use crate::allocs::manager::Followed;
-use crate::core::assignments::{Order, Position, Wanted};
-use crate::core::spec::Spec;
-use crate::core::spec::tests::spec;
-use crate::driver::mock::Mock;
-use crate::driver::{self, AttemptId, BoxFuture, Ends, Known, Reply, StartFailure, StartSpec, Started};
+use crate::clock::Clock;
+use crate::drivers::testing::mock::Mock;
+use crate::drivers::{self, AttemptId, BoxFuture, Ends, Known, Reply, StartFailure, StartSpec, Started};
+use crate::node::disk_usage::DiskUsage;
+use crate::runner::allocs::manager::Followed;
+use crate::runner::tasks::user::DefaultUser;
 
 mod checks;
 mod fences;
@@ -41,7 +44,7 @@ impl Driver for Lossy {
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
         self.0.stop(id, signal, timeout)
     }
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, driver::Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, drivers::Gone>> {
         if self.1.load(Ordering::Relaxed) { Box::pin(async { Ok(Vec::new()) }) } else { self.0.list() }
     }
     fn ends(&self) -> Ends {
@@ -53,13 +56,13 @@ impl Driver for Lossy {
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
         self.0.set_deadline(id, boot_ms)
     }
-    fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<driver::Usage>> {
+    fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<drivers::Usage>> {
         self.0.stats(id)
     }
     fn has_health(&self, id: &AttemptId) -> bool {
         self.0.has_health(id)
     }
-    fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<driver::Health>> {
+    fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<drivers::Health>> {
         self.0.health(id)
     }
 }
@@ -101,7 +104,7 @@ impl Rig {
         let config = Config {
             default_user: DefaultUser::SameAsAgent,
             clock: self.clock,
-            gauge: Gauge::Set(self.free.clone()),
+            gauge: DiskUsage::Set(self.free.clone()),
             ..Config::new(self.dir.path().to_owned())
         };
         let driver = Lossy(self.mock.clone(), self.lists_nothing.clone());
@@ -132,11 +135,11 @@ impl Rig {
     }
 
     /// Gives orders as servers with a newer state would.
-    async fn order(&mut self, orders: Vec<(u64, Order)>, released: Vec<u64>) {
+    async fn order(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>) {
         self.order_part(orders, released, false).await;
     }
 
-    async fn order_part(&mut self, orders: Vec<(u64, Order)>, released: Vec<u64>, more: bool) {
+    async fn order_part(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>, more: bool) {
         self.revision += 1;
         let position =
             Position { incarnation: CLUSTER, reign: Revision(1), revision: Revision(self.revision) };
@@ -153,7 +156,7 @@ impl Rig {
     }
 
     async fn run(&mut self, id: u64, spec: Spec) {
-        self.order(vec![(id, Order::Run(Box::new(spec)))], vec![]).await;
+        self.order(vec![(id, DesiredStatus::Run(Box::new(spec)))], vec![]).await;
     }
 
     async fn until(&self, id: u64, what: &str, holds: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
@@ -297,7 +300,7 @@ async fn a_task_that_ignores_the_signal_is_killed_and_counts_as_stopped() {
     rig.run(1, scripted(JobType::Service, &[("web", "ignore-term; run forever")])).await;
     rig.until(1, "running", |status| status.state == AllocState::Running).await;
     let before = Instant::now();
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     let status = rig.until_ended(1).await;
     assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(EndReason::Stopped)));
     assert!(before.elapsed() >= Duration::from_secs(5), "it had its stop_timeout");
@@ -355,7 +358,7 @@ async fn a_stop_while_the_driver_is_away_starts_nothing_later() {
     rig.mock.set_away(true);
     rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
     rig.until(1, "starting", |status| task(status, "web").attempt == 1).await;
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     rig.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
     rig.mock.set_away(false);
     let status = rig.until_ended(1).await;
@@ -383,7 +386,7 @@ async fn an_order_to_stop_survives_the_agents_death() {
     let spec = scripted(JobType::Service, &[("a", "ignore-term; run forever"), ("b", "run forever")]);
     rig.run(1, spec).await;
     rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     rig.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
     rig.stop().await;
     rig.start().await;
@@ -409,7 +412,7 @@ async fn after_a_reboot_nothing_starts_before_servers_have_said_what_they_want()
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(rig.attempts(), [0u32; 0], "half of a set does not say everything");
 
-    rig.order(vec![(2, Order::Stop)], vec![]).await;
+    rig.order(vec![(2, DesiredStatus::Stop)], vec![]).await;
     rig.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
     let first = rig.until(1, "here", |_| true).await;
     assert_eq!(reason(&first, "web"), Some(EndReason::EngineGone));
@@ -499,7 +502,7 @@ async fn logs_outlive_an_allocation_by_a_day_and_no_more() {
 #[tokio::test(start_paused = true)]
 async fn an_order_to_stop_what_was_never_here_is_answered_with_its_end() {
     let mut rig = Rig::new().await;
-    rig.order(vec![(9, Order::Stop)], vec![]).await;
+    rig.order(vec![(9, DesiredStatus::Stop)], vec![]).await;
     let outbox = rig.agent.as_ref().expect("it runs").outbox.clone();
     let told = tokio::time::timeout(PATIENCE, outbox.changed()).await;
     assert!(told.is_ok(), "nobody was told");
@@ -576,7 +579,7 @@ async fn a_disk_that_refuses_the_position_keeps_nothing_from_being_stopped() {
     rig.run(1, scripted(JobType::Service, &[("web", "run 1000s")])).await;
     rig.until(1, "running", |status| status.state == AllocState::Running).await;
     let path = block_position(&rig);
-    rig.order(vec![(1, Order::Stop)], vec![]).await;
+    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
     assert_eq!(rig.until_ended(1).await.state, AllocState::Stopped);
 
     // Older servers stay unheard, although only memory knows that they are older.
@@ -601,8 +604,8 @@ async fn what_is_not_here_is_reported_stopped_only_once_the_order_is_durable() {
     let mut rig = Rig::new().await;
     rig.order(vec![], vec![]).await;
     let path = block_position(&rig);
-    rig.order(vec![(7, Order::Stop)], vec![]).await;
-    rig.order(vec![(7, Order::Stop)], vec![]).await;
+    rig.order(vec![(7, DesiredStatus::Stop)], vec![]).await;
+    rig.order(vec![(7, DesiredStatus::Stop)], vec![]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let unreported = rig.agent.as_ref().expect("it runs").status().await.expect("it runs").unreported;
     assert_eq!(unreported, 0, "an older order to run it could be obeyed after a restart");

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::assignments::{self, position_from_wire, position_to_wire};
 use proto::ids::Incarnation;
 use proto::model::NodeIdentity;
 use proto::time::BootTime;
+use proto::wire::v1::agent_message::Kind as Up;
 use proto::wire::v1::server_message::Kind as Down;
-use proto::wire::v1::{self, ServerMessage, agent_message::Kind as Up};
+use proto::wire::v1::{self, ServerMessage};
 use proto::wire::{WIRE_VERSION, agent};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -25,13 +27,21 @@ use super::route::Route;
 use super::search::search;
 use super::uplink::{Uplink, uplink};
 use super::{ask, exec, follow, logs, neighbours, report, stale};
-use crate::allocs::manager;
-use crate::allocs::outbox::Outbox;
-use crate::allocs::stale::Stale;
 use crate::clock::Clock;
-use crate::core::assignments::{self, position_from_wire, position_to_wire};
-use crate::limits::{FOLLOW_QUEUE, LOG_STREAMS_MAX, REGISTER_PATIENCE};
-use crate::neighbours::Neighbours;
+use crate::node::Observations;
+use crate::runner::allocs::manager;
+use crate::runner::allocs::outbox::Outbox;
+use crate::runner::allocs::template_restarts::PendingRestarts;
+
+/// Timeout of a registration. It goes through the Raft log and may wait for a new leader.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Capacity of the queue of server messages. Applying them writes to disk; heartbeat acknowledgements are
+/// delayed only when the queue is full.
+const FOLLOW_QUEUE: usize = 16;
+
+/// Maximum number of concurrent log streams. Each one uses a connection.
+const LOG_STREAMS_MAX: usize = 32;
 
 /// The least time between heartbeats that a server can ask for.
 const HEARTBEAT_LEAST: Duration = Duration::from_millis(10);
@@ -48,9 +58,9 @@ pub struct Needs {
     /// Has what is to be reported.
     pub outbox: Arc<Outbox>,
     /// Has what waits for a restart.
-    pub stale: Arc<Stale>,
+    pub stale: Arc<PendingRestarts>,
     /// Has what runs beside the servers' work.
-    pub neighbours: Neighbours,
+    pub neighbours: Observations,
     /// Where time comes from.
     pub clock: Clock,
     /// Reaches running tasks for servers.
@@ -184,8 +194,8 @@ async fn knock(way: &Way, server: String) -> Result<Greeted, Over> {
         let hello = down.message().await?;
         Ok::<_, tonic::Status>((down, hello))
     };
-    let greeting = tokio::time::timeout(REGISTER_PATIENCE, greeting).await;
-    let (down, hello) = greeting.map_err(|_| Over::Silent(REGISTER_PATIENCE))?.map_err(refused)?;
+    let greeting = tokio::time::timeout(REGISTER_TIMEOUT, greeting).await;
+    let (down, hello) = greeting.map_err(|_| Over::Silent(REGISTER_TIMEOUT))?.map_err(refused)?;
     match hello.ok_or(Over::Closed)?.kind {
         Some(Down::Hello(hello)) => Ok(Greeted { uplink, down, seen: hello.revision }),
         Some(Down::Redirect(redirect)) => Err(Over::Redirect(redirect.leader)),
@@ -206,8 +216,8 @@ async fn register(needs: &Needs, greeted: Greeted, identity: NodeIdentity) -> Re
         seen,
     };
     uplink.send(Up::Register(register)).await.map_err(|_| Over::Closed)?;
-    let answer = tokio::time::timeout(REGISTER_PATIENCE, down.message()).await;
-    let answer = answer.map_err(|_| Over::Silent(REGISTER_PATIENCE))?.map_err(refused)?;
+    let answer = tokio::time::timeout(REGISTER_TIMEOUT, down.message()).await;
+    let answer = answer.map_err(|_| Over::Silent(REGISTER_TIMEOUT))?.map_err(refused)?;
     match answer.ok_or(Over::Closed)?.kind {
         Some(Down::Registered(registered)) => {
             let theirs = position_from_wire(registered.position)

@@ -5,16 +5,17 @@ mod scripted;
 
 use std::collections::BTreeSet;
 
+use client_core::spec;
 use proto::ids::AllocId;
 use proto::model::{AllocState, JobType, Resources};
+use scripted::Server;
 
-use self::scripted::Server;
 use super::*;
-use crate::agent::{Agent, Config, Handle};
-use crate::core::spec;
-use crate::driver::mock::Mock;
-use crate::driver::{AttemptId, Driver, StartSpec};
-use crate::tasks::user::DefaultUser;
+use crate::agent::{Agent, Handle};
+use crate::config::Config;
+use crate::drivers::testing::mock::Mock;
+use crate::drivers::{AttemptId, Driver, StartSpec};
+use crate::runner::tasks::user::DefaultUser;
 
 /// Nothing on loopback takes this long.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -32,7 +33,7 @@ fn at(incarnation: u64, reign: u64, revision: u64) -> Option<v1::Position> {
 }
 
 fn run(id: u64) -> v1::Assignment {
-    let mut spec = spec::tests::spec(JobType::Service, &["web"]);
+    let mut spec = client_core::testing::spec(JobType::Service, &["web"]);
     spec.group.tasks.get_mut("web").expect("it is there").args = vec!["run forever".into()];
     v1::Assignment { alloc_id: id, order: v1::Order::Run.into(), spec: Some(spec::to_wire(&spec)) }
 }

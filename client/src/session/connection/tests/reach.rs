@@ -4,7 +4,7 @@ use proto::wire::v1::{answer, ask, exec_end, exec_output, exec_up};
 
 use super::scripted::Peer;
 use super::*;
-use crate::tasks::perform::attempt_id;
+use crate::runner::tasks::perform::attempt_id;
 
 fn winch(number: u64, request: &'static [u8], alloc_id: u64) -> Down {
     let kind = Some(ask::Kind::Signal(v1::SendSignal { task: "web".into(), signal: 28 }));

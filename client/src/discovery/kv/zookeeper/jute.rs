@@ -1,0 +1,108 @@
+//! Values as ZooKeeper writes them: numbers with their highest byte first, texts behind their length.
+
+use crate::discovery::RegistryError;
+
+/// A message that is being written.
+#[derive(Debug, Default)]
+pub(super) struct Writer(Vec<u8>);
+
+impl Writer {
+    pub(super) fn int(&mut self, number: i32) -> &mut Self {
+        self.0.extend(number.to_be_bytes());
+        self
+    }
+
+    pub(super) fn long(&mut self, number: i64) -> &mut Self {
+        self.0.extend(number.to_be_bytes());
+        self
+    }
+
+    pub(super) fn bool(&mut self, is: bool) -> &mut Self {
+        self.0.push(u8::from(is));
+        self
+    }
+
+    pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.int(bytes.len() as i32).0.extend(bytes);
+        self
+    }
+
+    pub(super) fn text(&mut self, text: &str) -> &mut Self {
+        self.bytes(text.as_bytes())
+    }
+
+    pub(super) fn raw(&mut self, other: &Self) -> &mut Self {
+        self.0.extend(&other.0);
+        self
+    }
+
+    /// Returns it behind its length.
+    pub(super) fn framed(self) -> Vec<u8> {
+        let mut framed = Self::default();
+        framed.bytes(&self.0);
+        framed.0
+    }
+}
+
+/// What is left of a message that is being read.
+#[derive(Debug)]
+pub(super) struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    pub(super) const fn of(message: &'a [u8]) -> Self {
+        Self(message)
+    }
+
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], RegistryError> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or_else(cut)?;
+        self.0 = rest;
+        Ok(*taken)
+    }
+
+    pub(super) fn int(&mut self) -> Result<i32, RegistryError> {
+        self.take().map(i32::from_be_bytes)
+    }
+
+    pub(super) fn long(&mut self) -> Result<i64, RegistryError> {
+        self.take().map(i64::from_be_bytes)
+    }
+
+    /// What is not there has the length -1.
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], RegistryError> {
+        let length = usize::try_from(self.int()?.max(0)).map_err(|_| cut())?;
+        let (taken, rest) = self.0.split_at_checked(length).ok_or_else(cut)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    pub(super) fn texts(&mut self) -> Result<Vec<String>, RegistryError> {
+        let count = self.int()?.max(0);
+        (0..count).map(|_| Ok(String::from_utf8_lossy(self.bytes()?).into_owned())).collect()
+    }
+}
+
+fn cut() -> RegistryError {
+    RegistryError::Away("an answer is cut off: this is no ZooKeeper".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_reads_back_and_what_is_cut_off_does_not() {
+        let mut message = Writer::default();
+        message.int(-2).long(1 << 40).int(2).text("a").text("ö");
+        let framed = message.framed();
+        let mut all = Reader::of(&framed);
+        let body = all.bytes().expect("whole");
+        let mut reader = Reader::of(body);
+        assert_eq!((reader.int().ok(), reader.long().ok()), (Some(-2), Some(1 << 40)));
+        assert_eq!(reader.texts().ok(), Some(vec!["a".to_owned(), "ö".to_owned()]));
+        for length in 0..body.len() {
+            let mut reader = Reader::of(&body[..length]);
+            let read = reader.int().and_then(|_| reader.long()).and_then(|_| reader.texts());
+            assert!(read.is_err(), "{length}");
+        }
+    }
+}

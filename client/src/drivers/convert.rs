@@ -1,0 +1,142 @@
+//! Between the driver's words and the executor's.
+
+use std::path::PathBuf;
+
+use executor::protocol::{self, Cause, Id};
+
+use super::{
+    AttemptId, Bind, EndCause, Ended, Isolation, Limits, Program, Refused, StartFailure, StartSpec, Usage,
+};
+
+/// Turns a spec into the executor's words.
+///
+/// # Errors
+/// When a path is not UTF-8.
+pub(super) fn message_of(spec: StartSpec) -> Result<protocol::Start, StartFailure> {
+    let text = |step: &str, path: PathBuf| {
+        path.into_os_string().into_string().map_err(|path| StartFailure {
+            step: step.into(),
+            errno: None,
+            message: format!("{step}: {} is not UTF-8", path.display()),
+            hopeless: true,
+        })
+    };
+    let bind = |bind: Bind| {
+        let (source, target) = (text("mount", bind.source)?, text("mount", bind.target)?);
+        Ok(protocol::Bind { source, target, read_only: bind.read_only })
+    };
+    let binds = spec.binds.into_iter().map(bind).collect::<Result<_, _>>()?;
+    let folders = spec.folders.into_iter().map(|path| text("mount", path)).collect::<Result<_, _>>()?;
+    let logs_file = spec.logs_also.file.map(|path| text("logs.file", path)).transpose()?;
+    let also = protocol::Also {
+        file: logs_file.unwrap_or_default(),
+        journal: spec.logs_also.journal.unwrap_or_default(),
+    };
+    let Program::Command(command) = spec.program else {
+        return Err(StartFailure {
+            step: "container".into(),
+            errno: None,
+            message: "container: this agent runs no containers".into(),
+            hopeless: true,
+        });
+    };
+    Ok(protocol::Start {
+        also: (also != protocol::Also::default()).then_some(also),
+        id: spec.id.into(),
+        command,
+        args: spec.args,
+        env: spec.env.into_iter().map(|(name, value)| protocol::Variable { name, value }).collect(),
+        workdir: spec.workdir.map(|path| text("workdir", path)).transpose()?.unwrap_or_default(),
+        user: spec.user.map(|user| protocol::User { uid: user.uid, gid: user.gid, groups: user.groups }),
+        log_dir: text("logs", spec.log_dir)?,
+        log_files: spec.logs.files,
+        log_file_bytes: spec.logs.file_bytes,
+        stop_signal: spec.stop_signal,
+        stop_timeout_ms: spec.stop_timeout.as_millis() as u64,
+        deadline_boot_ms: spec.deadline_boot_ms.unwrap_or(0),
+        fence_grace_ms: spec.fence_grace.as_millis() as u64,
+        isolation: Some(isolation_of(spec.limits, spec.isolation, binds, folders)),
+        external: None,
+    })
+}
+
+fn isolation_of(
+    limits: Limits,
+    isolation: Isolation,
+    binds: Vec<protocol::Bind>,
+    folders: Vec<String>,
+) -> protocol::Isolation {
+    let rlimit = |limit: &super::isolation::Rlimit| protocol::Rlimit {
+        resource: limit.resource,
+        soft: limit.soft,
+        hard: limit.hard,
+    };
+    protocol::Isolation {
+        memory_bytes: limits.memory_bytes,
+        cpu_millis: limits.cpu_millis,
+        pids: limits.pids,
+        rlimits: isolation.rlimits.iter().map(rlimit).collect(),
+        nice: isolation.nice.map(i32::from),
+        oom_score_adj: isolation.oom_score_adj.map(i32::from),
+        capabilities: isolation.capabilities,
+        new_privileges: isolation.new_privileges,
+        pid: isolation.isolate.pid,
+        ipc: isolation.isolate.ipc,
+        mount: isolation.isolate.mount,
+        network: isolation.isolate.network,
+        binds,
+        folders,
+    }
+}
+
+impl From<AttemptId> for Id {
+    fn from(id: AttemptId) -> Id {
+        Id { alloc: id.alloc, task: id.task, attempt: id.attempt }
+    }
+}
+
+impl From<Id> for AttemptId {
+    fn from(id: Id) -> AttemptId {
+        AttemptId { alloc: id.alloc, task: id.task, attempt: id.attempt }
+    }
+}
+
+impl From<protocol::Refused> for Refused {
+    fn from(refused: protocol::Refused) -> Refused {
+        Refused { kind: refused.kind, message: refused.message }
+    }
+}
+
+impl From<protocol::Usage> for Usage {
+    fn from(usage: protocol::Usage) -> Usage {
+        Usage {
+            memory_bytes: usage.memory_bytes,
+            memory_peak_bytes: usage.memory_peak_bytes,
+            cpu_us: usage.cpu_us,
+            processes: usage.processes,
+        }
+    }
+}
+
+impl From<protocol::Ended> for Ended {
+    fn from(ended: protocol::Ended) -> Ended {
+        let cause = match Cause::try_from(ended.cause) {
+            Ok(Cause::Exit) => EndCause::Exit(ended.code),
+            Ok(Cause::Signal) => EndCause::Signal(ended.code),
+            Ok(Cause::Oom) => EndCause::Oom,
+            Ok(Cause::Killed) => EndCause::Killed,
+            Ok(Cause::Lease) => EndCause::Lease,
+            // A cause of a newer executor is as unknown as a lost one.
+            Ok(Cause::Lost) | Err(_) => EndCause::Lost,
+        };
+        Ended {
+            id: ended.id.into(),
+            cause,
+            stopped_by_us: ended.stopped,
+            at_ms: ended.at_wall_ms,
+            ran_ms: ended.ran_ms,
+            tail: ended.tail,
+            dropped_bytes: ended.dropped_bytes,
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Volumes that containers of docker-compose still write to. Two databases with the same files destroy them, and who comes from docker-compose
+//! easily starts a project twice.
+
+use std::collections::HashMap;
+
+use bollard::Docker;
+use bollard::models::ContainerSummary;
+use bollard::query_parameters::ListContainersOptions;
+
+use super::Shared;
+use super::error::DockerError;
+use crate::drivers::Container;
+
+/// Whose label says to which project of docker-compose a container belongs.
+pub(super) const PROJECT: &str = "com.docker.compose.project";
+
+impl Shared {
+    /// Refuses a container while one of docker-compose runs with a volume that it wants for itself.
+    pub(super) async fn unclaimed(&self, client: &Docker, container: &Container) -> Result<(), DockerError> {
+        for volume in container.volumes.iter().filter(|volume| !volume.read_only && !volume.shared) {
+            let filters = [("volume", &*volume.name), ("label", PROJECT), ("status", "running")];
+            let filters = filters.map(|(key, value)| (key.to_owned(), vec![value.to_owned()]));
+            let options =
+                ListContainersOptions { filters: Some(HashMap::from(filters)), ..Default::default() };
+            let others = match client.list_containers(Some(options)).await {
+                Ok(others) => others,
+                Err(error) => return Err(self.engine.answer(error)?.into()),
+            };
+            let writes = |other: &ContainerSummary| {
+                let mounts = other.mounts.iter().flatten();
+                mounts.into_iter().any(|it| it.name.as_ref() == Some(&volume.name) && it.rw != Some(false))
+            };
+            if let Some(other) = others.into_iter().find(writes) {
+                let name = other.names.and_then(|names| names.into_iter().next()).unwrap_or_default();
+                let by = name.trim_start_matches('/').to_owned();
+                return Err(DockerError::Claimed { volume: volume.name.clone(), by });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! What a container says of itself: its engine runs the health check of its image, or of its job, and counts the answers.
+
+use std::sync::Arc;
+
+use bollard::models::{ContainerInspectResponse, HealthStatusEnum};
+
+use super::{AttemptId, Health, Refused, Reply, Shared, gone};
+
+impl Shared {
+    /// Asks the engine what a container's health check says.
+    pub(super) async fn ask_health(self: Arc<Self>, id: AttemptId) -> Reply<Health> {
+        let client = self.engine.client().await.map_err(gone)?;
+        let unknown =
+            || Refused { kind: "unknown".into(), message: format!("there is no container of {id}") };
+        match self.look(&client, &id).await {
+            Ok(Some(found)) => Ok(Ok(of(&found))),
+            Ok(None) => Ok(Err(unknown())),
+            Err(trouble) => Err(crate::drivers::Gone { why: trouble.to_string() }),
+        }
+    }
+}
+
+/// Reads what an engine says of a container's health.
+pub(super) fn of(found: &ContainerInspectResponse) -> Health {
+    let health = found.state.as_ref().and_then(|state| state.health.as_ref());
+    let last = || {
+        let last = health?.log.as_ref()?.last()?;
+        let output = last.output.as_deref().unwrap_or_default();
+        let line = output.lines().map(str::trim).rev().find(|line| !line.is_empty());
+        Some(match (line, last.exit_code) {
+            (Some(line), _) => line.to_owned(),
+            (None, Some(code)) => format!("exit code {code}"),
+            (None, None) => "it fails".to_owned(),
+        })
+    };
+    match health.and_then(|health| health.status) {
+        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::None,
+        Some(HealthStatusEnum::STARTING) => Health::Starting(last().unwrap_or_default()),
+        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
+        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy(last().unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::{ContainerState, Health as Wire, HealthcheckResult};
+
+    use super::*;
+
+    fn container(status: Option<HealthStatusEnum>, outputs: &[(&str, i64)]) -> ContainerInspectResponse {
+        let result = |(output, code): &(&str, i64)| HealthcheckResult {
+            output: Some((*output).to_owned()),
+            exit_code: Some(*code),
+            ..HealthcheckResult::default()
+        };
+        let log = Some(outputs.iter().map(result).collect());
+        let health = status.map(|status| Wire { status: Some(status), log, ..Wire::default() });
+        let state = Some(ContainerState { health, ..ContainerState::default() });
+        ContainerInspectResponse { state, ..ContainerInspectResponse::default() }
+    }
+
+    #[test]
+    fn a_container_says_how_it_is_and_why() {
+        assert_eq!(of(&container(None, &[])), Health::None);
+        assert_eq!(of(&container(Some(HealthStatusEnum::NONE), &[])), Health::None);
+        assert_eq!(of(&container(Some(HealthStatusEnum::HEALTHY), &[("fine", 0)])), Health::Healthy);
+        let starting = |outputs| of(&container(Some(HealthStatusEnum::STARTING), outputs));
+        assert_eq!(starting(&[]), Health::Starting(String::new()));
+        assert_eq!(starting(&[("no table yet", 1)]), Health::Starting("no table yet".into()));
+        let bad = |outputs| of(&container(Some(HealthStatusEnum::UNHEALTHY), outputs));
+        assert_eq!(
+            bad(&[("before", 1), ("\nno such table\n\n", 1)]),
+            Health::Unhealthy("no such table".into())
+        );
+        assert_eq!(bad(&[("", 7)]), Health::Unhealthy("exit code 7".into()));
+    }
+}

@@ -1,0 +1,150 @@
+//! Builds images: the `context` is sent to the engine, but for what it says is `ignored`, and the engine's own builder does the rest.
+
+mod context;
+mod ignored;
+
+use std::collections::{HashMap, VecDeque};
+
+use bollard::auth::DockerCredentials;
+use bollard::models::BuildInfo;
+use bollard::query_parameters::BuildImageOptions;
+use bollard::{Docker, body_try_stream};
+use context::Context;
+use futures::StreamExt as _;
+use proto::convert::compose::Build;
+use proto::error::{Error, Kind};
+use proto::model::ImageName;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{ImageError, Images, credentials};
+
+/// Number of queued build context chunks at which reading pauses.
+const BUILD_PARTS: usize = 8;
+
+/// Lines of output shown for a failed build.
+const BUILD_LAST_LINES: usize = 20;
+
+impl Images {
+    /// Builds an image and returns the engine's id of it; see [`Local::build`](super::super::local::Local::build).
+    pub(in crate::drivers::docker) async fn build(
+        &self,
+        client: &Docker,
+        build: &Build,
+        mut told: impl FnMut(&str),
+    ) -> Result<String, Error> {
+        let context = Context::open(build).map_err(|why| of(build, why))?;
+        let credentials = credentials(&context.dockerfile).await;
+        let options = options(build, &context.name);
+        let (parts, queue) = mpsc::channel(BUILD_PARTS);
+        let writing = tokio::task::spawn_blocking(move || context.write(parts));
+        let body = body_try_stream(ReceiverStream::new(queue));
+        let mut steps = std::pin::pin!(client.build_image(options, Some(credentials), Some(body)));
+        let (mut id, mut last, mut failed) = (None, VecDeque::new(), None);
+        while let Some(step) = steps.next().await {
+            let step = match step.map_err(ImageError::from).and_then(said) {
+                Ok(step) => step,
+                Err(refusal) => {
+                    failed = Some(refusal.to_string());
+                    break;
+                }
+            };
+            id = step.aux.and_then(|image| image.id).or(id);
+            for line in step.stream.iter().chain(&step.status).flat_map(|text| text.lines()) {
+                let line = line.trim_end();
+                if !line.is_empty() {
+                    told(line);
+                    last.push_back(line.to_owned());
+                    last.drain(..last.len().saturating_sub(BUILD_LAST_LINES));
+                }
+            }
+        }
+        // What cannot be read is the cause, and the engine knows nothing of it.
+        if let Ok(Err(why)) = writing.await {
+            return Err(of(build, why));
+        }
+        match (failed, id) {
+            (Some(why), _) => Err(of(build, why).details(last.into())),
+            (None, Some(id)) => Ok(id),
+            (None, None) => Err(of(build, "the engine made none, and does not say why".to_owned())),
+        }
+    }
+}
+
+/// Says for which service there is no image.
+fn of(build: &Build, why: String) -> Error {
+    let is_buildkit = why.to_lowercase().contains("buildkit");
+    let error =
+        Error::new(Kind::Refused, format!("cannot build {} for `{}`: {why}", build.image, build.service));
+    if !is_buildkit {
+        return error;
+    }
+    error.hint(format!(
+        "the engine's own builder does not know this: `docker buildx build --push -t REGISTRY/{} {}` does; then name that with `image` and run without `--build`",
+        build.image,
+        build.context.display()
+    ))
+}
+
+/// A step that failed is an error, in the words of whoever failed.
+fn said(step: BuildInfo) -> Result<BuildInfo, ImageError> {
+    match step.error_detail.as_ref().and_then(|detail| detail.message.clone()) {
+        Some(message) => Err(ImageError::Final(message)),
+        None => Ok(step),
+    }
+}
+
+fn options(build: &Build, dockerfile: &str) -> BuildImageOptions {
+    let texts = |texts: &std::collections::BTreeMap<String, String>| {
+        (!texts.is_empty()).then(|| texts.clone().into_iter().collect::<HashMap<_, _>>())
+    };
+    BuildImageOptions {
+        dockerfile: dockerfile.to_owned(),
+        target: build.target.clone().unwrap_or_default(),
+        buildargs: texts(&build.args),
+        labels: texts(&build.labels),
+        cachefrom: (!build.cache_from.is_empty()).then(|| build.cache_from.clone()),
+        extrahosts: (!build.extra_hosts.is_empty()).then(|| build.extra_hosts.join(",")),
+        networkmode: build.network.clone(),
+        shmsize: build.shm_bytes.and_then(|bytes| i32::try_from(bytes).ok()),
+        platform: build.platform.clone().unwrap_or_default(),
+        pull: build.pull.then(|| "1".to_owned()),
+        nocache: build.no_cache,
+        // Also after a step that failed nothing is left of it.
+        forcerm: true,
+        ..BuildImageOptions::default()
+    }
+}
+
+/// Returns what the registries of the images want that a Dockerfile begins with.
+async fn credentials(dockerfile: &str) -> HashMap<String, DockerCredentials> {
+    let mut found = HashMap::new();
+    for registry in registries(dockerfile) {
+        // Without credentials the registry says itself whether it wants some.
+        if let (Some(who), _) = credentials::find(&registry, None).await {
+            found.insert(who.serveraddress.clone().unwrap_or(registry), who);
+        }
+    }
+    found
+}
+
+/// Reads the registries out of the `FROM` lines. One that is only known by its `ARG` is asked without credentials.
+fn registries(dockerfile: &str) -> std::collections::BTreeSet<String> {
+    let from = dockerfile.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        let is_from = words.next()?.eq_ignore_ascii_case("from");
+        words.find(|word| is_from && !word.starts_with("--"))
+    });
+    from.filter_map(|image| Some(ImageName::parse(image).ok()?.registry)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registries_are_those_that_images_begin_with() {
+        let text = "ARG X\nFROM --platform=linux/amd64 r.local:5000/base:1 AS a\nfrom alpine\nFROM $X\nRUN echo from b.local/c\n";
+        assert_eq!(registries(text).into_iter().collect::<Vec<_>>(), ["docker.io", "r.local:5000"]);
+    }
+}

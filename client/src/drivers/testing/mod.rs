@@ -1,0 +1,5 @@
+//! Test fixtures for drivers and for the code that uses them.
+
+pub mod conformance;
+#[cfg(test)]
+pub mod mock;

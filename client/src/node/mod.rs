@@ -1,0 +1,37 @@
+//! What this machine has and runs beside minijob's work, and who looks at it: `conditions` at its disks, `external_services` asks systemd; containers of others are told of by
+//! [`crate::discovery::registrator`]. Servers hear of all of it when anything changes.
+
+pub mod conditions;
+pub mod disk_usage;
+pub mod external_services;
+pub mod fingerprint;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proto::model::{Neighbour, NeighbourKind};
+use tokio::sync::watch;
+
+/// All neighbours of this node. Clones are the same.
+#[derive(Clone, Debug, Default)]
+pub struct Observations(Arc<watch::Sender<ByKind>>);
+
+/// Neighbours by who looks at them.
+pub type ByKind = BTreeMap<NeighbourKind, Vec<Neighbour>>;
+
+impl Observations {
+    /// Puts all of one kind in the place of what was known of them.
+    pub fn put(&self, kind: NeighbourKind, all: Vec<Neighbour>) {
+        self.0.send_if_modified(|known| {
+            let differs = known.get(&kind).map(Vec::as_slice).unwrap_or_default() != all;
+            known.insert(kind, all);
+            differs
+        });
+    }
+
+    /// Returns them as they change.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<ByKind> {
+        self.0.subscribe()
+    }
+}
