@@ -266,8 +266,8 @@ impl Servers {
         };
         let bearer = Bearer { token: self.token.as_ref().map(Token::header), stale: self.stale };
         let client = ControlClient::with_interceptor(channel, bearer)
-            .max_decoding_message_size(proto::limits::MESSAGE_BYTES)
-            .max_encoding_message_size(proto::limits::MESSAGE_BYTES);
+            .max_decoding_message_size(proto::wire::MESSAGE_BYTES)
+            .max_encoding_message_size(proto::wire::MESSAGE_BYTES);
         *self.lock() = Some((number, client.clone()));
         Ok(client)
     }

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pki::asked::{self, Enrolled};
+use pki::enroll_client::{self, Enrolled};
 use pki::files::{self, Folder};
 use pki::proof::Secret;
 use pki::renew::{self, Renewal};
 use pki::tls::{Credentials, Trust};
-use pki::{Member, Own, purpose};
+use pki::{Identity, Member, purpose};
 use proto::key::ClusterKey;
 use proto::time::{Timestamp, now};
 use tokio::sync::Mutex;
@@ -48,7 +48,7 @@ pub enum EnrollmentError {
     Files(files::Error),
     /// A server gave none.
     #[error(transparent)]
-    Asked(asked::Error),
+    Asked(enroll_client::Error),
     /// There is no key to ask with.
     #[error(
         "this agent's certificate {why}, and it has no key to get another one: start it once with --key-file and the cluster's key"
@@ -80,9 +80,7 @@ impl Membership {
         }
         let credentials = match (shown, trust) {
             // One that was renamed enrols anew: servers compare what it says with what it shows.
-            (Some(shown), Some(trust)) if shown.identity().member == own => {
-                Credentials::of_member(shown, trust)
-            }
+            (Some(shown), Some(trust)) if shown.info().member == own => Credentials::of_member(shown, trust),
             _ => Credentials::of_person(Trust::nobody()),
         };
         let secrets = key.map(|key| key.secret(purpose::ENROL)).into_iter().collect();
@@ -133,7 +131,7 @@ impl Membership {
 
     async fn enrol(&self, addr: &str) -> Result<(), EnrollmentError> {
         let shared = &self.shared;
-        let enrolled = asked::enrol(addr, &shared.secrets, &[], &shared.own, &[]).await;
+        let enrolled = enroll_client::enroll(addr, &shared.secrets, &[], &shared.own, &[]).await;
         let Enrolled { own, trust, .. } = enrolled.map_err(EnrollmentError::Asked)?;
         tracing::info!(server = addr, "enrolled: this agent has a certificate");
         self.adopt(&own, trust)
@@ -148,7 +146,7 @@ impl Membership {
                     again
                 }
                 Some(Renewal::Fresh(wait) | Renewal::Expired(wait)) => wait,
-                None => pki::limits::RENEW_AGAIN,
+                None => pki::renew::RENEW_AGAIN,
             };
             tokio::time::sleep(wait).await;
         }
@@ -158,7 +156,7 @@ impl Membership {
     async fn renew(&self, servers: &[String]) {
         for server in servers {
             let renewed =
-                asked::renew(server, &self.shared.credentials).await.map_err(EnrollmentError::Asked);
+                enroll_client::renew(server, &self.shared.credentials).await.map_err(EnrollmentError::Asked);
             match renewed.and_then(|(own, trust)| self.adopt(&own, trust)) {
                 Ok(()) => {
                     tracing::info!(server, "this agent's certificate is renewed");
@@ -171,7 +169,7 @@ impl Membership {
         }
     }
 
-    fn adopt(&self, own: &Own, trust: Trust) -> Result<(), EnrollmentError> {
+    fn adopt(&self, own: &Identity, trust: Trust) -> Result<(), EnrollmentError> {
         let Shared { folder, credentials, .. } = &*self.shared;
         folder.keep_member(own).map_err(EnrollmentError::Files)?;
         folder.keep_trust(&trust).map_err(EnrollmentError::Files)?;

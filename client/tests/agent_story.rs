@@ -12,7 +12,7 @@ use client::runner::allocs::view::View;
 use client::runner::tasks::user::DefaultUser;
 use executor::Choice;
 use proto::ids::AllocId;
-use proto::model::{AllocState, EndReason};
+use proto::model::{AllocState, EndReason, Group, JobType, LogPolicy, Restart, Task};
 use proto::wire::v1::agent_server::{Agent as Service, AgentServer};
 use proto::wire::v1::server_message::Kind;
 use proto::wire::v1::{self, AgentMessage, LogsDown, LogsUp, ServerMessage};
@@ -40,13 +40,20 @@ async fn story(dir: &Path, executor: &executor::Connector) {
     let server = serve(vec![
         assignment(
             1,
-            v1::JobType::Service,
-            "echo up $MINIJOB_ALLOC_INDEX $MINIJOB_PORT_HTTP; exec sleep 1000",
+            JobType::Service,
+            shell("echo up $MINIJOB_ALLOC_INDEX $MINIJOB_PORT_HTTP; exec sleep 1000"),
         ),
-        assignment(2, v1::JobType::Batch, "echo no database >&2; exit 7"),
-        missing_program(3),
-        assignment(4, v1::JobType::Service, "trap '' TERM; while :; do sleep 1; done"),
-        as_nobody(assignment(5, v1::JobType::Batch, "id -un >whoami && echo shared >$MINIJOB_ALLOC_DIR/x")),
+        assignment(2, JobType::Batch, shell("echo no database >&2; exit 7")),
+        assignment(3, JobType::Service, Task::new("/no/such/program")),
+        assignment(4, JobType::Service, shell("trap '' TERM; while :; do sleep 1; done")),
+        assignment(
+            5,
+            JobType::Batch,
+            Task {
+                user: Some("nobody".into()),
+                ..shell("id -un >whoami && echo shared >$MINIJOB_ALLOC_DIR/x")
+            },
+        ),
     ])
     .await;
     let agent = start(dir, executor, &server).await;
@@ -129,45 +136,25 @@ async fn until_text(folder: &Path, wanted: &str) {
     }
 }
 
-fn assignment(id: u64, kind: v1::JobType, script: &str) -> v1::Assignment {
-    let task = v1::Task {
-        process: Some(v1::Process {
-            command: "sh".into(),
-            args: vec!["-c".into(), script.into()],
-            ..Default::default()
-        }),
-        resources: Some(v1::Resources { cpu_millis: 50, memory_bytes: 32 << 20 }),
-        stop_signal: 15,
-        stop_timeout_ms: 500,
-        logs: Some(v1::Logs { max_files: 2, max_file_bytes: 1 << 20, ..Default::default() }),
-        ..Default::default()
-    };
-    let restart = v1::Restart {
-        attempts: Some(0),
-        interval_ms: Some(60_000),
-        delay_ms: 100,
-        backoff: v1::Backoff::Constant.into(),
-        max_delay_ms: 1000,
-        jitter_percent: 0,
-        on_exhausted: v1::OnExhausted::Move.into(),
-        ..Default::default()
-    };
-    let reschedule = v1::Reschedule { backoff: v1::Backoff::Constant.into(), ..Default::default() };
-    let group = v1::Group {
-        count: 1,
-        tasks: vec![v1::NamedTask { name: "main".into(), task: Some(Box::new(task)) }],
-        restart: Some(restart),
-        reschedule: Some(reschedule),
-        ..Default::default()
-    };
+fn shell(script: &str) -> Task {
+    Task {
+        args: vec!["-c".into(), script.into()],
+        stop_timeout: Duration::from_millis(500),
+        logs: LogPolicy { max_files: 2, max_file_bytes: 1 << 20, ..LogPolicy::default() },
+        ..Task::new("sh")
+    }
+}
+
+fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
+    let restart = Restart { attempts: Some(0), jitter_percent: 0, ..Restart::SERVICE };
+    let group = Group { restart, ..Group::new(kind, [("main".to_owned(), task)]) };
     let spec = v1::AllocSpec {
         namespace: "default".into(),
         job: format!("job-{id}"),
         version: 1,
         group: "main".into(),
         index: 3,
-        r#type: kind.into(),
-        spec: Some(group),
+        spec: Some(proto::wire::job::group_to_wire(&group)),
         ports: [("http".to_owned(), 20_001)].into(),
         ..Default::default()
     };
@@ -176,21 +163,6 @@ fn assignment(id: u64, kind: v1::JobType, script: &str) -> v1::Assignment {
 
 fn is_root() -> bool {
     nix::unistd::Uid::effective().is_root()
-}
-
-fn as_nobody(mut assignment: v1::Assignment) -> v1::Assignment {
-    let group = assignment.spec.as_mut().and_then(|spec| spec.spec.as_mut()).expect("it has one");
-    let task = group.tasks.iter_mut().find_map(|named| named.task.as_mut()).expect("it is there");
-    task.process.as_mut().expect("it has one").user = "nobody".into();
-    assignment
-}
-
-fn missing_program(id: u64) -> v1::Assignment {
-    let mut assignment = assignment(id, v1::JobType::Service, "");
-    let group = assignment.spec.as_mut().and_then(|spec| spec.spec.as_mut()).expect("it has one");
-    let task = group.tasks.iter_mut().find_map(|named| named.task.as_mut()).expect("it is there");
-    task.process.as_mut().expect("it has one").command = "/no/such/program".into();
-    assignment
 }
 
 struct Wanting(Vec<v1::Assignment>);

@@ -23,8 +23,8 @@ macro_rules! kinds {
                 match self { $(Self::$name => $http,)* }
             }
             /// Its gRPC code.
-            #[must_use]
-            pub const fn grpc_code(self) -> tonic::Code {
+            #[cfg(feature = "grpc")]
+            const fn grpc_code(self) -> tonic::Code {
                 match self { $(Self::$name => tonic::Code::$grpc,)* }
             }
             /// The exit code of a command that met it.
@@ -100,8 +100,10 @@ impl Error {
 }
 
 /// The trailer that carries an [`Error`] as JSON beside the gRPC status.
+#[cfg(feature = "grpc")]
 const TRAILER: &str = "minijob-error-bin";
 
+#[cfg(feature = "grpc")]
 impl From<Error> for tonic::Status {
     fn from(error: Error) -> Self {
         let mut status = Self::new(error.kind.grpc_code(), &error.message);
@@ -111,6 +113,7 @@ impl From<Error> for tonic::Status {
     }
 }
 
+#[cfg(feature = "grpc")]
 impl From<&tonic::Status> for Error {
     /// Reads a refusal back; a status that no minijob server made (a closed connection, a proxy) becomes the nearest kind.
     fn from(status: &tonic::Status) -> Self {
@@ -132,6 +135,7 @@ impl From<&tonic::Status> for Error {
     }
 }
 
+#[cfg(feature = "grpc")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -151,19 +151,9 @@ impl ClusterKey {
     /// # Errors
     /// [`KeyError::Write`]; the file is as it was.
     pub fn replace(keys: &[Self], path: &Path) -> Result<(), KeyError> {
-        let failed = |source| KeyError::Write { path: path.to_owned(), source };
-        let mut name = path.as_os_str().to_owned();
-        name.push(".new");
-        let temporary = PathBuf::from(name);
-        let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&temporary);
-        let mut file = opened.map_err(failed)?;
-        for key in keys {
-            writeln!(file, "{}", key.reveal()).map_err(failed)?;
-        }
-        file.sync_all().map_err(failed)?;
-        std::fs::rename(&temporary, path).map_err(failed)?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all()).map_err(failed)
+        let text: String = keys.iter().map(|key| key.reveal() + "\n").collect();
+        crate::fs::write_atomic(path, text.as_bytes(), MODE)
+            .map_err(|source| KeyError::Write { path: path.to_owned(), source })
     }
 
     /// Returns the token of people that a cluster begins with: the same on every machine that has the key.

@@ -1,6 +1,7 @@
 //! What may be a name, of whatever has one.
 
-use crate::limits;
+/// Maximum length of a name: one DNS label, because registries use names in host names.
+pub const NAME_CHARS: usize = 63;
 
 /// The rule in words.
 pub const RULE: &str = "lower-case letters, digits and `-`, at most 63, a letter or digit at both ends";
@@ -38,7 +39,7 @@ pub fn is_service_name(text: &str) -> bool {
 #[must_use]
 pub fn proposed_name(text: &str) -> String {
     let fits = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = text.chars().take(limits::NAME_CHARS).map(fits).collect();
+    let name: String = text.chars().take(NAME_CHARS).map(fits).collect();
     name.trim_matches('-').to_owned()
 }
 
@@ -50,7 +51,7 @@ pub fn advice(rule: &str, text: &str) -> String {
 }
 
 fn is_made_of(text: &str, ends: impl Fn(char) -> bool, within: impl Fn(char) -> bool) -> bool {
-    (1..=limits::NAME_CHARS).contains(&text.len())
+    (1..=NAME_CHARS).contains(&text.len())
         && text.chars().all(within)
         && text.starts_with(&ends)
         && text.ends_with(ends)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::expr::{Expr, Facts};
+use jobspec::expr::{Expr, Facts};
 use proto::ids::NodeId;
 use proto::model::{Group, Port};
 use server::core::state::{JobRecord, NodeRecord};

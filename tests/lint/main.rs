@@ -4,5 +4,4 @@ mod dependencies;
 mod layers;
 mod limits;
 mod purity;
-mod snippets;
 mod source;

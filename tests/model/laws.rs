@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jobspec::expr::{Facts, Path};
 use proptest::prelude::*;
-use proto::expr::{Facts, Path};
 use proto::ids::NodeId;
 use proto::model::{Desired, Spread};
 use server::core::scheduler::schedule;

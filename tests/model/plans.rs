@@ -72,7 +72,7 @@ fn play(text: &str, file: &str) -> String {
                 jobs.push_str(&line[4..]);
                 jobs.push('\n');
             }
-            let jobs = proto::jobfile::parse(file, &jobs).unwrap_or_else(|faults| panic!("{faults}"));
+            let jobs = jobspec::jobfile::parse(file, &jobs).unwrap_or_else(|faults| panic!("{faults}"));
             jobs.into_iter().for_each(|job| world.put(job));
         } else if line == "decide" {
             let before = world.clone();

@@ -1,6 +1,6 @@
 //! `minijob export`: a version of a job as a job file.
 
-use proto::jobfile;
+use jobspec::jobfile;
 use proto::view::Export;
 use proto::wire::v1;
 

@@ -21,7 +21,7 @@ pub struct Args {}
 /// # Errors
 /// Standard output that takes nothing.
 pub fn main(_: &Args, global: &Global) -> Result<Exit, Failure> {
-    let mut text = serde_json::to_vec_pretty(&proto::jobfile::schema())
+    let mut text = serde_json::to_vec_pretty(&jobspec::jobfile::schema())
         .map_err(|cause| proto::error::Error::new(proto::error::Kind::Internal, cause.to_string()))?;
     text.push(b'\n');
     Out::new(global).bytes(&text)?;

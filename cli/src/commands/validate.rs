@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use proto::convert::{Format, Note};
-use proto::jobfile::Fault;
+use import::{Format, Note};
+use jobspec::yaml::Diagnostic;
 use proto::model::Job;
 use serde::Serialize;
 
@@ -46,7 +46,7 @@ struct FileDocument<'a> {
     valid: bool,
     format: &'static str,
     jobs: Vec<JobDocument>,
-    faults: &'a [Fault],
+    faults: &'a [Diagnostic],
     /// What of another tool's file has no counterpart.
     notes: &'a [Note],
     /// Why it cannot be read at all.
@@ -74,7 +74,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.document(&document(&checked, args.explain))?;
     } else if args.explain {
-        out.bytes(as_file(&checked, proto::jobfile::explain).as_bytes())?;
+        out.bytes(as_file(&checked, jobspec::jobfile::explain).as_bytes())?;
     } else {
         for file in &checked {
             if let Ok(jobs) = &file.result {
@@ -126,13 +126,13 @@ fn document(checked: &[Checked], explain: bool) -> Document<'_> {
         name: job.key.name.clone(),
         groups: job.groups.len(),
         allocations: allocations(job),
-        explained: explain.then(|| proto::jobfile::explain(job)),
+        explained: explain.then(|| jobspec::jobfile::explain(job)),
     };
     let files = checked.iter().map(|checked| {
         let jobs = checked.result.iter().flatten().map(job).collect();
         let (faults, unreadable) = match &checked.result {
             Ok(_) => (&[][..], None),
-            Err(Wrong::Faults(faults)) => (faults.as_slice(), None),
+            Err(Wrong::Diagnostics(faults)) => (faults.as_slice(), None),
             Err(Wrong::Unreadable(why)) => (&[][..], Some(why.as_str())),
         };
         let format = match checked.format {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use client::discovery::registrator;
 use client_core::registry::registrator::{Policy, is_known_name};
+use jobspec::yaml::{Node, Reader};
 use proto::units::show_duration;
-use proto::yaml::{Node, Reader};
 
 use super::entry;
 use super::table::{Key, Table, acted};

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use jobspec::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 use proto::error::{Error, Kind};
-use proto::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
 use super::entry;
 use super::table::{Key, Table, acted};

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
+use jobspec::yaml::JOB_FILE_BYTES;
+use jobspec::yaml::{self, Node, Reader};
 use proto::error::{Error, Kind};
-use proto::limits::JOB_FILE_BYTES;
-use proto::yaml::{self, Node, Reader};
 
 /// Reads the file that was named, else the usual one where there is one, else none: `decode` is then given no root.
 ///

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use client::node::fingerprint::networks::address;
+use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
-use proto::yaml::{Node, Reader};
 
 use super::entry;
 use super::table::{Key, Table, acted};

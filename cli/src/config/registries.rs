@@ -8,9 +8,9 @@ use client::discovery::http::Endpoint;
 use client::discovery::kv::Kind;
 use client::discovery::{self, kv};
 use client_core::registry::key::Layout;
+use jobspec::yaml::{Node, Reader};
 use pki::tls::Files;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::yaml::{Node, Reader};
 
 use super::entry;
 use super::table::{Key, Table, acted};

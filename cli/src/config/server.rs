@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
-use proto::yaml::{Node, Reader};
 use server::core::archive::schedule::Schedule;
 
 use super::entry::{self, Entry};

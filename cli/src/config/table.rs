@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
+use jobspec::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
 use super::origin::{Origin, Setting};
 

@@ -6,10 +6,10 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use client::drivers::docker;
-use proto::limits::META_ENTRIES;
+use jobspec::validate::META_ENTRIES;
+use jobspec::yaml::{Node, Reader, Value, pairs};
 use proto::names;
 use proto::units;
-use proto::yaml::{Node, Reader, Value, pairs};
 
 use crate::address::{self, Address};
 use crate::daemon::server::Backend;

@@ -1,6 +1,6 @@
 //! What of this machine is looked at without being run by minijob: `watch` of agent.yml.
 
-use proto::yaml::{Node, Reader};
+use jobspec::yaml::{Node, Reader};
 
 use super::entry;
 use super::table::{Key, Table, acted};

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
+use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
-use proto::yaml::{Node, Reader};
 use tracing_subscriber::EnvFilter;
 
 use super::journal::{self, Journal};

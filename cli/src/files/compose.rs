@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use proto::convert::compose::Asked;
+use import::compose::Asked;
 
 /// The names under which `docker compose` looks for a project, the first one that there is.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];

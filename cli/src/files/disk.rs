@@ -5,8 +5,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use proto::jobfile::{Files, Found};
-use proto::limits::{FILES_PER_TASK, JOB_FILE_BYTES};
+use jobspec::validate::FILES_PER_TASK;
+use jobspec::yaml::JOB_FILE_BYTES;
+use jobspec::yaml::{Files, Found};
 
 /// The files that job files refer to, with the rights of whoever runs the command.
 pub(super) struct Disk;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use proto::convert::compose::Facts;
-use proto::convert::{Format, Note};
+use import::compose::Facts;
+use import::{Format, Note};
 use proto::model::Job;
 
 use super::Checked;

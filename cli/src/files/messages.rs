@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use proto::convert::monexec::{Messages, messages};
+use import::monexec::{Messages, messages};
+use jobspec::yaml::Given;
 use proto::error::{Error, Kind};
-use proto::jobfile::Given;
 
 use super::disk::{self, Disk};
 use super::{base_of, shown};

@@ -12,9 +12,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use proto::convert::{self, Note};
+use import::Note;
+use jobspec::yaml::{Diagnostic, Given};
 use proto::error::{Error, Kind};
-use proto::jobfile::{Fault, Given};
 use proto::model::{DEFAULT_NAMESPACE, Job};
 
 use crate::usage;
@@ -36,18 +36,18 @@ pub struct Checked {
     /// Its jobs, or what is wrong with it.
     pub result: Result<Vec<Job>, Wrong>,
     /// Whose file it is.
-    pub format: convert::Format,
+    pub format: import::Format,
     /// What of it has no counterpart in a job, where it is another tool's.
     pub notes: Vec<Note>,
     /// What else is known of a project of docker-compose.
-    pub project: Option<convert::compose::Facts>,
+    pub project: Option<import::compose::Facts>,
     /// The variables that its jobs declare.
     variables: BTreeSet<String>,
 }
 
 impl Checked {
     fn wrong(name: String, wrong: Wrong) -> Self {
-        let (format, notes) = (convert::Format::Job, Vec::new());
+        let (format, notes) = (import::Format::Job, Vec::new());
         Self { name, result: Err(wrong), format, notes, project: None, variables: BTreeSet::new() }
     }
 }
@@ -58,7 +58,7 @@ pub enum Wrong {
     /// It cannot be read.
     Unreadable(String),
     /// Its content.
-    Faults(Vec<Fault>),
+    Diagnostics(Vec<Diagnostic>),
 }
 
 impl Wrong {
@@ -67,7 +67,7 @@ impl Wrong {
     pub fn texts(&self, name: &str) -> Vec<String> {
         match self {
             Self::Unreadable(why) => vec![format!("{name}: {why}")],
-            Self::Faults(faults) => faults.iter().map(ToString::to_string).collect(),
+            Self::Diagnostics(faults) => faults.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -98,7 +98,7 @@ pub fn check_apart(
         Err(why) => return vec![Checked::wrong("-f".to_owned(), Wrong::Unreadable(why))],
     };
     let compose = reading.compose.asked(over, reading.node.is_some());
-    let asked = convert::Asked { format: format.map(Into::into), compose };
+    let asked = import::Asked { format: format.map(Into::into), compose };
     let given = How { values: &values.by_name, asked: &asked, reading, namespace };
     for path in paths {
         match expand(path, reading.format) {
@@ -203,7 +203,7 @@ fn expand(path: &Path, format: Option<Format>) -> Result<(Vec<PathBuf>, Option<S
     if compose::project(path).is_some() {
         // What else is there may be what its containers read.
         let is_known =
-            |file: &PathBuf| disk::text(file).map_or(true, |text| convert::looks_like(&text).is_some());
+            |file: &PathBuf| disk::text(file).map_or(true, |text| import::looks_like(&text).is_some());
         files.retain(is_known);
     }
     files.sort();
@@ -219,7 +219,7 @@ fn expand(path: &Path, format: Option<Format>) -> Result<(Vec<PathBuf>, Option<S
 #[derive(Clone, Copy)]
 struct How<'a> {
     values: &'a BTreeMap<String, String>,
-    asked: &'a convert::Asked,
+    asked: &'a import::Asked,
     reading: &'a Reading,
     namespace: Option<&'a str>,
 }
@@ -232,9 +232,9 @@ fn check_one(path: &Path, how: How<'_>, origin: Option<&str>) -> Checked {
     };
     let base = base_of(path);
     let given = Given { base: base.as_deref(), variables: how.values, files: Some(&Disk) };
-    let convert::Read { format, jobs, notes, project, variables } =
-        convert::read(&name, &text, &given, how.asked);
-    let result = jobs.map_err(|faults| Wrong::Faults(faults.0));
+    let import::Read { format, jobs, notes, project, variables } =
+        import::read(&name, &text, &given, how.asked);
+    let result = jobs.map_err(|faults| Wrong::Diagnostics(faults.0));
     let placed = |mut job: Job| {
         job.origin = origin.map(str::to_owned);
         how.reading.pin(&mut job);
@@ -281,7 +281,7 @@ fn shown(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::limits::JOB_FILE_BYTES;
+    use jobspec::yaml::JOB_FILE_BYTES;
 
     use super::*;
 
@@ -427,8 +427,8 @@ mod tests {
     fn a_file_of_monexec_is_read_with_what_lies_beside_it_and_its_notes_name_the_place() {
         let directory = directory(&[("shop.yaml", SHOP), ("web.yml", GOOD), ("a.env", "A=1\n")]);
         let checked = check(&[directory.path().to_owned()], &Reading::default(), Some("dmz"));
-        let formats: Vec<convert::Format> = checked.iter().map(|file| file.format).collect();
-        assert_eq!(formats, [convert::Format::Monexec, convert::Format::Job]);
+        let formats: Vec<import::Format> = checked.iter().map(|file| file.format).collect();
+        assert_eq!(formats, [import::Format::Monexec, import::Format::Job]);
         let loaded = Loaded::of(checked);
         let place = directory.path().canonicalize().expect("is there");
         let job = &loaded.jobs[0];
@@ -452,7 +452,7 @@ mod tests {
             "{:?}",
             said(true)
         );
-        assert!(loaded.is_any(convert::Format::Monexec) && !loaded.is_all(convert::Format::Monexec));
+        assert!(loaded.is_any(import::Format::Monexec) && !loaded.is_all(import::Format::Monexec));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! How files are read: in which format, and what stands for their variables.
 
 use clap::ValueEnum;
-use proto::convert;
 use proto::model::Job;
 
 use super::{Compose, Variables};
@@ -44,7 +43,7 @@ pub enum Format {
     Compose,
 }
 
-impl From<Format> for convert::Format {
+impl From<Format> for import::Format {
     fn from(format: Format) -> Self {
         match format {
             Format::Job => Self::Job,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use proto::jobfile;
-use proto::yaml::{did_you_mean, nearest, quote};
+use jobspec::jobfile;
+use jobspec::yaml::{did_you_mean, nearest, quote};
 
 use super::{Checked, Wrong, disk, shown};
 
@@ -49,10 +49,10 @@ impl Values {
             };
             match jobfile::values(&name, &text) {
                 Ok(lines) => lines.into_iter().for_each(|line| {
-                    let unknown = Checked::wrong(name.clone(), Wrong::Faults(vec![line.unknown]));
+                    let unknown = Checked::wrong(name.clone(), Wrong::Diagnostics(vec![line.unknown]));
                     values.put(line.name, line.value, unknown);
                 }),
-                Err(faults) => wrong.push(Checked::wrong(name, Wrong::Faults(faults.0))),
+                Err(faults) => wrong.push(Checked::wrong(name, Wrong::Diagnostics(faults.0))),
             }
         }
         for (name, value) in &variables.var {
@@ -76,7 +76,7 @@ impl Values {
                 None => format!("declare it: `variables: {{{name}: {{required: true}}}}`, or leave it out"),
             };
             match &mut said.result {
-                Err(Wrong::Faults(faults)) => {
+                Err(Wrong::Diagnostics(faults)) => {
                     faults.iter_mut().for_each(|fault| fault.hint.clone_from(&hint))
                 }
                 Err(Wrong::Unreadable(why)) => why.push_str(&format!("; {hint}")),

@@ -157,8 +157,9 @@ fn run_takes_the_file_as_it_is_and_names_what_has_no_counterpart() {
     let shown = world.ask(&server.url(), &["run", "--detach", "shop.yaml"]);
     assert_eq!(shown.code, Some(0), "{shown:?}");
     assert_eq!(shown.stderr, format!("minijob: shop.yaml: read as a file of monexec\n{NOTES}"));
-    let job = server.script().puts[0].job.clone().expect("a job");
-    assert_eq!((job.name.as_str(), job.groups.len()), ("shop", 2));
+    let job =
+        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    assert_eq!((job.key.name.as_str(), job.groups.len()), ("shop", 2));
     let json = world.ask(&server.url(), &["run", "--detach", "--json", "shop.yaml"]);
     assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""), "scripts are left alone");
 }
@@ -289,6 +290,7 @@ fn run_takes_a_project_of_compose_as_it_is() {
     let shown = world.ask(&server.url(), &["run", "--detach", "two/docker-compose.yml"]);
     assert_eq!(shown.code, Some(0), "{shown:?}");
     assert_eq!(shown.stderr, "minijob: two/docker-compose.yml: read as a file of docker-compose\n");
-    let job = server.script().puts[0].job.clone().expect("a job");
-    assert_eq!((job.name.as_str(), job.groups.len()), ("two", 1));
+    let job =
+        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    assert_eq!((job.key.name.as_str(), job.groups.len()), ("two", 1));
 }

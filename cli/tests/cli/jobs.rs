@@ -64,7 +64,7 @@ fn run_tells_where_the_job_was_placed_and_follows_until_it_is_healthy() {
     );
     let put = server.script().puts[0].clone();
     assert_eq!((put.message.as_str(), put.expected_version, put.request_id.len()), ("first try", None, 16));
-    assert_eq!(put.job.expect("a job").name, "web");
+    assert_eq!(proto::wire::job::from_wire(put.job.expect("a job")).expect("valid").key.name, "web");
 }
 
 #[test]

@@ -69,7 +69,6 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         version: spec.version.0,
         group: spec.group_name.clone(),
         index: spec.index,
-        r#type: job::job_type_to_wire(spec.kind).into(),
         meta: spec.meta.clone(),
         spec: Some(job::group_to_wire(&spec.group)),
         ports: spec.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
@@ -84,8 +83,8 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
 /// [`BadMessage`] names the first field that is missing or holds what no allocation can. The names of the job, the group
 /// and the tasks become parts of paths and are refused when they are no names.
 pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
-    let kind = job::job_type_from_wire(spec.r#type)?;
-    let group = job::group_from_wire(spec.spec.ok_or(BadMessage { field: "spec" })?, kind)?;
+    let group = job::group_from_wire(spec.spec.ok_or(BadMessage { field: "spec" })?)?;
+    let kind = group.kind;
     let ports = spec.ports.into_iter().map(|(name, port)| {
         u16::try_from(port).map(|port| (name, port)).map_err(|_| BadMessage { field: "ports" })
     });
@@ -111,7 +110,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
 /// Tasks have a directory each, beside the record and the directory of logs.
 fn is_path_part(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    !name.is_empty() && name.len() <= proto::limits::NAME_CHARS && name.bytes().all(plain)
+    !name.is_empty() && name.len() <= proto::names::NAME_CHARS && name.bytes().all(plain)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         index: 0,
         kind,
         meta: BTreeMap::new(),
-        group: Group { restart, ..Group::new(JobType::Service, tasks) },
+        group: Group { kind, restart, ..Group::new(JobType::Service, tasks) },
         ports: BTreeMap::from([("http".to_owned(), 20_001)]),
         fence: None,
     }

@@ -8,7 +8,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Connection, SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use pki::tls::{Files, Outside, TlsStream};
+use pki::tls::{ExternalTls, Files, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -141,7 +141,7 @@ async fn dial(Endpoint { address, tls }: Endpoint) -> Result<Open, String> {
 
 /// Shakes hands. Files are read anew each time, so that they may be replaced.
 async fn secured(address: &str, files: Files, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
-    let opened = tokio::task::spawn_blocking(move || Outside::open(&files)).await;
+    let opened = tokio::task::spawn_blocking(move || ExternalTls::open(&files)).await;
     let outside = opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     outside.connect(host, stream).await.map_err(|error| format!("no TLS: {error}"))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client_core::node_conditions::{Disk, Found, certificate_overdue, disks_in_trouble};
-use pki::limits::CERTIFICATE_LEAST;
+use pki::ca::CERTIFICATE_LEAST;
 use pki::tls::Credentials;
 use proto::model::NeighbourKind;
 use tokio::sync::oneshot;

@@ -12,9 +12,21 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use crate::limits::{BACKDATED, CA_LASTS, CERTIFICATE_LASTS, HOSTS_MAX, REQUEST_BYTES};
+use crate::identity::pem_of;
 use crate::member::{Member, Role};
-use crate::own::pem_of;
+
+/// Validity of a member certificate. A node that was off for a holiday can still renew, and a revoked one expires.
+pub const CERTIFICATE_LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Remaining validity below which renewal is overdue. Renewal starts when a third remains.
+pub const CERTIFICATE_LEAST: Duration = Duration::from_secs(CERTIFICATE_LASTS.as_secs() / 6);
+/// Validity of the cluster CA. Operators rotate it explicitly.
+const CA_LASTS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// Certificates are backdated by this much to tolerate clock skew.
+const BACKDATED: Duration = Duration::from_secs(24 * 3600);
+/// Maximum size of a certificate signing request. One for a P-256 key has 250 bytes.
+const REQUEST_BYTES: usize = 4 << 10;
+/// Maximum number of additional host names and addresses in a server certificate.
+const HOSTS_MAX: usize = 16;
 
 /// A certificate authority. Its private key is never shown by accident.
 pub struct Ca {
@@ -200,8 +212,8 @@ fn is_host(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity;
-    use crate::own::Pending;
+    use crate::certificate;
+    use crate::identity::Pending;
     use crate::testing::{self, NOW, member};
 
     #[test]
@@ -236,7 +248,7 @@ mod tests {
         let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
         let agent = member(Role::Agent, "a1", 5);
         let issued = ca.issue(request.der(), &agent, &["10.0.0.1".into()], NOW).unwrap();
-        assert_eq!(identity::read(&issued).unwrap().member, agent);
+        assert_eq!(certificate::read(&issued).unwrap().member, agent);
         let (_, parsed) = x509_parser::parse_x509_certificate(&issued).unwrap();
         assert!(!parsed.is_ca());
         let names = &parsed.subject_alternative_name().unwrap().unwrap().value.general_names;

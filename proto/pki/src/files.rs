@@ -1,14 +1,16 @@
 //! Keys and certificates on disk. What is secret only its owner reads; every file is there whole or not at all.
 
-use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::ca::{self, Ca};
-use crate::limits::FILE_BYTES;
-use crate::own::{self, Own};
+use crate::identity::{self, Identity};
 use crate::tls::{BadTrust, Trust};
+
+/// Maximum size of a key or certificate file.
+const FILE_BYTES: u64 = 256 << 10;
 
 /// The member's private key and certificate: one file, so that they are replaced together.
 const MEMBER: &str = "member.pem";
@@ -48,7 +50,7 @@ pub enum Error {
         /// The file.
         path: PathBuf,
         /// Why.
-        source: own::Error,
+        source: identity::Error,
     },
     /// It holds no certificate of a CA.
     #[error("{} cannot be used: remove it, and this member enrols anew with the cluster's key", path.display())]
@@ -78,17 +80,17 @@ impl Folder {
     ///
     /// # Errors
     /// [`Error::Read`], [`Error::Write`], [`Error::Member`]
-    pub fn member(&self) -> Result<Option<Own>, Error> {
+    pub fn member(&self) -> Result<Option<Identity>, Error> {
         let path = self.0.join(MEMBER);
         let Some(text) = secret(&path)? else { return Ok(None) };
-        Own::from_pem(&text).map(Some).map_err(|source| Error::Member { path, source })
+        Identity::from_pem(&text).map(Some).map_err(|source| Error::Member { path, source })
     }
 
     /// Keeps them, in the place of what was there.
     ///
     /// # Errors
     /// [`Error::Write`]
-    pub fn keep_member(&self, own: &Own) -> Result<(), Error> {
+    pub fn keep_member(&self, own: &Identity) -> Result<(), Error> {
         write(&self.0.join(MEMBER), &own.secret_pem(), SECRET_MODE)
     }
 
@@ -163,22 +165,9 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     Ok(Some(text))
 }
 
-/// After a power cut the old text or the new one is there.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
-    let temporary = path.with_extension("new");
-    let write = || {
-        // What a crash left may have other rights than those that only count for a new file.
-        match std::fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().map_err(|source| Error::Write { path: path.to_owned(), source })
+    proto::fs::write_atomic(path, text.as_bytes(), mode)
+        .map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -1,134 +1,161 @@
-//! Who a certificate says its holder is. Whether it may be believed is TLS's to check; this only reads.
+//! A member's private key with its signing request or its certificate. The key never leaves the member.
 
-use proto::time::Timestamp;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use std::fmt;
+use std::sync::Arc;
 
-use crate::member::Member;
+use rcgen::{CertificateParams, KeyPair};
+use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::sign::CertifiedKey;
 
-/// Who a certificate says its holder is, and for how long.
-#[derive(Clone, Debug, PartialEq, Eq)]
+use crate::certificate::{self, CertificateInfo, NoMember};
+
+/// A new private key without a certificate.
+pub struct Pending {
+    key: KeyPair,
+    request: Vec<u8>,
+}
+
+/// A private key and the certificate for it.
 pub struct Identity {
-    /// Who.
-    pub member: Member,
-    /// From when.
-    pub begins_at: Timestamp,
-    /// Until when.
-    pub expires_at: Timestamp,
+    key: Vec<u8>,
+    certificate: Vec<u8>,
+    identity: CertificateInfo,
+    certified: Arc<CertifiedKey>,
 }
 
-/// Why a certificate names no member.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoMember {
-    /// It is none.
-    #[error("the certificate cannot be read")]
-    Unreadable,
-    /// It belongs to something else than a member.
-    #[error("the certificate names no member of a cluster")]
-    Nobody,
-    /// It names two.
-    #[error("the certificate names more than one member of a cluster")]
-    Ambiguous,
+/// Why key and certificate cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There is no randomness.
+    #[error("cannot make a key")]
+    Make(#[source] rcgen::Error),
+    /// The text has no key or no certificate.
+    #[error("it holds no {0}")]
+    Content(&'static str),
+    /// The certificate names nobody.
+    #[error("its certificate is no member's")]
+    Nobody(#[source] NoMember),
+    /// The certificate was made for another key.
+    #[error("key and certificate do not belong together")]
+    Mismatch,
 }
 
-/// Reads a certificate (DER).
-///
-/// # Errors
-/// [`NoMember`]: when it has not exactly one name and one id of a member, or these have different roles.
-pub fn read(certificate: &[u8]) -> Result<Identity, NoMember> {
-    let (rest, parsed) =
-        x509_parser::parse_x509_certificate(certificate).map_err(|_| NoMember::Unreadable)?;
-    if !rest.is_empty() {
-        return Err(NoMember::Unreadable);
+impl Pending {
+    /// Makes a key (P-256).
+    ///
+    /// # Errors
+    /// [`Error::Make`]
+    pub fn new() -> Result<Self, Error> {
+        let key = KeyPair::generate().map_err(Error::Make)?;
+        let mut params = CertificateParams::default();
+        // Who asks is said, and proven, beside it.
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        let request = params.serialize_request(&key).map_err(Error::Make)?.der().to_vec();
+        Ok(Self { key, request })
     }
-    let names = names(&parsed)?;
-    let role_and_name = one(names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(text) => Member::of_dns(text),
-        _ => None,
-    }))?;
-    let role_and_id = one(names.iter().filter_map(|name| match name {
-        GeneralName::URI(text) => Member::of_uri(text),
-        _ => None,
-    }))?;
-    let ((role, name), (role_of_id, id)) = (role_and_name, role_and_id);
-    if role != role_of_id {
-        return Err(NoMember::Ambiguous);
+
+    /// Returns the request (PKCS #10, DER): the public key, signed by the private one.
+    #[must_use]
+    pub fn request(&self) -> &[u8] {
+        &self.request
     }
-    let validity = parsed.validity();
-    let time = |at: i64| Timestamp(u64::try_from(at).unwrap_or(0).saturating_mul(1000));
-    Ok(Identity {
-        member: Member { role, name: name.to_owned(), id },
-        begins_at: time(validity.not_before.timestamp()),
-        expires_at: time(validity.not_after.timestamp()),
-    })
+
+    /// Takes the certificate (DER) that was issued for the request.
+    ///
+    /// # Errors
+    /// [`Error::Mismatch`] when it was issued for another one, [`Error::Nobody`].
+    pub fn certified(&self, certificate: Vec<u8>) -> Result<Identity, Error> {
+        Identity::new(self.key.serialize_der(), certificate)
+    }
 }
 
-fn names<'c>(parsed: &'c X509Certificate<'_>) -> Result<&'c [GeneralName<'c>], NoMember> {
-    let names = parsed.subject_alternative_name().map_err(|_| NoMember::Unreadable)?;
-    Ok(&names.ok_or(NoMember::Nobody)?.value.general_names)
+impl Identity {
+    fn new(key: Vec<u8>, certificate: Vec<u8>) -> Result<Self, Error> {
+        let identity = certificate::read(&certificate).map_err(Error::Nobody)?;
+        let chain = vec![CertificateDer::from(certificate.clone())];
+        let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.clone()));
+        let certified =
+            CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|_| Error::Mismatch)?;
+        Ok(Self { key, certificate, identity, certified: Arc::new(certified) })
+    }
+
+    /// Reads what [`Identity::secret_pem`] wrote.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn from_pem(text: &str) -> Result<Self, Error> {
+        let parts = pem::parse_many(text).map_err(|_| Error::Content("key"))?;
+        let part = |tag, what| {
+            let part = parts.iter().find(|part| part.tag() == tag).ok_or(Error::Content(what))?;
+            Ok(part.contents().to_vec())
+        };
+        Self::new(part("PRIVATE KEY", "key")?, part("CERTIFICATE", "certificate")?)
+    }
+
+    /// Returns both, for one file that only its owner reads: so one is never replaced without the other.
+    #[must_use]
+    pub fn secret_pem(&self) -> String {
+        pem_of("PRIVATE KEY", &self.key) + &pem_of("CERTIFICATE", &self.certificate)
+    }
+
+    /// Returns the certificate (DER).
+    #[must_use]
+    pub fn certificate(&self) -> &[u8] {
+        &self.certificate
+    }
+
+    /// Returns who it says this is.
+    #[must_use]
+    pub fn info(&self) -> &CertificateInfo {
+        &self.identity
+    }
+
+    pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
+        self.certified.clone()
+    }
 }
 
-/// A second one would let a certificate mean one member here and another there.
-fn one<T>(mut found: impl Iterator<Item = T>) -> Result<T, NoMember> {
-    let first = found.next().ok_or(NoMember::Nobody)?;
-    if found.next().is_some() { Err(NoMember::Ambiguous) } else { Ok(first) }
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Pending(..)")
+    }
+}
+
+pub(crate) fn pem_of(tag: &str, der: &[u8]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new(tag, der), config)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::member::Role;
-    use crate::testing::{self, member};
-    use rcgen::{CertificateParams, KeyPair, SanType};
+    use crate::testing::{self, NOW, member};
 
-    fn with_names(names: &[SanType]) -> Vec<u8> {
-        let mut params = CertificateParams::default();
-        params.subject_alt_names = names.to_vec();
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
-    }
-
-    fn dns(text: &str) -> SanType {
-        SanType::DnsName(text.try_into().unwrap())
-    }
-
-    fn uri(text: &str) -> SanType {
-        SanType::URI(text.try_into().unwrap())
+    #[test]
+    fn key_and_certificate_come_back_from_their_text() {
+        let own = testing::issue(&testing::ca(), &member(Role::Agent, "a", 1), NOW);
+        let back = Identity::from_pem(&own.secret_pem()).unwrap();
+        assert_eq!((back.certificate(), back.info()), (own.certificate(), own.info()));
+        assert!(!format!("{own:?}").contains("key"));
     }
 
     #[test]
-    fn a_certificate_says_who_and_until_when() {
-        let ca = testing::ca();
-        let agent = member(Role::Agent, "vm7.example", 9);
-        let own = testing::issue(&ca, &agent, testing::NOW);
-        let identity = read(own.certificate()).unwrap();
-        assert_eq!(identity.member, agent);
-        assert_eq!(&identity, own.identity());
-        assert_eq!(identity.expires_at, testing::NOW.plus(crate::limits::CERTIFICATE_LASTS));
-        assert!(identity.begins_at < testing::NOW);
-    }
-
-    #[test]
-    fn a_certificate_without_a_name_and_an_id_names_nobody() {
-        let id = member(Role::Agent, "a", 1).uri();
-        let cases =
-            [vec![], vec![dns("a.agent.minijob")], vec![uri(&id)], vec![dns("www.example"), uri(&id)]];
-        for names in cases {
-            assert_eq!(read(&with_names(&names)), Err(NoMember::Nobody), "{names:?}");
-        }
-        assert_eq!(read(b"nonsense"), Err(NoMember::Unreadable));
-        assert_eq!(read(&testing::ca().certificate()[..80]), Err(NoMember::Unreadable));
-    }
-
-    #[test]
-    fn two_members_or_two_roles_in_one_certificate_are_refused() {
-        let (one, other) = (member(Role::Agent, "a", 1), member(Role::Server, "a", 1));
-        let cases = [
-            vec![dns(&one.dns()), uri(&other.uri())],
-            vec![dns(&one.dns()), dns(&other.dns()), uri(&one.uri())],
-            vec![dns(&one.dns()), uri(&one.uri()), uri(&other.uri())],
-        ];
-        for names in cases {
-            assert_eq!(read(&with_names(&names)), Err(NoMember::Ambiguous), "{names:?}");
-        }
+    fn a_certificate_for_another_key_is_refused() {
+        let (ca, agent) = (testing::ca(), member(Role::Agent, "a", 1));
+        let (one, other) = (Pending::new().unwrap(), Pending::new().unwrap());
+        let certificate = ca.issue(one.request(), &agent, &[], NOW).unwrap();
+        assert!(matches!(other.certified(certificate.clone()), Err(Error::Mismatch)));
+        assert!(one.certified(certificate).is_ok());
+        assert!(matches!(one.certified(ca.certificate().to_vec()), Err(Error::Nobody(_))));
+        assert!(matches!(Identity::from_pem(""), Err(Error::Content("key"))));
+        assert!(Identity::from_pem(&ca.secret_pem()).is_err());
     }
 }

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use proto::time::{Timestamp, millis};
 
-use crate::identity::Identity;
-use crate::limits::{CLOCK_CHECK, RENEW_AGAIN};
+use crate::certificate::CertificateInfo;
+
+/// Longest sleep before the clock is read again, so that a clock change is noticed.
+const CLOCK_CHECK: Duration = Duration::from_secs(3600);
+/// Minimum delay before a failed renewal is retried.
+pub const RENEW_AGAIN: Duration = Duration::from_secs(60);
 
 /// What is to be done about a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +29,7 @@ pub enum Renewal {
 /// time before the certificate began is believed to be wrong, not the certificate: nothing is due, and the clock is looked at again within
 /// [`CLOCK_CHECK`], as it is always.
 #[must_use]
-pub fn decide(identity: &Identity, now: Timestamp, seed: u64) -> Renewal {
+pub fn decide(identity: &CertificateInfo, now: Timestamp, seed: u64) -> Renewal {
     let life = identity.expires_at.since(identity.begins_at);
     let left = identity.expires_at.since(now);
     if left.is_zero() {
@@ -50,7 +54,7 @@ mod tests {
 
     fn at(day: u32, seed: u64) -> Renewal {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = Identity { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
         decide(&identity, BEGIN.plus(DAY * day), seed)
     }
 
@@ -78,7 +82,7 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_is_noticed_within_the_hour_and_renews_nothing_by_mistake() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = Identity { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
         for wrong in [Timestamp(0), Timestamp(BEGIN.0 - 1)] {
             assert_eq!(decide(&identity, wrong, 0), Renewal::Fresh(CLOCK_CHECK));
         }
@@ -87,7 +91,7 @@ mod tests {
     #[test]
     fn tries_get_denser_as_the_end_comes_near() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = Identity { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, begins_at: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
         let left = |left: Duration| {
             decide(&identity, Timestamp(identity.expires_at.0 - proto::time::millis(left)), 0)
         };

@@ -3,8 +3,8 @@
 use proto::time::Timestamp;
 
 use crate::ca::Ca;
+use crate::identity::{Identity, Pending};
 use crate::member::{Member, Role};
-use crate::own::{Own, Pending};
 use crate::tls::{Credentials, Trust};
 
 /// A whole second, as certificates have them.
@@ -18,7 +18,7 @@ pub(crate) fn member(role: Role, name: &str, id: u64) -> Member {
     Member { role, name: name.into(), id }
 }
 
-pub(crate) fn issue(ca: &Ca, member: &Member, now: Timestamp) -> Own {
+pub(crate) fn issue(ca: &Ca, member: &Member, now: Timestamp) -> Identity {
     let pending = Pending::new().unwrap();
     pending.certified(ca.issue(pending.request(), member, &[], now).unwrap()).unwrap()
 }

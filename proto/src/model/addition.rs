@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Service;
-use crate::limits;
+use crate::model::service::{SERVICE_META_BYTES, SERVICE_META_ENTRIES, TAGS_PER_SERVICE};
 
 /// Tags and texts that registries show beside those of the job file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,21 +35,17 @@ impl Addition {
     /// Returns what of it registries would not take, with what they would; none: they take all.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        if self.tags.len() > limits::TAGS_PER_SERVICE {
-            return Some(format!("{} tags, at most {}", self.tags.len(), limits::TAGS_PER_SERVICE));
+        if self.tags.len() > TAGS_PER_SERVICE {
+            return Some(format!("{} tags, at most {}", self.tags.len(), TAGS_PER_SERVICE));
         }
         if self.tags.iter().any(String::is_empty) {
             return Some("a tag is empty".into());
         }
-        if self.meta.len() > limits::SERVICE_META_ENTRIES {
-            return Some(format!(
-                "{} entries of `meta`, at most {}",
-                self.meta.len(),
-                limits::SERVICE_META_ENTRIES
-            ));
+        if self.meta.len() > SERVICE_META_ENTRIES {
+            return Some(format!("{} entries of `meta`, at most {}", self.meta.len(), SERVICE_META_ENTRIES));
         }
         let (key, _) = self.meta.iter().find(|(key, text)| !Service::is_meta(key, text))?;
-        let (rule, most) = (Service::META_KEY, limits::SERVICE_META_BYTES);
+        let (rule, most) = (Service::META_KEY, SERVICE_META_BYTES);
         Some(format!("`{key}` of `meta`: a key is {rule}; its text has at most {most} bytes"))
     }
 }

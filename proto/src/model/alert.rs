@@ -6,7 +6,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Severity;
+use super::encoding::is_default;
 use crate::time::Timestamp;
+
+/// Maximum number of alerts listed in one notification. Further alerts are only counted.
+pub const ALERTS_PER_MESSAGE: usize = 20;
+/// Maximum size of the task output in an alert. The failure's event has more.
+pub const ALERT_TAIL_BYTES: usize = 1 << 10;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $word:literal, $severity:ident;)*) => {
@@ -89,13 +95,16 @@ impl AlertKind {
 }
 
 /// What a job says of who is told of it; what it leaves open is as the cluster's rules have it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobAlerts {
     /// By these channels, in the place of those of the rules; none: by those.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub channels: BTreeSet<String>,
     /// Only of these; none: of all.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub on: BTreeSet<AlertKind>,
     /// Nobody is told.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub mute: bool,
 }
 
@@ -229,7 +238,7 @@ pub struct Message {
     /// Nobody is to be woken by it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub quiet: bool,
-    /// The alerts, the worst first; at most [`crate::limits::ALERTS_PER_MESSAGE`].
+    /// The alerts, the worst first; at most [`ALERTS_PER_MESSAGE`].
     pub alerts: Vec<Alert>,
     /// How many more there are.
     #[serde(default)]

@@ -267,8 +267,9 @@ pub struct AllocStatus {
 }
 
 mod as_millis {
-    use super::{Deserialize, Duration};
     use serde::{Deserializer, Serializer};
+
+    use super::{Deserialize, Duration};
 
     pub(super) fn serialize<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_u64(crate::time::millis(*duration))

@@ -4,86 +4,124 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{is_default, optional_millis};
 use super::{ImageName, Rlimit};
 
 /// What a container is made of, as far as it differs from a process. Empty and `None` say: as the image or the engine has it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
     /// Its image, as it was written; see [`super::ImageName`].
     pub image: String,
     /// What its tag meant when the job was submitted, `sha256:...`: this runs, whatever the tag means by now. None: what the tag means on each
     /// node. No job file says it; only where the image [`Self::is_kept`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub digest: Option<String>,
     /// The program that takes the task's `args`; none: that of the image. An empty one is no program: `args` say all.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub entrypoint: Option<Vec<String>>,
     /// When the image is pulled.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pull: Pull,
     /// Who pulls it, where its registry asks.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub auth: Option<Auth>,
     /// Which network it is on.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub network: Network,
     /// Ports of its group that it listens on; see [`super::Group::published_by`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<String>,
     /// Its own name for itself.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub hostname: Option<String>,
     /// Names beside the task's under which other tasks of its allocation find it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub aliases: Vec<String>,
     /// Entries of its `/etc/hosts`, `NAME:ADDRESS`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub extra_hosts: Vec<String>,
     /// Addresses of name servers.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub dns: Vec<String>,
     /// Domains that names are looked up in.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub dns_search: Vec<String>,
     /// Options of resolv.conf(5).
+    #[serde(default, skip_serializing_if = "is_default")]
     pub dns_options: Vec<String>,
     /// Whether it may do all that root of the node may.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub privileged: bool,
     /// Capabilities beyond those of the engine, in lower case without `cap_`, or `all`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub cap_add: Vec<String>,
     /// Capabilities that it lacks.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub cap_drop: Vec<String>,
     /// Devices of the node, `PATH[:PATH_INSIDE[:rwm]]`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
     /// Further groups of its user, names or numbers.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub group_add: Vec<String>,
     /// What security modules are told, `no-new-privileges:true`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub security_opt: Vec<String>,
     /// Whether a small init reaps what its program leaves behind.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub init: bool,
     /// Whether its root file system is read-only.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
     /// Directories in memory, `PATH[:OPTIONS]`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tmpfs: Vec<String>,
     /// Bytes of its `/dev/shm`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub shm_bytes: Option<u64>,
     /// Limits of the kernel by their lower-case name, see [`super::RLIMITS`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ulimits: BTreeMap<String, Rlimit>,
     /// Parameters of the kernel in its namespaces.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub sysctls: BTreeMap<String, String>,
     /// Texts that people and programs find on the container.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
     /// Whether it has a terminal.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tty: bool,
     /// Whether its standard input stays open.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub stdin_open: bool,
     /// `host`: it sees all processes of the node.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pid: Option<String>,
     /// `host`, `private` or `shareable`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ipc: Option<String>,
     /// The CPUs that it may run on, `0-3,7`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub cpuset: Option<String>,
     /// The platform of its image, `linux/arm64`.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub platform: Option<String>,
     /// The runtime that the engine uses for it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub runtime: Option<String>,
     /// How its health is known; none: as the image says.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub healthcheck: Option<Healthcheck>,
     /// Where the engine sends its output, too.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub logging: Option<Logging>,
 }
 
 /// When an image is pulled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Pull {
     /// When the node has none of that name.
     #[default]
@@ -95,7 +133,8 @@ pub enum Pull {
 }
 
 /// Which network a container is on.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Network {
     /// One of its allocation's own, on which the allocation's tasks find each other by name.
     #[default]
@@ -109,7 +148,7 @@ pub enum Network {
 }
 
 /// Who somebody is to a registry.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auth {
     /// The name.
     pub username: String,
@@ -118,26 +157,32 @@ pub struct Auth {
 }
 
 /// A command that says whether the container is well. What is not given is as the image has it, else the engine's default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Healthcheck {
     /// `CMD` and a command, `CMD-SHELL` and a line for the image's shell, or `NONE`; empty: that of the image.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub test: Vec<String>,
     /// Between two of them.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub interval: Option<Duration>,
     /// After that one has failed.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub timeout: Option<Duration>,
     /// During that time failures do not count.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub start_period: Option<Duration>,
     /// Failures in a row that make it unhealthy.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<u32>,
 }
 
 /// A logging driver of the engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logging {
     /// Its name, `json-file`.
     pub driver: String,
     /// What it is told.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
 }
 

@@ -3,21 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::Group;
+use super::encoding::is_default;
 
 /// Another group, or all groups of another job, and what is waited for.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
     /// Another job of the namespace, never the job itself; none: the group's own job.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub job: Option<String>,
     /// The group; none: all groups of the other job.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub group: Option<String>,
     /// What must be so.
     pub condition: Condition,
 }
 
 /// What must be so of every allocation that the other group wants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Condition {
     /// Its main tasks have started.
     #[default]

@@ -1,13 +1,19 @@
 //! What a task finds on disk.
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{binary, is_default};
+
 /// Where the data of a volume is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// Which place of the node.
     pub source: VolumeSource,
     /// Whether nobody may write to it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
     /// Whether its data is on every node that has it, or need not be: an allocation may begin on any of them.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub shared: bool,
 }
 
@@ -26,7 +32,8 @@ impl Volume {
 }
 
 /// A place of the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum VolumeSource {
     /// The one that the agent declares under this name.
     Host(String),
@@ -46,22 +53,24 @@ impl VolumeSource {
 }
 
 /// A volume as a task sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// The volume's name in the group.
     pub volume: String,
     /// The absolute path at which the task finds it.
     pub to: String,
     /// Whether this task may not write to it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
 }
 
 /// A file that travels with the job.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskFile {
     /// Where, relative to the task's directory; for a container also an absolute path within it.
     pub to: String,
     /// What is in it.
+    #[serde(with = "binary")]
     pub content: bytes::Bytes,
     /// Permission bits, at most 0o777.
     pub mode: u32,
@@ -80,10 +89,11 @@ impl TaskFile {
 }
 
 /// An environment file of the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEnvFile {
     /// Its absolute path.
     pub path: String,
     /// Whether the task starts without it, too.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub optional: bool,
 }

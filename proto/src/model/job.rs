@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{is_default, millis, optional_millis};
 use super::{
     Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, Placement, Port, Program,
     Reschedule, Resources, Restart, Service, Task, Volume, VolumeSource,
 };
-use crate::ids::JobKey;
-
 pub use crate::ids::DEFAULT_NAMESPACE;
+use crate::ids::JobKey;
 
 /// The priority of a job whose file names none; 1 is the least, 100 the most.
 pub const DEFAULT_PRIORITY: u8 = 50;
 
 /// A described piece of work. Equal descriptions are the same version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// Namespace and name.
     pub key: JobKey,
@@ -24,18 +26,21 @@ pub struct Job {
     /// Order of placement, 1 to 100.
     pub priority: u8,
     /// Free text for people and tasks.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
     /// Groups by name; at least one. A map has room for eleven of what is in it, and most jobs have one: in boxes that is little.
     pub groups: BTreeMap<String, Box<Group>>,
     /// Who is told when something is wrong with it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: JobAlerts,
     /// The folder of files that it came from, as the person's machine and path; none: a single file. `run --prune` stops what
     /// came from a folder and is no longer in it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub origin: Option<String>,
 }
 
 /// What is placed as a whole, `count` times.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// How long it is meant to run, and how often.
     pub kind: JobType,
@@ -44,28 +49,37 @@ pub struct Group {
     /// Tasks by name; at least one. They share a node. Boxed as groups are.
     pub tasks: BTreeMap<String, Box<Task>>,
     /// Ports by name.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ports: BTreeMap<String, Port>,
     /// What its tasks may mount, by name.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub volumes: BTreeMap<String, Volume>,
     /// Batch: after this long it is stopped and counts as failed (`timeout`); none: never.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub max_run: Option<Duration>,
     /// What the node does after an end.
     pub restart: Restart,
     /// What servers do when the node has given up.
     pub reschedule: Reschedule,
     /// Where it may run, what its job says of that included.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
     /// What must be so before an allocation of it is placed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: Vec<Dependency>,
     /// How its allocations leave a node that is drained.
     pub migrate: Migrate,
     /// The fence: so long after its node has reached the servers last an allocation is stopped, and only then replaced.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub stop_after: Option<Duration>,
     /// Its one allocation must never run twice: it has a fence, also where `stop_after` says none.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub singleton: bool,
     /// What it offers, and how that is known to be well.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub services: Vec<Service>,
     /// Between the end of what registries show of a task and its stop signal: for who still comes with an old answer.
+    #[serde(with = "millis")]
     pub shutdown_delay: Duration,
 }
 
@@ -243,10 +257,4 @@ impl Group {
                 .zip(other.tasks.values())
                 .all(|(mine, theirs)| only_logs_differ(mine, theirs))
     }
-}
-
-/// Returns the bytes that a job takes in a Raft entry.
-#[must_use]
-pub fn stored_size(job: &Job) -> usize {
-    prost::Message::encoded_len(&crate::wire::job::to_wire(job))
 }

@@ -4,10 +4,12 @@ pub mod addition;
 pub mod after;
 mod alert;
 mod alloc;
+mod build;
 mod checked;
 mod confine;
 mod container;
 pub mod dependency;
+mod encoding;
 mod event;
 mod files;
 mod health;
@@ -24,10 +26,14 @@ pub mod service;
 mod task;
 mod template;
 
+pub use alloc::{AllocState, AllocStatus, Desired, EndReason, StopReason, TaskEnd, TaskPhase, TaskStatus};
+
 pub use addition::{Addition, Additions};
 pub use after::After;
-pub use alert::{Acknowledged, Action, Alert, AlertKind, JobAlerts, Message, Mute};
-pub use alloc::{AllocState, AllocStatus, Desired, EndReason, StopReason, TaskEnd, TaskPhase, TaskStatus};
+pub use alert::{
+    ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledged, Action, Alert, AlertKind, JobAlerts, Message, Mute,
+};
+pub use build::{Build, Dockerfile};
 pub use checked::{Checked, Verdict};
 pub use confine::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Rlimit};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
@@ -36,7 +42,7 @@ pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
 pub use files::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 pub use health::{Health, HealthInterval};
 pub use image::{DEFAULT_REGISTRY, ImageName};
-pub use job::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, stored_size};
+pub use job::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job};
 pub use job_type::JobType;
 pub use neighbour::{Neighbour, NeighbourKind, NeighbourState};
 pub use node::{Eligibility, Liveness, NodeIdentity};

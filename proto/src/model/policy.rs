@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::encoding::{is_default, millis};
+
 /// The least delay before a restart: a program that dies at once can never spin.
 pub const LEAST_DELAY: Duration = Duration::from_millis(100);
 
@@ -18,10 +20,11 @@ pub enum Backoff {
 }
 
 /// The window in which restarts are counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Interval {
     /// A window of this length begins with the first restart.
-    Window(Duration),
+    Window(#[serde(with = "millis")] Duration),
     /// One window that never ends.
     Forever,
 }
@@ -52,17 +55,20 @@ pub enum RestartOn {
 }
 
 /// The restart policy: what the node tries by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     /// Restarts inside one window: 3 are 4 starts. `None` never gives up.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub attempts: Option<u32>,
     /// The window.
     pub interval: Interval,
     /// The first delay, at least [`LEAST_DELAY`].
+    #[serde(with = "millis")]
     pub delay: Duration,
     /// How it grows.
     pub backoff: Backoff,
     /// Its limit; also the time of good running after which the series starts over.
+    #[serde(with = "millis")]
     pub max_delay: Duration,
     /// Percent by which a delay varies, 0 to 100, so that a hundred tasks do not start in step.
     pub jitter_percent: u8,
@@ -93,15 +99,18 @@ impl Restart {
 }
 
 /// The reschedule policy: how often, and how fast, servers place a failed allocation anew.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reschedule {
     /// Replacements of one slot; `None` never gives up.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub attempts: Option<u32>,
     /// The first delay.
+    #[serde(with = "millis")]
     pub delay: Duration,
     /// How it grows.
     pub backoff: Backoff,
     /// Its limit.
+    #[serde(with = "millis")]
     pub max_delay: Duration,
 }
 
@@ -124,13 +133,15 @@ impl Reschedule {
 }
 
 /// The pace at which a group's allocations leave a node that is drained.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migrate {
     /// How many of a group may move at once: that many more than its count may run meanwhile. At least 1.
     pub max_parallel: u32,
     /// How long a replacement must have run, and be healthy, before what it replaces ends.
+    #[serde(with = "millis")]
     pub min_healthy_time: Duration,
     /// How long a replacement may take for that; then it ends and another one is tried. More than `min_healthy_time`.
+    #[serde(with = "millis")]
     pub healthy_deadline: Duration,
 }
 

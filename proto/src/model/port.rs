@@ -2,21 +2,30 @@
 
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::is_default;
+
 /// A port of the node that a group has, for TCP and UDP together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
     /// This one, or the group does not fit; none: the server picks one of 20000-32000 that is free on the node.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub number: Option<u16>,
     /// The port that a container listens on inside; none: the same.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub to: Option<u16>,
     /// What is passed on to a container.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Protocol,
     /// The address of the node at which it is passed on; none: all of them.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<IpAddr>,
 }
 
 /// What a container listens for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Protocol {
     /// TCP alone.
     #[default]

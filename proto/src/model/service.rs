@@ -5,37 +5,58 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{is_default, millis};
 use super::{Group, Lifecycle, Protocol};
-use crate::limits;
 use crate::units::show_duration;
 
+/// Maximum number of tags. A Traefik router needs about five.
+pub const TAGS_PER_SERVICE: usize = 100;
+/// Maximum number of `meta` entries. Consul accepts 64, and the agent adds some.
+pub const SERVICE_META_ENTRIES: usize = 50;
+/// Consul's limit for a `meta` key.
+const SERVICE_META_KEY_BYTES: usize = 128;
+/// Consul's limit for a `meta` value.
+pub const SERVICE_META_BYTES: usize = 512;
+
 /// Something that the allocations of a group offer to others.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// What others call it; none: as its job, see [`Group::service_name`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
     /// The port of the group at which it is reached; none: it listens on nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<String>,
     /// The task that offers it: its checks speak of that one.
     pub task: String,
     /// How it is known to be well; none: nobody looks.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub checks: Vec<Check>,
     /// When its task is restarted because a check fails; none: never.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub check_restart: Option<CheckRestart>,
     /// Words that registries show beside it, in this order.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tags: Vec<String>,
     /// Texts by name that registries show beside it, see [`Service::META_KEY`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
     /// The address that registries show.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub address: Address,
     /// In which of its agent's registries it is shown, by their names in agent.yml; none: in all.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub announce_in: Vec<String>,
     /// What registries show while its task is down between two tries.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub on_down: OnDown,
 }
 
 /// At which address others are told to come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Address {
     /// That of the port if it has one, else the one at which its node's tasks are reached.
     #[default]
@@ -77,7 +98,8 @@ impl Address {
 }
 
 /// What registries show of a service whose task is down between two tries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum OnDown {
     /// Nothing.
     #[default]
@@ -95,24 +117,28 @@ impl OnDown {
 pub const REGISTRIES: [&str; 5] = ["consul", "consul_kv", "etcd", "skydns", "zookeeper"];
 
 /// A question that is asked again and again.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     /// What is asked.
     pub probe: Probe,
     /// Between two questions, at least [`Self::INTERVAL_LEAST`].
+    #[serde(with = "millis")]
     pub interval: Duration,
     /// After that the answer is a bad one, at least [`Self::TIMEOUT_LEAST`].
+    #[serde(with = "millis")]
     pub timeout: Duration,
     /// Good answers in a row that make a failing check pass, 1 or more.
     pub success: u32,
     /// Bad answers in a row that make a passing check fail, 1 or more.
     pub failures: u32,
     /// What it counts as before its first answer.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub initial: Initial,
 }
 
 /// What is asked of a task.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Probe {
     /// A request of HTTP to the service's port: an answer of 200 to 299 is a good one.
     Http(HttpProbe),
@@ -125,29 +151,32 @@ pub enum Probe {
     /// What the container's own health check says.
     Docker,
     /// Whether the task has touched the file [`ALIVE`] in its directory within this time.
-    Ttl(Duration),
+    Ttl(#[serde(with = "millis")] Duration),
 }
 
 /// The file by which a task says that it is well.
 pub const ALIVE: &str = "alive";
 
 /// A request of HTTP.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpProbe {
     /// The path, with what follows a `?`.
     pub path: String,
     /// The method, in capitals.
     pub method: String,
     /// Headers beside `host` and `user-agent`, which may be replaced.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
     /// What is sent; empty: nothing.
     pub body: String,
     /// Whether TLS is spoken. The certificate is not looked at: it is for the names by which others come.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tls: bool,
 }
 
 /// What a check counts as before its first answer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Initial {
     /// As failing: nobody relies on the task before it has answered well.
     #[default]
@@ -157,11 +186,12 @@ pub enum Initial {
 }
 
 /// When a task is restarted because a check fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckRestart {
     /// Bad answers in a row, 1 or more.
     pub limit: u32,
     /// Those that come sooner after a start do not count.
+    #[serde(with = "millis")]
     pub grace: Duration,
 }
 
@@ -190,8 +220,8 @@ impl Service {
     #[must_use]
     pub fn is_meta(key: &str, text: &str) -> bool {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-        let is_key = !key.is_empty() && key.len() <= limits::SERVICE_META_KEY_BYTES && key.chars().all(fits);
-        is_key && !key.starts_with("minijob_") && text.len() <= limits::SERVICE_META_BYTES
+        let is_key = !key.is_empty() && key.len() <= SERVICE_META_KEY_BYTES && key.chars().all(fits);
+        is_key && !key.starts_with("minijob_") && text.len() <= SERVICE_META_BYTES
     }
 }
 

@@ -3,56 +3,75 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{is_default, millis};
 use super::{
     After, Confinement, Container, Limits, Mount, NodeEnvFile, OnExhausted, Resources, Restart, TaskFile,
     Template,
 };
 
 /// One program or container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// What runs.
     pub program: Program,
     /// Its arguments, without the program's name. For a container without any they are those of the image.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub args: Vec<String>,
     /// The user it runs as, `USER` or `USER:GROUP`, names or numbers; none: the agent's default user, or that of the image.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub user: Option<String>,
     /// Where it starts; none: the task's own directory, or that of the image.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub workdir: Option<String>,
     /// Its environment, before the node's own facts are added.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
     /// What it takes from the node.
     pub resources: Resources,
     /// Sent first when it must stop; its number. 0, for containers only: as the image says.
     pub stop_signal: i32,
     /// After that SIGKILL for the whole tree.
+    #[serde(with = "millis")]
     pub stop_timeout: Duration,
     /// What is kept of its output.
     pub logs: LogPolicy,
     /// When it runs, beside its siblings.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub lifecycle: Lifecycle,
     /// When it has ended for good its siblings are stopped, and the allocation ends as it did.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub critical: bool,
     /// What the node does after an end of this one; none: as its group has it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub restart: Option<Restart>,
     /// Main tasks of its group that must have come so far before it starts.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub after: Vec<After>,
     /// What the kernel enforces.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Limits,
     /// Files that travel with the job and are written before each start.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<TaskFile>,
     /// Files that its node makes of what is known there.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub templates: Vec<Template>,
     /// Environment files of the node, read before each start; `env` wins over them, a later one over an earlier.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub env_files: Vec<NodeEnvFile>,
     /// Volumes of its group that it sees.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub mounts: Vec<Mount>,
     /// What it may do to the machine.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub confinement: Confinement,
 }
 
 /// What a task runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Program {
     /// A program of the node: an absolute path, or a name looked up in PATH.
     Command(String),
@@ -61,17 +80,20 @@ pub enum Program {
 }
 
 /// How much output is kept, per stream, and where else it goes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPolicy {
     /// Files, 1 to 1000.
     pub max_files: u32,
     /// Bytes of one file, at least 4 KiB.
     pub max_file_bytes: u64,
     /// How long they are kept after the end of the allocation, unless the disk needs the room.
+    #[serde(with = "millis")]
     pub retain: Duration,
     /// Both streams are also appended to this file of the node.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub file: Option<String>,
     /// Both streams also go to the node's journal.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub journald: bool,
 }
 
@@ -165,7 +187,8 @@ impl Default for LogPolicy {
 }
 
 /// When a task runs, beside its siblings.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Lifecycle {
     /// With the other main tasks; they decide how the allocation ends.
     #[default]

@@ -2,25 +2,32 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use super::encoding::millis;
+
 /// One such file. It is made before each start of its task, and again when what it says has changed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
     /// Where, relative to the task's directory.
     pub to: String,
-    /// What it is made of, see [`crate::template`].
+    /// What it is made of, see `jobspec::template`.
     pub source: String,
     /// Permission bits, at most 0o777.
     pub mode: u32,
     /// What follows for the running task when it would read otherwise.
     pub on_change: OnChange,
     /// Changes within this time are one.
+    #[serde(with = "millis")]
     pub quiet: Duration,
     /// Up to this much later, each allocation at a moment of its own.
+    #[serde(with = "millis")]
     pub splay: Duration,
 }
 
 /// What follows when a file would read otherwise than it does.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum OnChange {
     /// The allocation is replaced, one of its group after another, each when the others are healthy. It keeps its old file until then.
     #[default]

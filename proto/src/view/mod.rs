@@ -15,14 +15,6 @@ mod versions;
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::ids::{AllocId, JobVersion, NodeId, Revision};
-use crate::model::{AllocState, Checked, Eligibility, Event, JobType, Liveness, Resources, TaskEnd};
-use crate::time::Timestamp;
-
-pub use crate::model::Health;
 pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use machines::{
@@ -31,10 +23,17 @@ pub use machines::{
 };
 pub use members::{KeyHolder, KeyStatus, MemberList, MemberView};
 pub use reach::{ImagePull, ServiceView, Signalled, TaskUsage};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use settings::{SettingList, SettingView};
 pub use story::{Sentence, Story};
 pub use uptime::{UptimeList, UptimeView};
 pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
+
+use crate::ids::{AllocId, JobVersion, NodeId, Revision};
+pub use crate::model::Health;
+use crate::model::{AllocState, Checked, Eligibility, Event, JobType, Liveness, Resources, TaskEnd};
+use crate::time::Timestamp;
 
 /// A list: its items, where to go on (none: that is all), and the revision it shows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -3,29 +3,26 @@
 //! Decoding never trusts: what a model type cannot hold is a [`BadMessage`] that names the field.
 
 pub mod agent;
-mod container;
-mod dependency;
 pub mod job;
 pub mod neighbour;
-mod placement;
-mod service;
 pub mod status;
-mod task;
-mod template;
+
+/// Maximum size of a gRPC message of the control API.
+pub const MESSAGE_BYTES: usize = 8 << 20;
 
 /// The generated types of `api/minijob/v1/*.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::too_many_lines)]
 pub mod v1 {
-    tonic::include_proto!("minijob.v1");
+    include!(concat!(env!("OUT_DIR"), "/minijob.v1.rs"));
 }
 
 /// How any server of gRPC says whether it is well.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::too_many_lines)]
 pub mod health {
-    tonic::include_proto!("grpc.health.v1");
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
 }
 
-/// The wire version that this binary speaks; an older one is understood.
+/// The version of the agent protocol that this binary speaks.
 pub const WIRE_VERSION: u32 = 1;
 
 /// A message that decodes as protobuf and yet makes no sense.

@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use super::{BadMessage, need, v1};
 use crate::ids::AllocId;
-use crate::limits;
 use crate::model::{AllocState, AllocStatus, Checked, EndReason, TaskEnd, TaskPhase, TaskStatus, Verdict};
 use crate::time::Timestamp;
+
+/// Maximum size of the output that is replicated with a failed exit.
+const TAIL_BYTES: usize = 4096;
+/// Maximum size in bytes of a failure message, which is stored in events.
+pub const MESSAGE_CHARS: usize = 1024;
 
 /// Writes what an agent saw.
 #[must_use]
@@ -123,7 +127,7 @@ fn checked_from_wire(checked: v1::Checked) -> Result<Checked, BadMessage> {
         Ok(v1::checked::Verdict::Failing) => Verdict::Failing,
         Err(_) => return Err(BadMessage { field: "verdict" }),
     };
-    let why = shortened(checked.why, limits::MESSAGE_CHARS);
+    let why = shortened(checked.why, MESSAGE_CHARS);
     Ok(Checked { verdict, since: Timestamp(checked.since_ms), why })
 }
 
@@ -141,7 +145,7 @@ fn end_from_wire(end: v1::TaskEnd) -> Result<TaskEnd, BadMessage> {
         reason: reason_from_wire(need(end.reason, "reason")?)?,
         at: Timestamp(end.at_ms),
         ran: Duration::from_millis(end.ran_ms),
-        tail: shortened(end.tail, limits::TAIL_BYTES),
+        tail: shortened(end.tail, TAIL_BYTES),
     })
 }
 
@@ -179,12 +183,12 @@ pub fn reason_from_wire(reason: v1::EndReason) -> Result<EndReason, BadMessage> 
         Kind::Stopped(_) => EndReason::Stopped,
         Kind::Timeout(_) => EndReason::Timeout,
         Kind::StartFailed(failed) => EndReason::StartFailed {
-            step: shortened(failed.step, limits::MESSAGE_CHARS),
+            step: shortened(failed.step, MESSAGE_CHARS),
             errno: failed.errno,
-            message: shortened(failed.message, limits::MESSAGE_CHARS),
+            message: shortened(failed.message, MESSAGE_CHARS),
         },
         Kind::CheckFailed(failed) => {
-            EndReason::CheckFailed { message: shortened(failed.message, limits::MESSAGE_CHARS) }
+            EndReason::CheckFailed { message: shortened(failed.message, MESSAGE_CHARS) }
         }
         Kind::Lease(_) => EndReason::Lease,
         Kind::EngineGone(_) => EndReason::EngineGone,
@@ -210,8 +214,8 @@ mod tests {
         let reason = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "é".repeat(4000) };
         let end = TaskEnd { reason, at: Timestamp(1), ran: Duration::ZERO, tail: "x".repeat(100_000) };
         let read = end_from_wire(end_to_wire(&end)).expect("reads");
-        assert_eq!(read.tail.len(), limits::TAIL_BYTES);
+        assert_eq!(read.tail.len(), TAIL_BYTES);
         let EndReason::StartFailed { message, .. } = read.reason else { panic!("{:?}", read.reason) };
-        assert!(message.len() <= limits::MESSAGE_CHARS && message.ends_with('é'));
+        assert!(message.len() <= MESSAGE_CHARS && message.ends_with('é'));
     }
 }

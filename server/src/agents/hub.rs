@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Generation, NodeId};
-use proto::limits::MESSAGE_BYTES;
 use proto::model::Liveness;
+use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::{self, agent_server::AgentServer, answer, server_message};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use jobspec::alertfile::{Email, Encryption};
 use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
-use proto::alertfile::{Email, Encryption};
 
 use super::{Delivery, Refused, secret};
 use crate::core::messages;

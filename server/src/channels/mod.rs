@@ -14,7 +14,7 @@ mod web;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::alertfile::{Alerting, Channel};
+use jobspec::alertfile::{Alerting, Channel};
 use proto::model::Message;
 
 pub use telegram::{Bot, Chat, Update};

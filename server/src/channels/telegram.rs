@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::alertfile::Telegram;
+use jobspec::alertfile::Telegram;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

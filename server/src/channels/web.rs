@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use jobspec::alertfile::{Address, Web, Webhook};
+use jobspec::notification::NotificationTemplate;
 use pki::proof::mac;
-use pki::tls::Outside;
-use proto::alertfile::{Address, Web, Webhook};
-use proto::wording::Wording;
+use pki::tls::ExternalTls;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header, redirect};
 
 use super::{Delivery, Refused, Secrets, secret};
@@ -18,7 +18,7 @@ const ANSWER_CHARS: usize = 200;
 
 /// Makes a client. Nothing stays open between two messages: they are rare.
 pub(super) fn client(timeout: Duration, ca: Option<&str>, proxy: Option<&str>) -> Result<Client, Refused> {
-    let tls = Outside::config(ca).map_err(|error| Refused::for_good(error.to_string()))?;
+    let tls = ExternalTls::config(ca).map_err(|error| Refused::for_good(error.to_string()))?;
     let mut client = Client::builder()
         .use_preconfigured_tls(tls)
         .timeout(timeout)
@@ -128,7 +128,7 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
     if wording.is_none() && !url.contains("{{") {
         return send(wanted(url, whole()), tells).await.map(|()| String::new());
     }
-    let place = Wording::new(url).map_err(Refused::for_good)?;
+    let place = NotificationTemplate::new(url).map_err(Refused::for_good)?;
     for alert in &message.alerts {
         let facts = facts_of(file, message, alert);
         let url = place.render(&facts, in_path).map_err(Refused::for_good)?;

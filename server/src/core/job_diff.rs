@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::jobfile::explain;
+use jobspec::jobfile::explain;
 use proto::model::Job;
 
 use super::passwords::{hidden, hidden_beside};
@@ -202,7 +202,7 @@ mod tests {
     fn a_changed_password_is_named_and_not_shown() {
         let with = |password: &str| {
             let auth = format!("docker: {{auth: {{username: ci, password: {password}}}}}");
-            proto::jobfile::parse("", &format!("name: web\nimage: hub.local/web\n{auth}\n"))
+            jobspec::jobfile::parse("", &format!("name: web\nimage: hub.local/web\n{auth}\n"))
                 .expect("valid")
                 .remove(0)
         };

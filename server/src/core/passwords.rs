@@ -114,7 +114,7 @@ fn auths_mut(job: &mut Job) -> impl Iterator<Item = (String, String, String, &mu
 
 #[cfg(test)]
 mod tests {
-    use proto::jobfile::{explain, parse};
+    use jobspec::jobfile::{explain, parse};
 
     use super::*;
 

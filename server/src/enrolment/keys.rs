@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use pki::limits::KEYS_MAX;
 use pki::proof::Secret;
 use pki::purpose;
+use pki::tls::KEYS_MAX;
 use pki::tls::Keys;
 use proto::key::ClusterKey;
 use proto::token::{self, TokenHash};

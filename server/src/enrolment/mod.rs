@@ -13,12 +13,12 @@ mod service;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use pki::asked::{self, Enrolled};
 use pki::ca;
+use pki::enroll_client::{self, Enrolled};
 use pki::files::{self, Folder};
 use pki::proof::{Secret, mac};
 use pki::tls::{Acceptor, BadTrust, Credentials, Keys, Trust};
-use pki::{Ca, Member, Own, Pending, own, purpose, seal};
+use pki::{Ca, Identity, Member, Pending, identity, purpose, seal};
 use proto::key::ClusterKey;
 use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
@@ -75,10 +75,10 @@ pub enum Error {
     Make(ca::Error),
     /// The key for it cannot be made.
     #[error("cannot make a certificate: {0}")]
-    Own(own::Error),
+    Identity(identity::Error),
     /// Another server gave none, or the CA cannot be opened.
     #[error(transparent)]
-    Asked(asked::Error),
+    Asked(enroll_client::Error),
     /// The CA cannot be sealed.
     #[error("cannot seal the cluster's CA: {0}")]
     Seal(seal::Error),
@@ -107,7 +107,7 @@ impl Enrolment {
         let credentials =
             match (folder.member().map_err(Error::Files)?, folder.trust().map_err(Error::Files)?) {
                 // After a change of the name it shows another one.
-                (Some(shown), Some(trust)) if shown.identity().member == own => {
+                (Some(shown), Some(trust)) if shown.info().member == own => {
                     Credentials::of_member(shown, trust)
                 }
                 _ => Credentials::provisional(&own, now).map_err(Error::Make)?,
@@ -228,7 +228,7 @@ impl Enrolment {
             return Ok(());
         }
         let (enrol, authority) = (shared.keys.to_enrol(), shared.keys.of_authority());
-        let asked = asked::enrol(addr, &enrol, &authority, &shared.own, &shared.hosts);
+        let asked = enroll_client::enroll(addr, &enrol, &authority, &shared.own, &shared.hosts);
         let Enrolled { own, trust, authority } = asked.await.map_err(Error::Asked)?;
         if let Some(ca) = authority {
             if !trust.pem().contains(&ca.certificate_pem()) {
@@ -253,14 +253,14 @@ impl Enrolment {
     }
 
     fn issue_own(&self, ca: &Ca, trust: &str, now: Timestamp) -> Result<(), Error> {
-        let pending = Pending::new().map_err(Error::Own)?;
+        let pending = Pending::new().map_err(Error::Identity)?;
         let issued = ca.issue(pending.request(), &self.shared.own, &self.shared.hosts, now);
-        let own = pending.certified(issued.map_err(Error::Make)?).map_err(Error::Own)?;
+        let own = pending.certified(issued.map_err(Error::Make)?).map_err(Error::Identity)?;
         self.adopt(&own, Trust::from_pem(trust).map_err(Error::Trust)?)
     }
 
     /// Shows and believes these. After a crash between the files the trust is the old one, and all is done again.
-    fn adopt(&self, own: &Own, trust: Trust) -> Result<(), Error> {
+    fn adopt(&self, own: &Identity, trust: Trust) -> Result<(), Error> {
         let Shared { folder, credentials, .. } = &*self.shared;
         folder.keep_member(own).map_err(Error::Files)?;
         folder.keep_trust(&trust).map_err(Error::Files)?;
@@ -278,7 +278,7 @@ impl Enrolment {
         if let Some((_, ca)) = opened.as_ref().filter(|(of, _)| Arc::ptr_eq(of, authority)) {
             return Ok(ca.clone());
         }
-        let ca = asked::open_authority(&self.shared.keys.of_authority(), &authority.sealed)
+        let ca = enroll_client::open_authority(&self.shared.keys.of_authority(), &authority.sealed)
             .map_err(Error::Asked)?;
         let ca = Arc::new(ca);
         *opened = Some((authority.clone(), ca.clone()));

@@ -1,6 +1,6 @@
 //! What members call to get a certificate.
 
-use pki::enrol::{Ask, Grant};
+use pki::enroll::{EnrollRequest, Grant};
 use pki::tls::Peer;
 use pki::{Member, Role};
 use proto::error::{Error, Kind};
@@ -80,10 +80,10 @@ fn peer<T>(request: &Request<T>) -> Result<&Peer, Error> {
     peer.ok_or_else(|| Error::new(Kind::Refused, "certificates are asked for over TLS"))
 }
 
-fn read(ask: v1::EnrolAsk) -> Result<Ask, Error> {
+fn read(ask: v1::EnrolAsk) -> Result<EnrollRequest, Error> {
     let bad = || Error::new(Kind::Invalid, "what is asked cannot be read: are both of the same version?");
     let role = Role::of_word(&ask.role).ok_or_else(bad)?;
-    Ok(Ask {
+    Ok(EnrollRequest {
         member: Member { role, name: ask.name, id: ask.id },
         hosts: ask.hosts,
         request: ask.request.to_vec(),

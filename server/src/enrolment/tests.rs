@@ -1,7 +1,7 @@
 //! One server and its certificates, in a directory of its own.
 
 use pki::Role;
-use pki::limits::CERTIFICATE_LASTS;
+use pki::ca::CERTIFICATE_LASTS;
 use tempfile::TempDir;
 
 use super::*;

@@ -6,7 +6,7 @@ use proto::wire::v1;
 
 use crate::core::forming::{Greeting, Promise, Server};
 use crate::limits::PEERS_KNOWN;
-use pki::limits::KEYS_MAX;
+use pki::tls::KEYS_MAX;
 
 pub(super) fn greeting_to_wire(greeting: &Greeting) -> v1::PeerGreeting {
     v1::PeerGreeting {

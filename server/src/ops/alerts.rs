@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::alertfile::{self, Alerting};
+use jobspec::alertfile::ALERT_SECRET_BYTES;
+use jobspec::alertfile::{self, Alerting};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision};
-use proto::limits::ALERT_SECRET_BYTES;
 use proto::model::{Action, AlertKind, Message};
 use proto::view::{AlertList, ChatList, ChatView, Written};
 

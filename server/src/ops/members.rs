@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pki::Role;
-use pki::limits::CERTIFICATE_LASTS;
+use pki::ca::CERTIFICATE_LASTS;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{RequestId, ServerId};
 use proto::view::{MemberList, MemberView, Written};

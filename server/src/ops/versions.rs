@@ -1,8 +1,8 @@
 //! Versions of a job: shown, made again, changed in one number, and planned.
 
+use jobspec::validate::ALLOCATIONS_PER_GROUP;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::limits::ALLOCATIONS_PER_GROUP;
 use proto::model::Job;
 use proto::view::{Export, History, Plan, Written};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pki::asked::{self, Enrolled};
-use pki::limits::CERTIFICATE_LASTS;
+use pki::ca::CERTIFICATE_LASTS;
+use pki::enroll_client::{self, Enrolled};
 use pki::purpose;
 use pki::tls::{Expected, explain};
 use proto::error::{Error, Kind as ErrorKind};
@@ -67,11 +67,12 @@ impl Keyed {
     }
 
     /// Enrols the agent of a node, with this key.
-    async fn enrol(&self, key: &ClusterKey, number: u64) -> Result<Credentials, asked::Error> {
+    async fn enrol(&self, key: &ClusterKey, number: u64) -> Result<Credentials, enroll_client::Error> {
         let says = node(number);
         let own = Member { role: Role::Agent, name: says.name, id: says.id.0 };
         let secrets = [key.secret(purpose::ENROL)];
-        let Enrolled { own, trust, authority } = asked::enrol(&self.addr(), &secrets, &[], &own, &[]).await?;
+        let Enrolled { own, trust, authority } =
+            enroll_client::enroll(&self.addr(), &secrets, &[], &own, &[]).await?;
         assert!(authority.is_none(), "an agent never gets the CA");
         Ok(Credentials::of_member(own, trust))
     }
@@ -144,13 +145,13 @@ async fn a_certificate_is_renewed_without_the_key_and_the_ca_survives_a_restart(
     let mut keyed = Keyed::start().await;
     let credentials = keyed.enrol(&keyed.key, 1).await.expect("it has the key");
     let before = credentials.identity().unwrap();
-    let (own, trust) = asked::renew(&keyed.addr(), &credentials).await.expect("it is a member");
-    assert_eq!((&own.identity().member, trust.pem()), (&before.member, credentials.trust_pem().as_str()));
-    assert!(own.identity().expires_at >= before.expires_at);
+    let (own, trust) = enroll_client::renew(&keyed.addr(), &credentials).await.expect("it is a member");
+    assert_eq!((&own.info().member, trust.pem()), (&before.member, credentials.trust_pem().as_str()));
+    assert!(own.info().expires_at >= before.expires_at);
     let person = Credentials::of_person(trust);
-    let refused = asked::renew(&keyed.addr(), &person).await.expect_err("nobody in particular");
+    let refused = enroll_client::renew(&keyed.addr(), &person).await.expect_err("nobody in particular");
     assert!(
-        matches!(&refused, asked::Error::Refused { refusal, .. } if refusal.kind == ErrorKind::Forbidden)
+        matches!(&refused, enroll_client::Error::Refused { refusal, .. } if refusal.kind == ErrorKind::Forbidden)
     );
 
     keyed.server.take().expect("it runs").stop().await;
@@ -168,7 +169,8 @@ async fn a_server_renews_its_own_certificate_when_it_is_due() {
     let (own, fresh) = (credentials.identity().unwrap().member, credentials.identity().unwrap().expires_at);
     keyed.until("the CA is nowhere else", |_| !keyed.dir.path().join("authority.pem").exists()).await;
     let authority = keyed.server().cluster().snapshot().authority.clone().unwrap();
-    let ca = asked::open_authority(&[keyed.key.secret(purpose::AUTHORITY)], &authority.sealed).unwrap();
+    let ca =
+        enroll_client::open_authority(&[keyed.key.secret(purpose::AUTHORITY)], &authority.sealed).unwrap();
     keyed.server.take().expect("it runs").stop().await;
     // As if it had been made 25 days ago.
     let pending = pki::Pending::new().unwrap();
@@ -201,7 +203,7 @@ async fn a_member_that_is_thrown_out_is_gone_at_once() {
         Err(why) => why,
     };
     assert!(!refused.is_empty());
-    asked::renew(&keyed.addr(), &one).await.expect_err("it is a stranger");
+    enroll_client::renew(&keyed.addr(), &one).await.expect_err("it is a stranger");
     let enrolled = keyed.enrol(&keyed.key, 1).await.expect_err("also with the key");
     assert!(enrolled.to_string().contains("was thrown out of the cluster"), "{enrolled}");
     let calm =
@@ -229,7 +231,7 @@ async fn the_key_is_changed_while_everything_goes_on() {
     keyed
         .until("the CA is sealed with the new key", |server| {
             let authority = server.cluster().snapshot().authority.clone().unwrap();
-            asked::open_authority(&[new.secret(purpose::AUTHORITY)], &authority.sealed).is_ok()
+            enroll_client::open_authority(&[new.secret(purpose::AUTHORITY)], &authority.sealed).is_ok()
         })
         .await;
     for (number, key) in [(2, &old), (3, &new)] {
@@ -240,7 +242,7 @@ async fn the_key_is_changed_while_everything_goes_on() {
     let refused = keyed.enrol(&old, 4).await.expect_err("the old key opens nothing");
     assert!(refused.to_string().contains("different key files"), "{refused}");
     keyed.enrol(&new, 4).await.expect("the new one does");
-    asked::renew(&keyed.addr(), &member).await.expect("a certificate does not depend on the key");
+    enroll_client::renew(&keyed.addr(), &member).await.expect("a certificate does not depend on the key");
     let calm =
         timeout(Duration::from_millis(300), async { while let Ok(Some(_)) = stays.message().await {} });
     assert!(calm.await.is_err(), "its session went on");

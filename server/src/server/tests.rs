@@ -119,7 +119,10 @@ async fn a_job_is_placed_on_all_nodes_and_their_agents_are_told() {
         agent.hear_until("everything placed here is ordered", |agent| agent.to_run().len() == wanted).await;
         let spec = agent.orders.values().next().and_then(|order| order.spec.clone()).expect("RUN has a spec");
         assert_eq!((spec.job.as_str(), spec.group.as_str(), spec.version), ("web", "web", 1));
-        assert_eq!(spec.spec.map(|group| group.tasks.len()), Some(1));
+        assert_eq!(
+            spec.spec.map(|group| proto::wire::job::group_from_wire(group).unwrap().tasks.len()),
+            Some(1)
+        );
     }
     served.server.stop().await;
 }

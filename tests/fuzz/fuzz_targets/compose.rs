@@ -4,8 +4,9 @@
 use std::path::Path;
 
 use libfuzzer_sys::fuzz_target;
-use proto::convert::compose::{Asked, convert};
-use proto::jobfile::{Files, Found, Given, explain, parse};
+use import::compose::{Asked, convert};
+use jobspec::yaml::{Files, Found, Given};
+use jobspec::jobfile::{explain, parse};
 
 /// Every file that is asked for holds the same text, which may ask for itself.
 struct Same<'t>(&'t str);

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use proto::jobfile::interpolate::render;
+use jobspec::interpolate::render;
 
 fuzz_target!(|template: &str| {
     let echo = |name: &str| Some(name.to_owned());

@@ -2,7 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use proto::jobfile::{Given, explain, parse, read};
+use jobspec::yaml::{Given};
+use jobspec::jobfile::{explain, parse, read};
 
 fuzz_target!(|text: &str| {
     // A value that YAML would take for more than a text.

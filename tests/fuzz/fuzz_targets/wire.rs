@@ -12,7 +12,7 @@ use fuzz::{job as sample, seed, status as report};
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 use proto::ids::JobVersion;
-use proto::jobfile::explain;
+use jobspec::jobfile::explain;
 use proto::model::AllocState;
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{agent, job, status};

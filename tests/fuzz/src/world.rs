@@ -27,7 +27,7 @@ pub fn job(name: &str, count: u32) -> Job {
         "name: {name}\ncount: {count}\ncommand: /bin/true\nargs: [a]\nenv: {{A: b}}\nmeta: {{owner: me}}\n\
          resources: {{cpu: 100m, memory: 64MiB}}\nports: {{http: {{}}, admin: {{static: 8081}}}}\n"
     );
-    let text = proto::jobfile::parse("job.yml", &text).map(|mut jobs| jobs.remove(0));
+    let text = jobspec::jobfile::parse("job.yml", &text).map(|mut jobs| jobs.remove(0));
     text.unwrap_or_else(|faults| panic!("{faults}"))
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::expr::{Expr, Facts, Path};
+use jobspec::expr::{Expr, Facts, Path};
 use proto::ids::NodeId;
 use proto::model::{Eligibility, Group, Liveness};
 use server::core::state::{JobRecord, NodeRecord, State};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::expr::{Expr, Facts, Path};
+use jobspec::expr::{Expr, Facts, Path};
 use proto::ids::NodeId;
 use proto::model::{Eligibility, Group, Liveness, NodeIdentity};
 use server::core::state::{JobRecord, NodeRecord, State};

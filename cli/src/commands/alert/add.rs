@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use proto::alertfile;
+use jobspec::alertfile;
 use proto::error::{Error, Kind};
 use proto::view::ChatList;
 use proto::wire::v1;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use proto::alertfile::{self, SecretFrom};
+use jobspec::alertfile::ALERT_SECRET_BYTES;
+use jobspec::alertfile::{self, SecretFrom};
+use jobspec::yaml::JOB_FILE_BYTES;
 use proto::error::{Error, Kind};
-use proto::limits::{ALERT_SECRET_BYTES, JOB_FILE_BYTES};
 use proto::view::{AlertList, Written};
 use proto::wire::v1;
 
@@ -47,7 +48,7 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
 }
 
 /// Says what is wrong with the text of a file.
-pub(super) fn wrong(shown: &str, faults: &proto::jobfile::Faults) -> Error {
+pub(super) fn wrong(shown: &str, faults: &jobspec::yaml::Diagnostics) -> Error {
     let details = faults.0.iter().map(ToString::to_string).collect();
     Error::new(Kind::Invalid, format!("{shown}: {}", count(faults.0.len(), "error"))).details(details)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use proto::convert::{Format, Note};
+use import::{Format, Note};
 use proto::error::{Error, Kind};
 use serde::Serialize;
 
@@ -135,7 +135,7 @@ fn document(checked: &Checked) -> FileDocument<'_> {
     let faults = match &checked.result {
         Ok(_) => Vec::new(),
         Err(Wrong::Unreadable(why)) => vec![why.clone()],
-        Err(Wrong::Faults(faults)) => {
+        Err(Wrong::Diagnostics(faults)) => {
             faults.iter().map(|fault| format!("line {}: {}", fault.line, fault.message)).collect()
         }
     };

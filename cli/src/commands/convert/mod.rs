@@ -5,7 +5,7 @@ mod check; // which of them run, and what the others need
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use proto::convert::{Format, Note};
+use import::{Format, Note};
 use proto::error::{Error, Kind};
 use serde::Serialize;
 
@@ -97,7 +97,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let checked = files::check(paths, &reading, global.namespace());
     let is_ours = |file: &&Checked| file.format == Format::Job && format.is_none();
     if let Some(error) = files::refusal(&checked) {
-        let is_foreign = |file: &Checked| is_ours(&file) && matches!(file.result, Err(Wrong::Faults(_)));
+        let is_foreign = |file: &Checked| is_ours(&file) && matches!(file.result, Err(Wrong::Diagnostics(_)));
         let hint = if checked.iter().any(is_foreign) { FORMATS } else { "nothing was converted" };
         return Err(error.hint(hint).into());
     }
@@ -114,7 +114,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.document(&Document { files: checked.iter().map(document).collect() })?;
     } else {
-        out.bytes(validate::as_file(&checked, proto::jobfile::brief).as_bytes())?;
+        out.bytes(validate::as_file(&checked, jobspec::jobfile::brief).as_bytes())?;
     }
     files::tell_notes(&checked, Voice::new(global));
     Ok(Exit::DONE)
@@ -172,6 +172,6 @@ fn later(tool: &str, when: &str) -> Error {
 }
 
 fn document(checked: &Checked) -> FileDocument<'_> {
-    let job_file = validate::as_file(std::slice::from_ref(checked), proto::jobfile::brief);
+    let job_file = validate::as_file(std::slice::from_ref(checked), jobspec::jobfile::brief);
     FileDocument { file: &checked.name, job_file, notes: &checked.notes }
 }

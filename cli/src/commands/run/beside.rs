@@ -1,6 +1,6 @@
 //! A file of docker-compose where docker-compose runs the same project: both would want its ports, and both would write to its data.
 
-use proto::convert::compose::Facts;
+use import::compose::Facts;
 use proto::error::{Error, Kind};
 use proto::model::Job;
 

@@ -1,8 +1,9 @@
 //! `run --build`: images are made before the job is submitted that needs them.
 
 use client::drivers::docker::local::Local;
-use proto::convert::compose::{Build, Facts};
+use import::compose::Facts;
 use proto::error::{Error, Kind};
+use proto::model::Build;
 use proto::model::{ImageName, Job, Pull};
 
 use super::engine::Args;

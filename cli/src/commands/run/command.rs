@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use jobspec::{envfile, jobfile};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Task};
+use proto::names;
 use proto::units::parse_duration;
-use proto::{envfile, jobfile, names};
 
 use crate::args::Global;
 use crate::usage;

@@ -15,7 +15,7 @@ mod watch; // from the write to the outcome
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proto::convert::compose::Facts;
+use import::compose::Facts;
 use proto::error::{Error, Kind};
 use proto::model::Job;
 use proto::units::parse_duration;
@@ -100,7 +100,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut command = args.command.job(global, None, "run")?;
     command.iter_mut().for_each(|job| args.reading.pin(job));
     if let Some(job) = command.as_ref().filter(|_| args.generate) {
-        return Out::new(global).bytes(proto::jobfile::brief(job).as_bytes()).map(|()| Exit::DONE);
+        return Out::new(global).bytes(jobspec::jobfile::brief(job).as_bytes()).map(|()| Exit::DONE);
     }
     let is_command = command.is_some();
     let loaded = match command {

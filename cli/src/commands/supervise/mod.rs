@@ -14,7 +14,7 @@ use client::drivers::docker;
 use client::drivers::process::Processes;
 use client::standalone::{self, Config, Sinks, Supervisor};
 use executor::Connector;
-use proto::convert::Format;
+use import::Format;
 use proto::error::{Error, Kind};
 use proto::model::{Job, Placement};
 use tokio::sync::mpsc;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::drivers::docker;
-use proto::yaml::{Node, Reader};
+use jobspec::yaml::{Node, Reader};
 
 use crate::address::Address;
 use crate::config::adopt::{self, Adopt};

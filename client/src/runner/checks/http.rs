@@ -6,7 +6,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::handshake;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use pki::tls::Outside;
+use pki::tls::ExternalTls;
 use proto::model::HttpProbe;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -22,7 +22,7 @@ pub(super) async fn call((host, port): &Address, probe: &HttpProbe) -> Result<()
     if !probe.tls {
         return exchange((host, *port), probe, stream).await;
     }
-    let outside = Outside::believing_anybody().map_err(|error| said(&error))?;
+    let outside = ExternalTls::insecure_skip_verify().map_err(|error| said(&error))?;
     let secured = outside.connect(host, stream).await.map_err(|error| format!("no TLS: {}", said(&error)))?;
     exchange((host, *port), probe, secured).await
 }

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use proto::envfile::{self, BYTES_MAX};
+use jobspec::envfile::{self, BYTES_MAX};
 use proto::model::NodeEnvFile;
 
 use super::user::UserPolicy;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use client_core::fence;
 use client_core::spec::Spec;
+use jobspec::interpolate::{self, render};
+use jobspec::template;
+use jobspec::validate::rules;
 use proto::ids::AllocId;
-use proto::jobfile::interpolate::{self, render};
-use proto::jobfile::rules;
 use proto::model::{EndReason, Mount, Program, TaskFile};
-use proto::template;
 
 use super::container;
 use super::env_files::{self, ReadEnvError};
@@ -79,7 +79,7 @@ pub enum PrepareError {
         /// The file that it would make.
         to: String,
         /// What is wrong.
-        fault: template::Fault,
+        fault: template::Diagnostic,
     },
 }
 

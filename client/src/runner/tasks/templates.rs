@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use client_core::spec::Spec;
 use futures::future::select_all;
+use jobspec::template::{self, Known, Need};
 use proto::ids::AllocId;
 use proto::model::{EndReason, TaskFile};
-use proto::template::{self, Known, Need};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use client_core::spec::Spec;
+use jobspec::template::{self, FACTS};
 use proto::ids::AllocId;
 use proto::model::Task;
-use proto::template::{self, FACTS};
 
 /// What the agent's environment may hand on; nothing else of it reaches a task.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];

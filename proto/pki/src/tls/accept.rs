@@ -13,10 +13,10 @@ use tokio_rustls::server::TlsStream;
 
 use super::keyed::{self, Keys};
 use super::{BINDING_LABEL, Credentials};
-use crate::identity::{self, Identity};
-use crate::limits::HANDSHAKE_WITHIN;
+use crate::certificate::{self, CertificateInfo};
 use crate::member::Role;
 use crate::proof::Binding;
+use crate::tls::HANDSHAKE_WITHIN;
 
 /// Every TLS connection begins with a record of this kind; no text does.
 const HANDSHAKE: u8 = 22;
@@ -35,7 +35,7 @@ pub struct Acceptor {
 #[derive(Clone, Debug)]
 pub struct Peer {
     /// The member that it has proven to be; none for people, who show no certificate and bring a token.
-    pub identity: Option<Identity>,
+    pub identity: Option<CertificateInfo>,
     /// Whether it has proven that it has the cluster's key ([`super::KeyConnector`]); which member it is, is not known then.
     pub knows_key: bool,
     /// For proofs with the cluster's key.
@@ -124,7 +124,7 @@ fn peer(stream: &TlsStream<TcpStream>) -> io::Result<Peer> {
     let shown = connection.peer_certificates().and_then(<[_]>::first);
     // It was read and judged in the handshake; what cannot be read did not come so far.
     let identity =
-        shown.map(|certificate| identity::read(certificate)).transpose().map_err(io::Error::other)?;
+        shown.map(|certificate| certificate::read(certificate)).transpose().map_err(io::Error::other)?;
     let exported =
         connection.export_keying_material([0; 32], BINDING_LABEL, None).map_err(io::Error::other)?;
     Ok(Peer { identity, knows_key: false, binding: Binding(exported) })

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -16,8 +17,11 @@ use tokio_rustls::client::TlsStream;
 
 use super::signatures::checks_signatures;
 use super::{BINDING_LABEL, PROTOCOLS, PROVIDER};
-use crate::limits::{HANDSHAKE_WITHIN, REFUSED_WITHIN};
 use crate::proof::Binding;
+use crate::tls::HANDSHAKE_WITHIN;
+
+/// How long to wait for the peer to reject a connection after the handshake.
+const REFUSED_WITHIN: Duration = Duration::from_millis(500);
 
 /// What is sent as the server's name: which one is meant is nobody's business on the way, and judged by its certificate.
 const SENT_NAME: &str = "server.minijob";
@@ -84,11 +88,11 @@ pub fn binding(stream: &TlsStream<TcpStream>) -> io::Result<Binding> {
 /// connection's [`binding`] that they have the cluster's key, before anything they say is used.
 #[must_use]
 pub fn unproven() -> Connector {
-    believing_anybody(PROTOCOLS[0])
+    insecure_skip_verify(PROTOCOLS[0])
 }
 
 /// The same for another protocol.
-pub(super) fn believing_anybody(protocol: &[u8]) -> Connector {
+pub(super) fn insecure_skip_verify(protocol: &[u8]) -> Connector {
     let config = ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
     let config = config.expect("the provider has TLS 1.3");
     let mut config =

@@ -14,13 +14,13 @@ use tokio::sync::watch;
 
 use super::accept::Acceptor;
 use super::connect::Connector;
-use super::judge::{Expected, Members, Servers};
 use super::keyed::{self, Keys};
+use super::verifier::{Expected, Members, Servers};
 use super::{PROTOCOLS, PROVIDER, Trust};
 use crate::ca::{self, Ca};
-use crate::identity::Identity;
+use crate::certificate::CertificateInfo;
+use crate::identity::{self, Identity, Pending};
 use crate::member::Member;
-use crate::own::{self, Own, Pending};
 
 /// See the module. Clones are the same: what is replaced in one holds for every handshake that begins after it. Connections that there are
 /// stay; whoever throws a member out ends them.
@@ -37,13 +37,13 @@ struct Shared {
 #[derive(Debug)]
 struct Shown {
     key: Arc<CertifiedKey>,
-    identity: Identity,
+    identity: CertificateInfo,
 }
 
 impl Credentials {
     /// For a member: it shows its certificate.
     #[must_use]
-    pub fn of_member(own: Own, trust: Trust) -> Self {
+    pub fn of_member(own: Identity, trust: Trust) -> Self {
         let credentials = Self::of_person(trust);
         credentials.replace(&own);
         credentials
@@ -73,8 +73,8 @@ impl Credentials {
     }
 
     /// Shows another certificate from here on.
-    pub fn replace(&self, own: &Own) {
-        let shown = Shown { key: own.certified_key(), identity: own.identity().clone() };
+    pub fn replace(&self, own: &Identity) {
+        let shown = Shown { key: own.certified_key(), identity: own.info().clone() };
         self.0.own.store(Some(Arc::new(shown)));
     }
 
@@ -102,7 +102,7 @@ impl Credentials {
 
     /// Returns who this process shows that it is.
     #[must_use]
-    pub fn identity(&self) -> Option<Identity> {
+    pub fn identity(&self) -> Option<CertificateInfo> {
         self.0.own.load().as_ref().map(|shown| shown.identity.clone())
     }
 
@@ -172,9 +172,9 @@ impl Credentials {
     }
 }
 
-fn own_failed(error: own::Error) -> ca::Error {
+fn own_failed(error: identity::Error) -> ca::Error {
     match error {
-        own::Error::Make(source) => ca::Error::Make(source),
+        identity::Error::Make(source) => ca::Error::Make(source),
         _ => ca::Error::Content("its certificate"),
     }
 }

@@ -12,10 +12,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
-use super::connect::{Connector, believing_anybody, binding};
-use crate::enrol::Refused;
-use crate::limits::{HANDSHAKE_WITHIN, KEYS_MAX};
+use super::connect::{Connector, binding, insecure_skip_verify};
+use crate::enroll::Refused;
 use crate::proof::{self, Binding, Proof, Secret};
+use crate::tls::HANDSHAKE_WITHIN;
+
+/// Number of cluster keys that are valid at once: two during a rotation.
+pub const KEYS_MAX: usize = 2;
 
 /// What is agreed on in the handshake; the number is the version of what follows.
 pub(super) const PROTOCOL: &[u8] = b"minijob-key/1";
@@ -61,7 +64,7 @@ impl KeyConnector {
     /// Connects with these keys.
     #[must_use]
     pub fn new(keys: Keys) -> Self {
-        Self { connector: believing_anybody(PROTOCOL), keys }
+        Self { connector: insecure_skip_verify(PROTOCOL), keys }
     }
 
     /// Opens a connection to `host:port`. When it returns both sides have proven that they have the key.

@@ -1,44 +1,37 @@
 //! TLS between members, and for people: version 1.3 alone, certificates of the cluster's CA alone, no session is ever resumed, so that
 //! every connection is judged by what holds when it is made.
 
-/// The end that is connected to.
 mod accept;
-/// The end that connects.
 mod connect;
-/// What a process shows, whom it believes, and both while it runs on.
 mod credentials;
-/// Whether what answers has another CA.
+mod errors;
+mod external;
 mod foreign;
-/// Whether a peer is who it must be.
-mod judge;
-/// Proofs with the cluster's key at the beginning of a connection.
 mod keyed;
-/// Programs of others.
-mod outside;
-/// How signatures are checked.
 mod signatures;
-/// The CAs that are believed.
 mod trust;
-/// What went wrong, for people.
-mod words;
+mod verifier;
 
 use std::sync::{Arc, LazyLock};
-
-use rustls::crypto::{CryptoProvider, ring};
+use std::time::Duration;
 
 pub use accept::{Acceptor, Peer, Rejected};
 pub use connect::{Connector, binding, unproven};
 pub use credentials::Credentials;
+pub use errors::{explain, in_words};
+pub use external::{ExternalTls, Files};
 pub use foreign::is_of_another_ca;
-pub use judge::{Expected, Mistrust};
-pub use keyed::{KeyConnector, Keys};
-pub use outside::{Files, Outside};
+pub use keyed::{KEYS_MAX, KeyConnector, Keys};
+use rustls::crypto::{CryptoProvider, ring};
 /// A connection that was made.
 pub use tokio_rustls::client::TlsStream;
 /// A connection that was accepted.
 pub use tokio_rustls::server::TlsStream as Accepted;
 pub use trust::{BadTrust, Trust};
-pub use words::{explain, in_words};
+pub use verifier::{Expected, VerifyError};
+
+/// Timeout for connecting plus the TLS handshake.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Named in every configuration, so that it does not matter what else a program installs.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));

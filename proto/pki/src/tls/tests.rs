@@ -6,9 +6,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::enrol::{Ask, Refused};
+use crate::enroll::{EnrollRequest, Refused};
+use crate::identity::Pending;
 use crate::member::Role;
-use crate::own::Pending;
 use crate::testing::{self, credentials};
 
 /// Accepts one connection after the other; says to each who it is.
@@ -150,7 +150,7 @@ async fn a_machine_with_the_key_alone_becomes_a_member() {
     assert_eq!(bound, peer.binding, "both ends know the same");
     let pending = Pending::new().unwrap();
     let vm7 = testing::member(Role::Agent, "vm7", 2);
-    let ask = Ask::new(&key, &bound, vm7.clone(), vec![], pending.request().to_vec());
+    let ask = EnrollRequest::new(&key, &bound, vm7.clone(), vec![], pending.request().to_vec());
     let secret = ask.check(std::slice::from_ref(&key), &peer.binding).unwrap();
     let certificate = ca.issue(&ask.request, &ask.member, &ask.hosts, proto::time::now()).unwrap();
     let grant = ask.grant(secret, &peer.binding, certificate, ca.certificate_pem());
@@ -177,8 +177,13 @@ async fn somebody_between_gets_nothing() {
     let bound = binding(&here).unwrap();
     assert_ne!(bound, at_server.binding);
     let pending = Pending::new().unwrap();
-    let ask =
-        Ask::new(&key, &bound, testing::member(Role::Agent, "vm7", 2), vec![], pending.request().to_vec());
+    let ask = EnrollRequest::new(
+        &key,
+        &bound,
+        testing::member(Role::Agent, "vm7", 2),
+        vec![],
+        pending.request().to_vec(),
+    );
     assert_eq!(ask.check(&[key], &at_server.binding), Err(Refused::WrongKey), "passed on as it is");
     let certificate = theirs.issue(pending.request(), &ask.member, &[], proto::time::now()).unwrap();
     let posed = ask.grant(&[0; 32], &bound, certificate, theirs.certificate_pem());

@@ -7,8 +7,10 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
 use super::PROVIDER;
-use crate::limits::TRUSTED_MAX;
-use crate::own::pem_of;
+use crate::identity::pem_of;
+
+/// Maximum number of trusted CAs: two during a rotation, doubled for slow members.
+const TRUSTED_MAX: usize = 4;
 
 /// The CAs that are believed: the cluster's, and beside it the next one while it is changed.
 #[derive(Debug)]

@@ -79,7 +79,7 @@ pub(super) async fn put(
 ) -> Result<Json<List<PutItem>>, Failure> {
     let first = request_id(body.request_id.as_deref())?;
     let file = body.file.as_deref().unwrap_or("job file");
-    let jobs = proto::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
+    let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
     let expected = body.expected_version.map(JobVersion);
     if expected.is_some() && jobs.len() > 1 {
         let said = format!("`expected_version` is for one job, the file has {}", jobs.len());

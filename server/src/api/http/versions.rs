@@ -158,7 +158,7 @@ pub(super) async fn plan(
     Body(body): Body<PlanBody>,
 ) -> Result<Json<List<Plan>>, Failure> {
     let file = body.file.as_deref().unwrap_or("job file");
-    let jobs = proto::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
+    let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
     let mut items = Vec::new();
     for job in jobs {
         items.push(ops::plan_job(&context.cluster, &caller, job).await?);

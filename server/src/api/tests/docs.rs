@@ -186,7 +186,7 @@ fn the_table_of_kinds_is_the_one_of_the_code() {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
         let Some(kind) = cells.get(1).copied().and_then(Kind::from_word) else { continue };
         seen += 1;
-        let grpc = format!("{:?}", kind.grpc_code());
+        let grpc = format!("{:?}", tonic::Status::from(proto::error::Error::new(kind, "")).code());
         let real = [kind.http_status().to_string(), grpc, kind.exit_code().to_string()];
         assert_eq!(cells[2..5], real, "{line}");
     }

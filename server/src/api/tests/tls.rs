@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use pki::tls::{Credentials, Expected, Trust, explain};
-use pki::{Ca, Member, Own, Pending, Role};
+use pki::{Ca, Identity, Member, Pending, Role};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::control_client::ControlClient;
 use proto::wire::v1::{self, server_message};
@@ -21,7 +21,7 @@ struct Secure {
     rig: Rig,
 }
 
-fn issue(ca: &Ca, role: Role, name: &str, id: u64) -> Own {
+fn issue(ca: &Ca, role: Role, name: &str, id: u64) -> Identity {
     let (pending, member) = (Pending::new().unwrap(), Member { role, name: name.into(), id });
     let certificate = ca.issue(pending.request(), &member, &[], proto::time::now()).unwrap();
     pending.certified(certificate).unwrap()

@@ -10,9 +10,9 @@ pub use plain::{headline, plain, title};
 pub use slack::slack;
 pub use telegram::{buttons, telegram};
 
-use proto::alertfile::Alerting;
+use jobspec::alertfile::Alerting;
+use jobspec::notification::{Facts, facts};
 use proto::model::{Alert, Message};
-use proto::wording::{Facts, facts};
 
 /// Returns what templates may say of an alert, with the link of the file.
 #[must_use]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::alertfile::Alerting;
+use jobspec::alertfile::Alerting;
 use proto::model::{Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 

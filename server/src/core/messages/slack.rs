@@ -1,6 +1,6 @@
 //! Texts for Slack, Mattermost and what speaks like them.
 
-use proto::alertfile::Alerting;
+use jobspec::alertfile::Alerting;
 use proto::model::{Action, Message};
 use serde_json::{Value, json};
 

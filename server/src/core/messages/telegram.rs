@@ -1,6 +1,6 @@
 //! Texts for Telegram, in the part of HTML that it takes. Templates have its old Markdown, as other programs write it.
 
-use proto::alertfile::Alerting;
+use jobspec::alertfile::Alerting;
 use proto::model::{Action, Message};
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-use proto::alertfile;
+use jobspec::alertfile;
 use proto::model::{Action, AlertKind, Severity};
 use proto::time::Timestamp;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::expr::Expr;
+use jobspec::expr::Expr;
 
 use crate::core::state::Classes;
 

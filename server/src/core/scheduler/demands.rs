@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proto::expr::{Expr, Facts, Path};
+use jobspec::expr::{Expr, Facts, Path};
 use proto::ids::NodeId;
 use proto::model::Group;
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::expr::Path;
+use jobspec::expr::Path;
 use proto::ids::NodeId;
 use proto::model::Spread as Asked;
 

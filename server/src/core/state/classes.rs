@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use proto::expr::Facts;
+use jobspec::expr::Facts;
 
 /// A kind of nodes; the number of one that has no node any more is given out again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,7 +86,7 @@ impl Classes {
 
 #[cfg(test)]
 mod tests {
-    use proto::expr::Facts;
+    use jobspec::expr::Facts;
 
     use super::*;
     use crate::core::testing::node_identity;

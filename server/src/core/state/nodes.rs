@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use proto::expr::Facts;
+use jobspec::expr::Facts;
 use proto::ids::NodeId;
 
 use super::classes::Classes;

@@ -17,7 +17,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use proto::alertfile::{self, Alerting as File};
+use jobspec::alertfile::{self, Alerting as File};
 use proto::ids::Revision;
 use tokio::sync::watch as channel;
 use tokio::task::JoinSet;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::alertfile::{Channel, Telegram};
+use jobspec::alertfile::{Channel, Telegram};
 use proto::ids::Revision;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

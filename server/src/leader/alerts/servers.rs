@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pki::limits::CERTIFICATE_LEAST;
+use pki::ca::CERTIFICATE_LEAST;
 use proto::model::AlertKind;
 use proto::time::Timestamp;
 use proto::units::show_size;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::alertfile::Alerting as File;
+use jobspec::alertfile::Alerting as File;
 use proto::error::Kind as ErrorKind;
 use proto::ids::JobKey;
 use proto::model::{Alert, AlertKind, Event, EventKind, Severity};

@@ -1,6 +1,6 @@
 //! Whether the groups of a job can ever begin.
 
-use proto::limits;
+use jobspec::validate::DEPENDENCIES_PER_GROUP;
 use proto::model::Job;
 use proto::model::dependency::{self, Wrong};
 
@@ -13,7 +13,7 @@ pub(super) fn check(faults: &mut Faults, job: &Job) {
             || format!("group `{name}`: depends_on"),
             group.depends_on.len(),
             0,
-            limits::DEPENDENCIES_PER_GROUP,
+            DEPENDENCIES_PER_GROUP,
         );
         for dependency in &group.depends_on {
             dependency.job.iter().for_each(|other| faults.name("a job that is waited for", other));

@@ -4,48 +4,58 @@ mod dependencies; // what its groups wait for
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jobspec::alertfile::ALERT_CHANNELS;
+use jobspec::validate::docker;
+use jobspec::validate::rules::{self, MAX_RUN_LEAST};
+use jobspec::validate::{
+    ALLOCATIONS_PER_GROUP, ARGS_PER_TASK, CHECKS_PER_SERVICE, ENV_FILES_PER_TASK, ENV_PER_TASK,
+    FILES_PER_TASK, GROUPS_PER_JOB, JOB_STORED_BYTES, META_ENTRIES, MOUNTS_PER_TASK, PATH_CHARS,
+    PORTS_PER_GROUP, SERVICES_PER_GROUP, TASKS_PER_GROUP, TRAVELLING_FILE_BYTES, VOLUMES_PER_GROUP,
+};
+use jobspec::yaml::ERRORS_PER_FILE;
 use proto::error::{Error, Kind};
-use proto::jobfile::engine;
-use proto::jobfile::rules::{self, MAX_RUN_LEAST};
-use proto::limits;
 use proto::model::policy::LEAST_DELAY;
+use proto::model::service::{SERVICE_META_ENTRIES, TAGS_PER_SERVICE};
 use proto::model::{
     CAPABILITIES, Confinement, Container, Group, Job, Lifecycle, Program, RLIMITS, Restart, Service, Task,
-    VolumeSource, service, stored_size,
+    VolumeSource, service,
 };
+use proto::names::NAME_CHARS;
+use proto::wire::job::stored_size;
 
 /// Checks a job.
 ///
 /// # Errors
-/// Invalid with every fault as a detail, at most [`limits::ERRORS_PER_FILE`]; too large when it would not fit into one log entry.
+/// Invalid with every fault as a detail, at most [`ERRORS_PER_FILE`]; too large when it would not fit into one log entry.
 pub fn check(job: &Job) -> Result<(), Error> {
     let mut faults = Faults::default();
     faults.name("the namespace", &job.key.namespace);
     faults.name("the job's name", &job.key.name);
     faults.unless((1..=100).contains(&job.priority), || "`priority` is not within 1 to 100".to_owned());
-    faults.entries(|| "`meta`".to_owned(), &job.meta, limits::META_ENTRIES);
-    let origin = job.origin.as_ref().is_none_or(|origin| {
-        origin.len() <= limits::PATH_CHARS + limits::NAME_CHARS && !origin.contains(char::is_control)
-    });
+    faults.entries(|| "`meta`".to_owned(), &job.meta, META_ENTRIES);
+    let origin = job
+        .origin
+        .as_ref()
+        .is_none_or(|origin| origin.len() <= PATH_CHARS + NAME_CHARS && !origin.contains(char::is_control));
     faults.unless(origin, || "`origin` is no place of a directory".to_owned());
-    faults.unless(job.alerts.channels.len() <= limits::ALERT_CHANNELS, || {
-        format!("`alerts` names more than {} channels", limits::ALERT_CHANNELS)
+    faults.unless(job.alerts.channels.len() <= ALERT_CHANNELS, || {
+        format!("`alerts` names more than {} channels", ALERT_CHANNELS)
     });
     job.alerts.channels.iter().for_each(|channel| faults.name("a channel's name", channel));
-    faults.count(|| "groups".to_owned(), job.groups.len(), 1, limits::GROUPS_PER_JOB);
+    faults.count(|| "groups".to_owned(), job.groups.len(), 1, GROUPS_PER_JOB);
     for (name, group) in &job.groups {
         faults.name("a group's name", name);
         check_group(&mut faults, name, group);
     }
     dependencies::check(&mut faults, job);
     if !faults.0.is_empty() {
-        faults.0.truncate(limits::ERRORS_PER_FILE);
+        faults.0.truncate(ERRORS_PER_FILE);
         let message = format!("job `{}` is not valid", job.key.name.escape_debug());
         return Err(Error::new(Kind::Invalid, message).details(faults.0));
     }
     let bytes = stored_size(job);
-    if bytes > limits::JOB_STORED_BYTES {
-        let most = limits::JOB_STORED_BYTES;
+    if bytes > JOB_STORED_BYTES {
+        let most = JOB_STORED_BYTES;
         let message =
             format!("job `{}` takes {bytes} bytes as it is stored, at most {most} are allowed", job.key);
         return Err(Error::new(Kind::TooLarge, message).hint("split it, or move long values into files"));
@@ -55,15 +65,15 @@ pub fn check(job: &Job) -> Result<(), Error> {
 
 fn check_group(faults: &mut Faults, name: &str, group: &Group) {
     let at = |what: &str| format!("group `{name}`: {what}");
-    let most = limits::ALLOCATIONS_PER_GROUP;
+    let most = ALLOCATIONS_PER_GROUP;
     faults.unless(group.count <= most, || {
         at(&format!("`count` is {}, at most {most} are allowed", group.count))
     });
     faults.unless(!group.kind.is_per_node() || group.count == 1, || {
         at(&format!("`count` is {}, but it runs once on every node", group.count))
     });
-    faults.count(|| at("tasks"), group.tasks.len(), 1, limits::TASKS_PER_GROUP);
-    faults.count(|| at("ports"), group.ports.len(), 0, limits::PORTS_PER_GROUP);
+    faults.count(|| at("tasks"), group.tasks.len(), 1, TASKS_PER_GROUP);
+    faults.count(|| at("ports"), group.ports.len(), 0, PORTS_PER_GROUP);
     check_ports(faults, name, group);
     check_restart(faults, name, &group.restart);
     faults.unless(group.reschedule.delay >= LEAST_DELAY, || at("`reschedule.delay` is below 100ms"));
@@ -82,13 +92,13 @@ fn check_group(faults: &mut Faults, name: &str, group: &Group) {
     }
     let main = group.tasks.values().any(|task| task.lifecycle == Lifecycle::Main);
     faults.unless(group.tasks.is_empty() || main, || at("none of its tasks is a main task"));
-    faults.count(|| at("volumes"), group.volumes.len(), 0, limits::VOLUMES_PER_GROUP);
+    faults.count(|| at("volumes"), group.volumes.len(), 0, VOLUMES_PER_GROUP);
     for (volume_name, volume) in &group.volumes {
         faults.name("a volume's name", volume_name);
         match &volume.source {
             VolumeSource::Host(host) => faults.name("a volume of the agent", host),
             VolumeSource::Path(path) => faults.path(&at("volumes"), "path", rules::absolute(path)),
-            VolumeSource::Docker(name) => faults.unless(engine::is_volume(name), || {
+            VolumeSource::Docker(name) => faults.unless(docker::is_volume(name), || {
                 at(&format!("volume `{}` cannot be one of a container engine", shown(name)))
             }),
         }
@@ -110,7 +120,7 @@ fn check_ports(faults: &mut Faults, name: &str, group: &Group) {
 
 fn check_services(faults: &mut Faults, name: &str, group: &Group) {
     let at = |text: &str| format!("group `{name}`: {text}");
-    faults.count(|| at("services"), group.services.len(), 0, limits::SERVICES_PER_GROUP);
+    faults.count(|| at("services"), group.services.len(), 0, SERVICES_PER_GROUP);
     service::faults(group).into_iter().for_each(|(_, text, _)| faults.0.push(at(&text)));
     for service in &group.services {
         if let Some(name) = &service.name {
@@ -118,12 +128,12 @@ fn check_services(faults: &mut Faults, name: &str, group: &Group) {
                 format!("a service's name `{}` is not of {}", shown(name), proto::names::SERVICE_RULE)
             });
         }
-        faults.count(|| at("checks of a service"), service.checks.len(), 0, limits::CHECKS_PER_SERVICE);
+        faults.count(|| at("checks of a service"), service.checks.len(), 0, CHECKS_PER_SERVICE);
         let wrong = service.checks.iter().filter_map(|check| rules::check(check).err());
         wrong.for_each(|text| faults.0.push(at(&format!("a check: {text}"))));
-        faults.count(|| at("tags of a service"), service.tags.len(), 0, limits::TAGS_PER_SERVICE);
+        faults.count(|| at("tags of a service"), service.tags.len(), 0, TAGS_PER_SERVICE);
         faults.unless(service.tags.iter().all(|tag| !tag.is_empty()), || at("a tag of a service is empty"));
-        faults.count(|| at("meta of a service"), service.meta.len(), 0, limits::SERVICE_META_ENTRIES);
+        faults.count(|| at("meta of a service"), service.meta.len(), 0, SERVICE_META_ENTRIES);
         let meta = service.meta.iter().all(|(key, text)| Service::is_meta(key, text));
         faults.unless(meta, || at(&format!("a key of a service's `meta` is {}", Service::META_KEY)));
         let restart = service.check_restart.is_none_or(|restart| restart.limit > 0);
@@ -146,13 +156,13 @@ fn check_task(faults: &mut Faults, at: &str, task: &Task, group: &Group) {
         }
         Program::Container(container) => check_container(faults, at, container, group),
     }
-    faults.count(|| format!("{at}: args"), task.args.len(), 0, limits::ARGS_PER_TASK);
+    faults.count(|| format!("{at}: args"), task.args.len(), 0, ARGS_PER_TASK);
     task.args.iter().for_each(|arg| faults.text(at, "args", arg));
     if let Some(user) = &task.user {
         faults.unless(rules::is_user(user), || format!("{at}: `user` is no USER or USER:GROUP"));
     }
     task.workdir.iter().for_each(|dir| faults.text(at, "workdir", dir));
-    faults.entries(|| format!("{at}: `env`"), &task.env, limits::ENV_PER_TASK);
+    faults.entries(|| format!("{at}: `env`"), &task.env, ENV_PER_TASK);
     for (key, value) in &task.env {
         let plain = !key.is_empty() && !key.contains(['=', '\0']);
         faults.unless(plain, || format!("{at}: `{}` cannot name a variable", key.escape_debug()));
@@ -173,11 +183,11 @@ fn check_task(faults: &mut Faults, at: &str, task: &Task, group: &Group) {
 }
 
 fn check_container(faults: &mut Faults, at: &str, container: &Container, group: &Group) {
-    for (key, right) in engine::faults(container) {
+    for (key, right) in docker::faults(container) {
         faults.unless(false, || format!("{at}: `{key}` of its container is not {right}"));
     }
     let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
-    faults.count(|| format!("{at}: entrypoint"), entrypoint.len(), 0, limits::ARGS_PER_TASK);
+    faults.count(|| format!("{at}: entrypoint"), entrypoint.len(), 0, ARGS_PER_TASK);
     entrypoint.iter().for_each(|word| faults.text(at, "entrypoint", word));
     for port in container.ports.iter().filter(|port| !group.ports.contains_key(*port)) {
         faults.unless(false, || format!("{at}: the group has no port `{}`", shown(port)));
@@ -186,11 +196,11 @@ fn check_container(faults: &mut Faults, at: &str, container: &Container, group: 
 
 /// What the task finds on disk.
 fn check_found(faults: &mut Faults, at: &str, task: &Task, group: &Group) {
-    faults.count(|| format!("{at}: files"), task.files.len(), 0, limits::FILES_PER_TASK);
+    faults.count(|| format!("{at}: files"), task.files.len(), 0, FILES_PER_TASK);
     for file in &task.files {
         let rule = if task.container().is_some() { rules::in_container } else { rules::inside };
         faults.path(at, "files.to", rule(&file.to));
-        let most = limits::TRAVELLING_FILE_BYTES;
+        let most = TRAVELLING_FILE_BYTES;
         faults.unless(file.content.len() <= most, || format!("{at}: a file has more than {most} bytes"));
         faults.unless(file.mode <= 0o777, || format!("{at}: `files.mode` {:o} is above 777", file.mode));
     }
@@ -198,11 +208,11 @@ fn check_found(faults: &mut Faults, at: &str, task: &Task, group: &Group) {
         let (one, other) = (one.escape_debug(), other.escape_debug());
         faults.unless(false, || format!("{at}: `{one}` is a file, so that `{other}` cannot be written"));
     }
-    faults.count(|| format!("{at}: env_files"), task.env_files.len(), 0, limits::ENV_FILES_PER_TASK);
+    faults.count(|| format!("{at}: env_files"), task.env_files.len(), 0, ENV_FILES_PER_TASK);
     for file in &task.env_files {
         faults.path(at, "env_files.path", rules::absolute(&file.path));
     }
-    faults.count(|| format!("{at}: mounts"), task.mounts.len(), 0, limits::MOUNTS_PER_TASK);
+    faults.count(|| format!("{at}: mounts"), task.mounts.len(), 0, MOUNTS_PER_TASK);
     let mut places = BTreeSet::new();
     for mount in &task.mounts {
         faults.path(at, "mounts.to", rules::absolute(&mount.to));
@@ -262,7 +272,7 @@ fn check_confinement(faults: &mut Faults, at: &str, confinement: &Confinement) {
 
 /// A text of the caller, bounded and without what a terminal would obey.
 fn shown(text: &str) -> String {
-    text.chars().take(limits::NAME_CHARS + 1).flat_map(char::escape_debug).collect()
+    text.chars().take(NAME_CHARS + 1).flat_map(char::escape_debug).collect()
 }
 
 #[derive(Default)]
@@ -271,7 +281,7 @@ struct Faults(Vec<String>);
 impl Faults {
     fn unless(&mut self, fine: bool, fault: impl FnOnce() -> String) {
         // One more than is shown: a hostile message must not fill the memory with complaints about it.
-        if !fine && self.0.len() <= limits::ERRORS_PER_FILE {
+        if !fine && self.0.len() <= ERRORS_PER_FILE {
             self.0.push(fault());
         }
     }
@@ -279,7 +289,7 @@ impl Faults {
     fn name(&mut self, what: &str, name: &str) {
         self.unless(is_name(name), || {
             let shown = shown(name);
-            format!("{what} `{shown}` is not 1 to {} of a-z, 0-9 and `-` between them", limits::NAME_CHARS)
+            format!("{what} `{shown}` is not 1 to {} of a-z, 0-9 and `-` between them", NAME_CHARS)
         });
     }
 
@@ -310,7 +320,7 @@ impl Faults {
 /// Whether a text is a DNS label in lower case, because names become parts of host names in registries.
 fn is_name(name: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=limits::NAME_CHARS).contains(&name.len())
+    (1..=NAME_CHARS).contains(&name.len())
         && name.bytes().all(inner)
         && !name.starts_with('-')
         && !name.ends_with('-')
@@ -470,7 +480,7 @@ mod tests {
     fn a_job_that_would_not_fit_into_a_log_entry_is_too_large() {
         let mut large = job("web", 1);
         let task = large.groups.values_mut().next().and_then(|group| group.tasks.values_mut().next());
-        task.expect("a task").args = vec!["x".repeat(limits::JOB_STORED_BYTES)];
+        task.expect("a task").args = vec!["x".repeat(JOB_STORED_BYTES)];
         assert_eq!(check(&large).map_err(|error| error.kind), Err(Kind::TooLarge));
     }
 
@@ -481,6 +491,6 @@ mod tests {
         let group = job.groups.values().next().cloned().expect("a group");
         job.groups = (0..5000).map(|n| (format!("-{n}"), group.clone())).collect();
         let error = check(&job).expect_err("refused");
-        assert_eq!(error.details.len(), limits::ERRORS_PER_FILE);
+        assert_eq!(error.details.len(), ERRORS_PER_FILE);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use proto::alertfile;
+use jobspec::alertfile;
 use proto::ids::JobKey;
 use proto::view::{AlertList, ChannelView};
 

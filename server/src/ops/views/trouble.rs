@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
-use proto::limits::ALERT_TAIL_BYTES;
+use proto::model::ALERT_TAIL_BYTES;
 use proto::model::{
     Alert, AlertKind, Event, EventKind, Health, Liveness, NeighbourKind, NeighbourState, Severity,
 };

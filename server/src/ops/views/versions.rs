@@ -1,7 +1,7 @@
 //! Versions of a job as people and scripts read them.
 
+use jobspec::jobfile::explain;
 use proto::ids::{JobVersion, NodeId};
-use proto::jobfile::explain;
 use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
 
 use super::alloc::node_name;

@@ -1,6 +1,6 @@
 //! An agent finds the leader through any of three servers.
 
-use pki::asked::{self, Enrolled};
+use pki::enroll_client::{self, Enrolled};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::server_message::Kind;
 
@@ -16,7 +16,7 @@ async fn a_follower_names_the_leader_at_once() {
     }
     let own = Member { role: Role::Agent, name: "n1".into(), id: 1 };
     let (addr, secrets) = (three.addrs[leader].to_string(), [three.key.secret(pki::purpose::ENROL)]);
-    let Enrolled { own, trust, .. } = asked::enrol(&addr, &secrets, &[], &own, &[]).await.unwrap();
+    let Enrolled { own, trust, .. } = enroll_client::enroll(&addr, &secrets, &[], &own, &[]).await.unwrap();
     let credentials = Credentials::of_member(own, trust);
     // A busy machine may delay an answer, and cause an election.
     for _ in 0..10 {

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use check::{Check, Probe};
-use proto::convert::registrator::{Said, name_of, tags};
-use proto::jobfile::interpolate::render;
+use jobspec::interpolate::render;
+use jobspec::registrator::{ServiceLabels, name_of, tags};
 use proto::model::{Neighbour, NeighbourKind, NeighbourState};
 use proto::time::Timestamp;
 
@@ -182,10 +182,10 @@ fn service(
 }
 
 /// What is said of a port: variables first, labels after them.
-fn said(container: &Container, port: Port) -> Said {
+fn said(container: &Container, port: Port) -> ServiceLabels {
     let env = container.env.iter().filter_map(|line| line.split_once('='));
     let labels = container.labels.iter().map(|(key, text)| (key.as_str(), text.as_str()));
-    Said::of(env.chain(labels), port.number)
+    ServiceLabels::of(env.chain(labels), port.number)
 }
 
 /// Returns whether a tag names only what is known of containers.

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use bollard::Docker;
 use bollard::query_parameters::TagImageOptions;
-use proto::convert::compose::Build;
 use proto::error::{Error, Kind};
+use proto::model::Build;
 use proto::model::{Container, ImageName, Pull};
 
 use super::engine::Engine;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::alertfile::{Alerting, Channel, Selected};
-use proto::limits::ALERTS_PER_MESSAGE;
+use jobspec::alertfile::{Alerting, Channel, Selected};
+use proto::model::ALERTS_PER_MESSAGE;
 use proto::model::{Action, Alert, AlertKind, JobAlerts, Message, Severity};
 use proto::time::Timestamp;
 

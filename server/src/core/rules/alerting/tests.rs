@@ -1,4 +1,4 @@
-use proto::alertfile;
+use jobspec::alertfile;
 use proto::model::{Acknowledged, Severity};
 
 use super::*;

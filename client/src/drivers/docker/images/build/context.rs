@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use proto::convert::compose::{Build, Dockerfile};
+use proto::model::{Build, Dockerfile};
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc::Sender;
 

@@ -1,0 +1,119 @@
+//! Single values as compose writes them: `512m`, `1m30s`, `yes`.
+
+use std::time::Duration;
+
+use super::super::duration;
+use super::project::Project;
+use super::value::{Node, Value};
+
+impl Project<'_> {
+    /// Reads a text; numbers are texts, too.
+    pub fn text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+        match node.text() {
+            Some(text) if text.contains('\0') => {
+                self.expected(node, key, "a text without NUL characters", "")
+            }
+            Some(text) => Some(text),
+            None => self.expected(node, key, "a text", ""),
+        }
+    }
+
+    /// Reads an entry that is a text, if it is there.
+    pub fn text_of<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+        node.get(key).and_then(|node| self.text(node, key))
+    }
+
+    /// Reads the texts of a list.
+    pub fn texts(&mut self, node: &Node, key: &str) -> Vec<String> {
+        match &node.value {
+            Value::List(items) => {
+                items.iter().filter_map(|item| self.text(item, key).map(str::to_owned)).collect()
+            }
+            Value::Null => Vec::new(),
+            _ => self.expected(node, key, "a list", "").unwrap_or_default(),
+        }
+    }
+
+    /// Reads `true` or `false` in all the words that YAML has had for them.
+    pub fn flag(&mut self, node: &Node, key: &str) -> Option<bool> {
+        match node.text().map(str::to_ascii_lowercase).as_deref() {
+            Some("true" | "yes" | "on" | "y" | "1") => Some(true),
+            Some("false" | "no" | "off" | "n" | "0") => Some(false),
+            _ => self.expected(node, key, "`true` or `false`", ""),
+        }
+    }
+
+    /// Reads a whole number.
+    pub fn whole(&mut self, node: &Node, key: &str, least: i64, most: i64) -> Option<i64> {
+        let number = node.text().and_then(|text| text.trim().parse().ok());
+        match number.filter(|number| (least..=most).contains(number)) {
+            Some(number) => Some(number),
+            None => self.expected(node, key, &format!("a whole number from {least} to {most}"), ""),
+        }
+    }
+
+    /// Reads a size in bytes.
+    pub fn size(&mut self, node: &Node, key: &str) -> Option<u64> {
+        match node.text().and_then(bytes) {
+            Some(bytes) => Some(bytes),
+            None => self.expected(node, key, "a size such as `512m` or `1.5g`", ""),
+        }
+    }
+
+    /// Reads an amount of CPU in thousandths of one.
+    pub fn cpus(&mut self, node: &Node, key: &str) -> Option<u32> {
+        const MOST: f64 = 10_000.0;
+        let number = node.text().and_then(|text| text.trim().parse::<f64>().ok());
+        match number.filter(|cpus| (0.0..=MOST).contains(cpus)) {
+            // Less than a thousandth is a thousandth, the least that there is.
+            Some(cpus) => Some(((cpus * 1000.0).round() as u32).max(u32::from(cpus > 0.0))),
+            None => self.expected(node, key, "a number of CPUs such as `0.5`", ""),
+        }
+    }
+
+    /// Reads a duration in whole milliseconds.
+    pub fn duration(&mut self, node: &Node, key: &str) -> Option<Duration> {
+        const MOST: Duration = Duration::from_secs(3650 * 86_400);
+        match node.text().and_then(duration::of_compose).filter(|duration| *duration <= MOST) {
+            Some(exact) => Some(Duration::from_millis(proto::time::millis(exact))),
+            None => self.expected(node, key, "a duration such as `30s` or `1m30s`", ""),
+        }
+    }
+}
+
+/// Reads a size as engines do: units of 1024 in any case, with or without `b` or `ib`; a bare number counts bytes.
+fn bytes(text: &str) -> Option<u64> {
+    let text = text.trim().to_ascii_lowercase();
+    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let number: f64 = text[..split].parse().ok()?;
+    let unit = text[split..].trim();
+    let unit = unit.strip_suffix("ib").or_else(|| unit.strip_suffix('b')).unwrap_or(unit);
+    let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == unit)?;
+    let bytes = number * 1024f64.powi(i32::try_from(power).ok()?);
+    (bytes < 1e18).then_some(bytes as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_as_engines_read_them() {
+        for (text, expected) in [
+            ("10000", Some(10_000)),
+            ("512m", Some(512 << 20)),
+            ("512MB", Some(512 << 20)),
+            ("1.5gb", Some(3 << 29)),
+            ("2 GiB", Some(2 << 30)),
+            ("64k", Some(64 << 10)),
+            ("5b", Some(5)),
+            ("m", None),
+            ("5x", None),
+            ("-5m", None),
+            ("1e30g", None),
+            ("", None),
+        ] {
+            assert_eq!(bytes(text), expected, "{text:?}");
+        }
+    }
+}

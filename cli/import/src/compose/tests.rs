@@ -1,0 +1,575 @@
+//! Whole projects.
+
+use std::time::Duration;
+
+use jobspec::jobfile;
+use proto::model::{
+    Condition, Healthcheck, JobType, Network, Port, Protocol, Pull, RestartOn, Rlimit, Task, VolumeSource,
+};
+
+use super::testing::{converted, faults, in_folder, job, task};
+use super::*;
+
+const SHOP: &str = "
+services:
+  web:
+    image: registry.local/shop:1.4
+    ports: ['8080:80']
+    environment: {DB_HOST: db, MOTTO: '$${HOME}'}
+    depends_on:
+      db: {condition: service_healthy}
+      migrate: {condition: service_completed_successfully}
+    restart: unless-stopped
+  db:
+    image: postgres:16
+    volumes: ['data:/var/lib/postgresql/data']
+    healthcheck: {test: pg_isready, interval: 5s, retries: 5}
+    restart: unless-stopped
+  migrate:
+    image: registry.local/shop:1.4
+    command: shop migrate --all
+    depends_on: [db]
+volumes:
+  data:
+";
+
+fn texts(notes: &[crate::Note]) -> Vec<String> {
+    notes.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_project_is_one_group_whose_tasks_keep_their_names() {
+    let job = job(SHOP);
+    assert_eq!((job.key.to_string().as_str(), job.groups.len()), ("shop", 1));
+    let group = &job.groups["shop"];
+    let names: Vec<&str> = group.tasks.keys().map(String::as_str).collect();
+    assert_eq!(names, ["db", "migrate", "web"]);
+    assert_eq!(group.ports["web-80"], Port { to: Some(80), ..Port::fixed(8080) });
+    assert_eq!(group.volumes["data"].source, VolumeSource::Docker("shop_data".into()));
+    let web = &group.tasks["web"];
+    assert_eq!(web.env["MOTTO"], "$${HOME}", "nothing is filled in by us");
+    assert_eq!(web.container().expect("a container").ports, ["web-80"]);
+    let waits: Vec<_> = web.after.iter().map(|after| (after.task.as_str(), after.condition)).collect();
+    assert_eq!(waits, [("db", Condition::Healthy), ("migrate", Condition::Completed)]);
+    assert_eq!((group.restart.attempts, group.restart.on), (None, RestartOn::Any));
+    let migrate = &group.tasks["migrate"];
+    assert_eq!(migrate.restart.map(|restart| restart.on), Some(RestartOn::Never));
+    assert_eq!(migrate.args, ["shop", "migrate", "--all"]);
+    let read = jobfile::parse("x.yml", &jobfile::brief(&job)).expect("a job file");
+    assert_eq!(read, [job]);
+}
+
+#[test]
+fn everything_that_a_container_can_have_is_taken_over() {
+    let (group, task) = task(
+        "services:
+  all:
+    image: nginx
+    entrypoint: [/init]
+    command: a 'b c'
+    hostname: all
+    domainname: example.com
+    container_name: my_all
+    user: '1000:1000'
+    working_dir: /srv
+    cap_add: [NET_ADMIN]
+    cap_drop: [ALL]
+    devices: ['/dev/fuse:/dev/fuse']
+    dns: 1.1.1.1
+    extra_hosts: ['db=10.0.0.7', 'me:host-gateway']
+    healthcheck: {disable: true}
+    init: yes
+    labels: [owner=shop, empty]
+    mem_limit: 512m
+    cpus: 0.5
+    pids_limit: 100
+    privileged: true
+    pull_policy: always
+    read_only: true
+    security_opt: [no-new-privileges:true]
+    shm_size: 64m
+    stop_grace_period: 1m30s
+    stop_signal: SIGINT
+    sysctls: {net.core.somaxconn: 1024}
+    tmpfs: /run
+    tty: true
+    ulimits: {nofile: {soft: 1024, hard: 4096}, nproc: 65535}
+",
+    );
+    let container = task.container().expect("a container").clone();
+    assert_eq!((container.entrypoint.as_deref(), task.args.len()), (Some(&["/init".to_owned()][..]), 2));
+    assert_eq!(container.hostname.as_deref(), Some("all.example.com"));
+    assert_eq!(container.aliases, ["all.example.com", "my_all"]);
+    assert_eq!(container.extra_hosts, ["db:10.0.0.7", "me:host-gateway"]);
+    assert_eq!(
+        (container.cap_add, container.cap_drop),
+        (vec!["net_admin".to_owned()], vec!["all".to_owned()])
+    );
+    assert_eq!(
+        container.healthcheck,
+        Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() })
+    );
+    assert_eq!((container.labels["owner"].as_str(), container.labels["empty"].as_str()), ("shop", ""));
+    assert_eq!((container.pull, container.shm_bytes), (Pull::Always, Some(64 << 20)));
+    assert_eq!(
+        (container.init, container.privileged, container.tty, container.read_only),
+        (true, true, true, true)
+    );
+    assert_eq!(container.ulimits["nofile"], Rlimit { soft: Some(1024), hard: Some(4096) });
+    assert_eq!((container.tmpfs, container.dns), (vec!["/run".to_owned()], vec!["1.1.1.1".to_owned()]));
+    assert_eq!((task.user.as_deref(), task.workdir.as_deref()), (Some("1000:1000"), Some("/srv")));
+    assert_eq!(
+        (task.limits.memory_bytes, task.limits.cpu_millis, task.limits.pids),
+        (Some(512 << 20), Some(500), Some(100))
+    );
+    assert_eq!(task.resources, Task::DEFAULT_RESOURCES, "compose reserves nothing");
+    assert_eq!((task.stop_signal, task.stop_timeout), (2, Duration::from_secs(90)));
+    assert!(group.ports.is_empty() && group.depends_on.is_empty());
+}
+
+#[test]
+fn compose_has_defaults_of_its_own() {
+    let (group, task) = task("services: {web: {image: nginx}}");
+    assert!(
+        !task.container().expect("a container").init,
+        "images with an init of their own insist on being first"
+    );
+    assert_eq!((task.stop_timeout, group.restart.on), (Duration::from_secs(10), RestartOn::Never));
+}
+
+#[test]
+fn ports_are_read_in_all_forms() {
+    let ports = |written: &str| {
+        let (group, _) = task(&format!("services: {{web: {{image: nginx, ports: {written}}}}}"));
+        group
+            .ports
+            .into_iter()
+            .map(|(name, port)| (name, port.number, port.to, port.protocol))
+            .collect::<Vec<_>>()
+    };
+    let tcp = Protocol::Tcp;
+    let one = |name: &str, number, to, protocol| (name.to_owned(), number, to, protocol);
+    assert_eq!(ports("['80']"), [one("web-80", None, Some(80), tcp)]);
+    assert_eq!(
+        ports("['80:80', '127.0.0.1:81:8081/udp']"),
+        [one("web-80", Some(80), None, tcp), one("web-8081", Some(81), Some(8081), Protocol::Udp)]
+    );
+    assert_eq!(ports("['53:53/tcp', '53:53/udp']"), [one("web-53", Some(53), None, Protocol::Both)]);
+    assert_eq!(
+        ports("['[::1]:90-91:80-81']"),
+        [one("web-80", Some(90), Some(80), tcp), one("web-81", Some(91), Some(81), tcp)]
+    );
+    assert_eq!(
+        ports("[{target: 80, published: '8080', protocol: tcp, mode: host, name: Site}]"),
+        [one("site", Some(8080), Some(80), tcp)]
+    );
+    assert_eq!(ports("['8000-8010:80']"), [one("web-80", None, Some(80), tcp)]);
+    for wrong in
+        ["['80:x']", "['1-3:1-2']", "['70000']", "['80/sctp']", "['a:80:80']", "['10000-20000:10000-20000']"]
+    {
+        let said = faults(&format!("services: {{web: {{image: nginx, ports: {wrong}}}}}"));
+        assert!(said.starts_with("compose.yml:1:"), "{wrong}: {said}");
+    }
+    let said = faults("services: {a: {image: x, ports: ['80:80']}, b: {image: x, ports: ['80:81']}}");
+    assert!(said.contains("port 80 of the node is wanted twice"), "{said}");
+}
+
+#[test]
+fn files_beside_the_project_travel_and_data_stays_on_its_machine() {
+    let text = "services:
+  web:
+    image: nginx
+    volumes:
+      - ./nginx.conf:/etc/nginx/nginx.conf:ro
+      - ./conf.d:/etc/nginx/conf.d:ro
+      - ./start.sh:/start.sh
+      - ./data:/data
+      - /var/run/docker.sock:/var/run/docker.sock
+";
+    let files = [
+        ("nginx.conf", "a"),
+        ("conf.d/x.conf", "x"),
+        ("conf.d/y/z.conf", "z"),
+        ("start.sh", "#!"),
+        ("data/db", ""),
+    ];
+    let asked = Asked { machine: Some("vm1".into()), ..Asked::default() };
+    let converted = in_folder(text, &files, &asked);
+    let job = &converted.jobs.expect("right")[0];
+    let group = &job.groups["shop"];
+    let task = &group.tasks["web"];
+    let travelling: Vec<_> = task.files.iter().map(|file| (file.to.as_str(), file.mode)).collect();
+    assert_eq!(
+        travelling,
+        [
+            ("/etc/nginx/nginx.conf", 0o644),
+            ("/etc/nginx/conf.d/x.conf", 0o644),
+            ("/etc/nginx/conf.d/y/z.conf", 0o644),
+            ("/start.sh", 0o755)
+        ]
+    );
+    assert_eq!(group.volumes["data"].source, VolumeSource::Path("/srv/shop/data".into()));
+    assert_eq!(group.placement.constraints, ["node.hostname == \"vm1\""]);
+    let needs: Vec<_> = converted.notes.iter().filter_map(|note| note.needs.as_deref()).collect();
+    assert_eq!(
+        needs,
+        ["the node that has ./data, with `allow_paths`", "`allow_paths` with /var/run/docker.sock"]
+    );
+    assert!(
+        texts(&converted.notes)[0].contains("line 7: `./start.sh` travels with the job"),
+        "{:?}",
+        converted.notes
+    );
+    let named = in_folder(text, &files, &Asked { has_node: true, ..asked });
+    assert!(named.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty());
+    let system = in_folder(
+        "services: {a: {image: x, volumes: ['/etc/localtime:/etc/localtime:ro']}}",
+        &[],
+        &Asked::default(),
+    );
+    assert_eq!(system.notes[0].needs.as_deref(), Some("`allow_paths` with /etc/localtime"));
+    assert!(
+        system.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty(),
+        "every machine has it"
+    );
+}
+
+#[test]
+fn volumes_have_the_names_that_they_had() {
+    let text = "name: my_shop
+services:
+  db:
+    image: postgres
+    volumes: ['data:/data', 'other:/other', /anonymous, 'here:/here', {type: volume, source: data, target: /again, read_only: true}]
+volumes:
+  data: {name: exact}
+  other: {external: true}
+  here: {driver_opts: {type: none, o: bind, device: /srv/here}}
+";
+    let job = job(text);
+    let group = &job.groups["my-shop"];
+    let sources: Vec<_> =
+        group.volumes.iter().map(|(name, volume)| (name.as_str(), volume.source.clone())).collect();
+    let docker = |name: &str| VolumeSource::Docker(name.into());
+    assert_eq!(
+        sources,
+        [
+            ("data", docker("exact")),
+            ("here", VolumeSource::Path("/srv/here".into())),
+            ("my-shop-db-anonymous", docker("my_shop_db_anonymous")),
+            ("other", docker("other"))
+        ]
+    );
+    let said = faults("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {date: {}}");
+    assert!(said.contains("there is no volume `data`") && said.contains("did you mean `date`?"), "{said}");
+    let said = faults("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {data: {driver: nfs}}");
+    assert!(said.contains("made without options"), "{said}");
+}
+
+#[test]
+fn replicas_and_spread_services_have_groups_of_their_own() {
+    let text = "services:
+  web: {image: x, deploy: {replicas: 3}, depends_on: [db]}
+  db: {image: x, depends_on: {agent: {condition: service_started}}}
+  agent: {image: x, deploy: {mode: global}}
+  proxy: {image: x, depends_on: [web]}
+";
+    let converted = converted(text);
+    let job = &converted.jobs.expect("right")[0];
+    let groups: Vec<_> =
+        job.groups.iter().map(|(name, group)| (name.as_str(), group.kind, group.count)).collect();
+    assert_eq!(
+        groups,
+        [("agent", JobType::System, 1), ("shop", JobType::Service, 1), ("web", JobType::Service, 3)]
+    );
+    let needs = converted.notes.iter().filter(|note| note.needs.is_some()).count();
+    assert_eq!(needs, 2, "{:?}", converted.notes);
+    assert!(
+        texts(&converted.notes).iter().any(|note| note.contains("does not wait for group")),
+        "{:?}",
+        converted.notes
+    );
+    let spread = in_folder(
+        "services: {a: {image: x}, b: {image: x}}",
+        &[],
+        &Asked { spread: true, ..Asked::default() },
+    );
+    assert_eq!(spread.jobs.expect("right")[0].groups.keys().collect::<Vec<_>>(), ["a", "b"]);
+}
+
+#[test]
+fn names_become_ours_and_stay_what_others_call_them() {
+    let (_, task) =
+        task("services: {My_Web: {image: x, links: ['My_Web:site'], networks: {default: {aliases: [www]}}}}");
+    assert_eq!(task.container().expect("a container").aliases, ["My_Web", "www", "site"]);
+    let (group, _) = super::testing::task("name: shop\nservices: {a_b: {image: x}}");
+    assert_eq!(group.tasks.keys().collect::<Vec<_>>(), ["a-b"]);
+}
+
+#[test]
+fn variables_come_from_what_is_given_the_environment_and_dotenv() {
+    let text = "services: {web: {image: 'x:${TAG}', environment: {A: '${A}', B: , C: '${GONE}', D: '${D:-d}'}, env_file: [web.env]}}";
+    let environment = BTreeMap::from([("A".to_owned(), "env".to_owned()), ("B".to_owned(), "b".to_owned())]);
+    let asked = Asked { environment, ..Asked::default() };
+    let converted = in_folder(text, &[(".env", "TAG=2\nA=file\n"), ("web.env", "E=$TAG\nD=file\n")], &asked);
+    let job = &converted.jobs.expect("right")[0];
+    let task = &job.groups["shop"].tasks["web"];
+    let env: Vec<_> = task.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    assert_eq!(env, [("A", "env"), ("B", "b"), ("C", ""), ("D", "d"), ("E", "2")]);
+    assert_eq!(task.container().expect("a container").image, "x:2");
+    assert_eq!(converted.notes.len(), 1, "{:?}", converted.notes);
+    assert!(converted.notes[0].text.contains("`GONE` is not set"));
+    let said = faults("services: {web: {image: 'x:${TAG:?say which}'}}");
+    assert!(said.contains("`TAG` is not set: say which") && said.contains("--var TAG=VALUE"), "{said}");
+}
+
+#[test]
+fn services_extend_others_and_files_lie_over_each_other() {
+    let files = [
+        ("common/base.yml", "services: {base: {image: base, env_file: [base.env], restart: always}}"),
+        ("common/base.env", "A=1\n"),
+        ("prod.yml", "services: {web: {image: prod, ports: !reset []}, extra: {image: x}}"),
+        ("compose.override.yml", "services: {web: {environment: [B=2]}}"),
+    ];
+    let own = in_folder(
+        "services: {a: {extends: {file: compose.yml, service: b}}, b: {image: x}}",
+        &[("compose.yml", "services: {b: {image: own}}")],
+        &Asked::default(),
+    );
+    assert_eq!(
+        own.jobs.expect("right")[0].groups["shop"].tasks["a"]
+            .container()
+            .map(|it| it.image.clone())
+            .as_deref(),
+        Some("own")
+    );
+    let text = "services: {web: {extends: {file: common/base.yml, service: base}, ports: ['80:80']}, two: {extends: web, image: two}}";
+    let usual = in_folder(text, &files, &Asked::default());
+    assert!(usual.notes[0].text.contains("`compose.override.yml` lies over it"), "{:?}", usual.notes);
+    let job = &usual.jobs.expect_err("the same port twice");
+    assert!(job.to_string().contains("port 80"), "{job}");
+    let asked = Asked { over: vec!["/srv/shop/prod.yml".into()], only_these: true, ..Asked::default() };
+    let laid = in_folder(text, &files, &asked);
+    assert!(laid.notes.is_empty(), "{:?}", laid.notes);
+    let job = &laid.jobs.expect("right")[0];
+    let tasks = &job.groups["shop"].tasks;
+    let image = |name: &str| tasks[name].container().map(|container| container.image.clone());
+    assert_eq!(
+        (image("web").as_deref(), image("two").as_deref(), tasks.len()),
+        (Some("prod"), Some("two"), 3)
+    );
+    assert_eq!(tasks["web"].env["A"], "1", "its file lies beside the base");
+    assert!(tasks["web"].container().expect("a container").ports.is_empty());
+    for (wrong, said) in [
+        ("services: {a: {extends: b}, b: {extends: a}}", "extends itself"),
+        ("services: {a: {extends: c, image: x}}", "no service `c` to extend"),
+        ("services: {a: {extends: {file: gone.yml, service: a}}}", "there is no such file"),
+        ("include: [compose.yml]\nservices: {a: {image: x}}", "includes itself"),
+        (
+            "services: {a: {extends: {file: gone.yml, service: a}}, b: {image: x, depends_on: [c]}}",
+            "there is no such file",
+        ),
+    ] {
+        assert!(faults(wrong).contains(said), "{wrong}: {}", faults(wrong));
+    }
+}
+
+#[test]
+fn files_are_included_with_their_own_folder_and_variables() {
+    let files = [
+        ("db/compose.yml", "services: {db: {image: 'pg:${TAG}', env_file: db.env}}\nvolumes: {data: }"),
+        ("db/.env", "TAG=16\n"),
+        ("db/db.env", "A=1\n"),
+        ("twice.yml", "services: {web: {image: x}}"),
+        ("round.yml", "include: [round.yml]\nservices: {a: {image: x}}"),
+    ];
+    let read = |text: &str| in_folder(text, &files, &Asked::default()).jobs;
+    let job = &read(
+        "include: [db/compose.yml]\nservices: {web: {image: x, depends_on: [db], volumes: ['data:/x']}}",
+    )
+    .expect("right")[0];
+    let db = &job.groups["shop"].tasks["db"];
+    assert_eq!((db.container().expect("a container").image.as_str(), db.env["A"].as_str()), ("pg:16", "1"));
+    let said = |text: &str| read(text).expect_err("wrong").to_string();
+    assert!(said("include: [twice.yml]\nservices: {web: {image: x}}").contains("has a service `web`, too"));
+    assert!(said("include: [round.yml]").contains("`round.yml` includes itself"));
+}
+
+#[test]
+fn profiles_choose_services() {
+    let text = "services: {web: {image: x}, debug: {image: x, profiles: [dev]}}";
+    let converted = converted(text);
+    assert!(converted.notes[0].text.contains("`--profile dev` takes it in"), "{:?}", converted.notes);
+    assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 1);
+    let asked = Asked { profiles: vec!["dev".into()], ..Asked::default() };
+    assert_eq!(in_folder(text, &[], &asked).jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
+    let said = faults("services: {web: {image: x, depends_on: [debug]}, debug: {image: x, profiles: [dev]}}");
+    assert!(said.contains("left out for its profile"), "{said}");
+    assert!(faults("services: {debug: {image: x, profiles: [dev]}}").contains("--profile dev"));
+}
+
+#[test]
+fn configs_and_secrets_are_files() {
+    let text = "services: {web: {image: x, configs: [{source: app, target: /etc/app.conf, mode: 0440}], secrets: [key]}}
+configs: {app: {content: 'a=${A:-1}'}}
+secrets: {key: {environment: KEY}}
+";
+    let asked = Asked { environment: BTreeMap::from([("KEY".into(), "geheim".into())]), ..Asked::default() };
+    let converted = in_folder(text, &[], &asked);
+    let job = &converted.jobs.expect("right")[0];
+    let files: Vec<_> = job.groups["shop"].tasks["web"]
+        .files
+        .iter()
+        .map(|file| (&file.to[..], &file.content[..], file.mode))
+        .collect();
+    assert_eq!(files, [("/etc/app.conf", &b"a=1"[..], 0o440), ("/run/secrets/key", &b"geheim"[..], 0o444)]);
+    assert!(converted.notes[0].text.contains("whoever may read the job"), "{:?}", converted.notes);
+    let said = faults("services: {web: {image: x, secrets: [key]}}\nsecrets: {key: {external: true}}");
+    assert!(said.contains("kept by swarm"), "{said}");
+}
+
+#[test]
+fn services_can_share_a_network() {
+    let job = job(
+        "services: {vpn: {image: x, ports: ['80:80']}, app: {image: x, network_mode: 'service:vpn'}, own: {image: x, network_mode: host, ports: ['90:90']}}",
+    );
+    let tasks = &job.groups["shop"].tasks;
+    let network = |name: &str| tasks[name].container().map(|container| container.network);
+    assert_eq!(
+        (network("vpn"), network("app"), network("own")),
+        (Some(Network::Shared), Some(Network::Shared), Some(Network::Host))
+    );
+    assert_eq!(job.groups["shop"].ports["own-90"], Port::fixed(90));
+}
+
+#[test]
+fn what_traefik_looks_for_is_published() {
+    let converted = converted(
+        "services: {web: {image: x, labels: {traefik.enable: 'true', traefik.http.services.web.loadbalancer.server.port: 8080}}}",
+    );
+    let job = &converted.jobs.expect("right")[0];
+    assert_eq!(job.groups["shop"].ports["web-8080"], Port { to: Some(8080), ..Port::DYNAMIC });
+    let service = &job.groups["shop"].services[0];
+    assert_eq!((service.name.as_deref(), service.port.as_deref()), (Some("web"), Some("web-8080")));
+    assert_eq!(service.tags, ["traefik.enable=true"], "Consul knows the port of the node");
+    assert_eq!(converted.notes, []);
+}
+
+#[test]
+fn what_a_container_says_to_registrator_is_said_of_its_services() {
+    let converted = converted(
+        "services: {web: {image: 'shop/my_api:3', ports: ['80', '8443:443', '9:9/udp'], environment: {SERVICE_80_NAME: shop, SERVICE_TAGS: 'a,b', SERVICE_443_IGNORE: 1, \
+         SERVICE_REGION: us2, SERVICE_80_CHECK_HTTP: /health, SERVICE_CHECK_INTERVAL: 15s}}}",
+    );
+    let services = &converted.jobs.expect("right")[0].groups["shop"].services;
+    let told: Vec<_> =
+        services.iter().map(|it| (it.name.as_deref().unwrap_or(""), it.checks.len())).collect();
+    assert_eq!(told, [("shop", 1), ("my_api-9", 0)], "as others know it");
+    assert_eq!(
+        (services[0].tags.as_slice(), &services[0].meta["region"]),
+        (&["b".to_owned(), "a".into()][..], &"us2".into())
+    );
+    assert_eq!(services[0].checks[0].interval.as_secs(), 15);
+}
+
+#[test]
+fn what_has_no_counterpart_is_told_by_whether_it_changes_meaning() {
+    let text = "services:\n  web:\n    image: x\n    mac_address: aa\n    blkio_config: {weight: 5}\n    deploy:\n      update_config: {parallelism: 2}\n";
+    let notes = texts(&converted(text).notes);
+    assert!(
+        notes[0].starts_with("line 4: `mac_address` is left out")
+            && notes[2].starts_with("line 7: `update_config`"),
+        "{notes:?}"
+    );
+    let said = faults("services:\n  web:\n    image: x\n    gpus: all\n    imagee: y\n");
+    assert!(
+        said.contains("compose.yml:4:5: `gpus` has no counterpart") && said.contains("did you mean `image`?"),
+        "{said}"
+    );
+    let said = faults("services:\n  web:\n    build: .\n");
+    assert!(said.contains("only `build`") && said.contains("minijob run --build"), "{said}");
+    let pushed = converted("services: {web: {image: registry.local/x, build: .}}");
+    assert_eq!(pushed.notes[0].needs.as_deref(), Some("registry.local/x in its registry"));
+}
+
+#[test]
+fn services_that_wait_for_each_other_are_wrong() {
+    for text in [
+        "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}",
+        "services: {a: {image: x, depends_on: [a]}}",
+    ] {
+        assert!(
+            faults(text).contains("wait for each other") || faults(text).contains("waits for itself"),
+            "{}",
+            faults(text)
+        );
+    }
+    assert!(faults("services: {a: {image: x, depends_on: [c]}}").contains("`depends_on` names `c`"));
+}
+
+#[test]
+fn the_first_format_is_read_too() {
+    let converted = converted("web:\n  image: x\n  links: [db]\ndb:\n  image: y\n");
+    assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
+    assert!(converted.notes[0].text.contains("first format"), "{:?}", converted.notes);
+}
+
+#[test]
+fn what_is_reserved_and_what_is_the_most_are_told_apart() {
+    let of = |written: &str| task(&format!("services: {{web: {{image: x, {written}}}}}")).1;
+    let both = of(
+        "deploy: {resources: {limits: {cpus: '2', memory: 1g, pids: 50}, reservations: {cpus: 0.25, memory: 256M}}}",
+    );
+    assert_eq!((both.resources.cpu_millis, both.resources.memory_bytes), (250, 256 << 20));
+    assert_eq!(
+        (both.limits.cpu_millis, both.limits.memory_bytes, both.limits.pids),
+        (Some(2000), Some(1 << 30), Some(50))
+    );
+    let older = of("cpu_quota: 50000, mem_limit: 20m, mem_reservation: 0");
+    assert_eq!(
+        (older.limits.cpu_millis, older.resources.memory_bytes),
+        (Some(500), 20 << 20),
+        "never more than the limit"
+    );
+    let said = faults(
+        "services: {web: {image: x, deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}}}",
+    );
+    assert!(said.contains("GPUs are not given"), "{said}");
+}
+
+#[test]
+fn what_is_different_about_networks_is_said() {
+    let text = "services:
+  web: {image: x, networks: [front]}
+  db: {image: x, networks: [back]}
+networks:
+  front: {external: true}
+  back: {internal: true}
+";
+    let notes = texts(&converted(text).notes);
+    assert!(notes[0].contains("`db` are on one network, which the file keeps apart"), "{notes:?}");
+    assert!(
+        notes[1].contains("the network `front` is left out") && notes[2].contains("`internal` of `back`"),
+        "{notes:?}"
+    );
+    assert!(faults("services: {a: {image: x, networks: [b]}}").contains("there is no network `b`"));
+}
+
+#[test]
+fn settings_that_no_engine_would_take_are_wrong_where_they_stand() {
+    for (written, said) in [
+        ("devices: [kvm]", "`devices` is not what it can be: expected"),
+        ("cap_add: [FLY]", "`FLY`, which is no capability"),
+        ("ulimits: {files: 5}", "`files` is no limit of the kernel"),
+        ("stop_signal: SIGNONE", "expected a signal"),
+        ("command: 'a \"b'", "a quote that is never closed"),
+        ("pull_policy: often", "expected `missing`, `always` or `never`"),
+        ("network_mode: 'container:x'", "`host`, `none`, `bridge` or `service:NAME`"),
+        ("healthcheck: {test: [curl]}", "`healthcheck` is not what it can be"),
+    ] {
+        let told = faults(&format!("services:\n  web:\n    image: x\n    {written}\n"));
+        assert!(told.starts_with("compose.yml:4:") && told.contains(said), "{written}: {told}");
+    }
+    let told = faults("services: {web: {image: 'x:'}}");
+    assert!(told.starts_with("compose.yml:1:") && told.contains("`image` is `x:`"), "{told}");
+}

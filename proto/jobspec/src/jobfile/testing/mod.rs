@@ -1,0 +1,498 @@
+//! Random jobs that a job file can describe.
+
+mod services; // what their groups offer
+mod templates; // files that their nodes make
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proptest::collection::{btree_map, btree_set, vec};
+use proptest::prelude::*;
+use proptest::{option, sample};
+use proto::ids::JobKey;
+use proto::model::{
+    Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency, Group,
+    Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging, Migrate,
+    Mount, Network, NodeEnvFile, OnExhausted, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
+    Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
+};
+use templates::templates;
+
+use super::restart::{ATTEMPTS_MOST, INTERVAL_LEAST};
+use crate::validate::rules::{
+    LOG_FILE_LEAST, MEMORY_LIMIT_LEAST, PIDS_MOST, RLIMIT_MOST, SIGNAL_MAX, is_fact, overlap,
+};
+
+/// Texts that YAML readers like to take for something else.
+const HOSTILE: [&str; 34] = [
+    "", " ", "~", "null", "Null", "true", "yes", "no", "0x1", "1e3", "1.10", "-1", "0o7", ".inf", ".nan",
+    "a: b", "a #b", "#", "- a", "-", "? a", "*a", "&a", "!a", "{}", "[]", "%a", "@a", "`", "|", ">", "'",
+    "\"", "---",
+];
+
+/// Any text without NUL and `$`: the whole of Unicode, control characters, what YAML treats specially, several lines.
+pub(crate) fn text() -> impl Strategy<Value = String> {
+    let clean = |text: String| text.replace(['\0', '$'], "x");
+    prop_oneof![
+        sample::select(&HOSTILE[..]).prop_map(str::to_owned),
+        "[a-z/ :#,.-]{0,20}",
+        ".{0,20}",
+        any::<String>(),
+        "[ab \n\t\r:#-]{0,30}",
+        "(\\PC{0,10}\n){0,4}",
+        "[a-z ]{2000,3000}",
+        "[\u{7f}-\u{a0}\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}a ]{0,8}",
+    ]
+    .prop_map(clean)
+}
+
+fn name() -> impl Strategy<Value = String> {
+    prop_oneof!["[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?", "(no|on|y|null|true|1|0x1|1e3)"]
+}
+
+fn key() -> impl Strategy<Value = String> {
+    "[A-Za-z_][A-Za-z0-9_.-]{0,20}".prop_filter("set by minijob", |name| !is_fact(name))
+}
+
+fn millis(least: u64, most: u64) -> impl Strategy<Value = Duration> {
+    (least..=most).prop_map(Duration::from_millis)
+}
+
+fn backoff() -> impl Strategy<Value = Backoff> {
+    prop_oneof![Just(Backoff::Constant), Just(Backoff::Exponential)]
+}
+
+fn attempts() -> impl Strategy<Value = Option<u32>> {
+    option::of(0..=ATTEMPTS_MOST as u32)
+}
+
+fn restart() -> impl Strategy<Value = Restart> {
+    let interval = prop_oneof![
+        millis(INTERVAL_LEAST.as_millis() as u64, 1 << 30).prop_map(Interval::Window),
+        Just(Interval::Forever)
+    ];
+    let on_exhausted = prop_oneof![Just(OnExhausted::Move), Just(OnExhausted::Stay), Just(OnExhausted::Fail)];
+    let delays = (millis(100, 1 << 25), millis(0, 1 << 25));
+    let on = prop_oneof![Just(RestartOn::Any), Just(RestartOn::Failure), Just(RestartOn::Never)];
+    (attempts(), interval, delays, backoff(), 0u8..=100, on_exhausted, on)
+        .prop_map(|(attempts, interval, (delay, more), backoff, jitter_percent, on_exhausted, on)| Restart {
+            attempts,
+            interval,
+            delay,
+            backoff,
+            max_delay: delay + more,
+            jitter_percent,
+            on_exhausted,
+            on,
+        })
+        .prop_filter("waits for ever", |restart| {
+            restart.attempts.is_none()
+                || restart.interval != Interval::Forever
+                || restart.on_exhausted != OnExhausted::Stay
+        })
+}
+
+fn reschedule() -> impl Strategy<Value = Reschedule> {
+    (attempts(), millis(100, 1 << 25), millis(0, 1 << 25), backoff()).prop_map(
+        |(attempts, delay, more, backoff)| Reschedule { attempts, delay, backoff, max_delay: delay + more },
+    )
+}
+
+/// What runs, its arguments, its user and where it starts.
+fn program() -> impl Strategy<Value = (Program, Vec<String>, Option<String>, Option<String>)> {
+    let path = || text().prop_map(|text| format!("/{}", text.replace(char::is_whitespace, "_")));
+    let command = prop_oneof![name(), path()].prop_map(Program::Command);
+    let program = prop_oneof![3 => command, 1 => container().prop_map(|it| Program::Container(Box::new(it)))];
+    (program, vec(text(), 0..6), option::of("[a-z0-9_-]{1,20}(:[a-z0-9]{1,5})?"), option::of(path()))
+}
+
+fn healthcheck() -> BoxedStrategy<Healthcheck> {
+    let shell = text().prop_map(|line| vec!["CMD-SHELL".to_owned(), line]);
+    let command = vec(text(), 1..4).prop_map(|words| [vec!["CMD".to_owned()], words].concat());
+    let test = prop_oneof![shell, command, Just(vec!["NONE".to_owned()]), Just(Vec::new())];
+    let time = || option::of(millis(1, 1 << 30));
+    (test, time(), time(), time(), option::of(1u32..100))
+        .prop_map(|(test, interval, timeout, start_period, retries)| Healthcheck {
+            test,
+            interval,
+            timeout,
+            start_period,
+            retries,
+        })
+        .boxed()
+}
+
+/// Containers with settings of every kind: each list and text holds one of a few right values.
+fn container() -> BoxedStrategy<Container> {
+    const LISTS: [(&str, &str); 11] = [
+        ("aliases", "my_db.local"),
+        ("extra_hosts", "six:[::1]"),
+        ("dns", "10.0.0.1"),
+        ("dns_search", "corp.local"),
+        ("dns_options", "ndots:2"),
+        ("cap_add", "net_admin"),
+        ("cap_drop", "all"),
+        ("devices", "/dev/kvm:/dev/kvm:rw"),
+        ("group_add", "1000"),
+        ("security_opt", "no-new-privileges:true"),
+        ("tmpfs", "/run:size=64m,mode=1777"),
+    ];
+    const TEXTS: [(&str, &str); 6] = [
+        ("hostname", "web-1"),
+        ("pid", "host"),
+        ("ipc", "shareable"),
+        ("cpuset", "0-3,7"),
+        ("platform", "linux/arm64"),
+        ("runtime", "runsc"),
+    ];
+    let image = prop_oneof!["[a-z0-9]{1,8}", "[a-z]{1,5}\\.local:5000/[a-z]{1,5}:[a-z0-9]{1,5}"];
+    let words = (sample::select(&Pull::WORDS[..]), sample::select(&Network::WORDS[..]));
+    let maps = (btree_map("[a-z.]{1,9}", text(), 0..3), btree_map("net\\.[a-z]{1,9}", text(), 0..2));
+    let rlimit_name = sample::select(&RLIMITS[..]).prop_map(|(name, _)| name.to_owned());
+    let sizes = (btree_map(rlimit_name, rlimit(), 0..2), option::of(4096u64..=1 << 40));
+    let ends = (option::of(vec(text(), 0..3)), option::of(healthcheck()), option::of((text(), text())));
+    let auth = option::of((text(), "[a-z]{1,8}"));
+    (image, words, any::<u32>(), maps, sizes, ends, auth)
+        .prop_map(
+            |(
+                image,
+                (pull, network),
+                bits,
+                (labels, sysctls),
+                (ulimits, shm_bytes),
+                (entrypoint, check, auth),
+                logging,
+            )| {
+                let mut container =
+                    Container { labels, sysctls, ulimits, shm_bytes, entrypoint, ..Container::new(image) };
+                (container.pull, container.network) = (pull.1, network.1);
+                container.healthcheck = check;
+                container.auth = auth.map(|(username, password)| Auth { username, password });
+                container.logging = logging.map(|(value, driver)| Logging {
+                    driver,
+                    options: BTreeMap::from([("a-b".into(), value)]),
+                });
+                let mut bit = (0..32).map(|at| bits & (1 << at) != 0);
+                let mut next = || bit.next().unwrap_or(false);
+                for (key, list) in container.lists_mut() {
+                    let known = LISTS.iter().find(|(name, _)| *name == key);
+                    list.extend(known.filter(|_| next()).map(|(_, value)| (*value).to_owned()));
+                }
+                for (key, text) in container.texts_mut() {
+                    let known = TEXTS.iter().find(|(name, _)| *name == key);
+                    *text = known.filter(|_| next()).map(|(_, value)| (*value).to_owned());
+                }
+                container.flags_mut().into_iter().for_each(|(_, flag)| *flag = next());
+                container
+            },
+        )
+        // Whole it would be larger than a thread's stack has room for.
+        .boxed()
+}
+
+/// Leaves out ports of which a file would have to say who listens on them, and has containers listen elsewhere inside.
+fn heard(mut group: Group) -> Group {
+    let ports = std::mem::take(&mut group.ports);
+    for (name, mut port) in ports {
+        group.ports.insert(name.clone(), port);
+        let container = group.listener(&name).and_then(|task| group.tasks.get(task)?.container());
+        let (known, publishes) = (container.is_some(), container.is_some_and(|it| it.network.publishes()));
+        if publishes {
+            (port.to, port.protocol) = (Some(80), Protocol::Both);
+            port.address = Some(std::net::Ipv6Addr::LOCALHOST.into());
+            group.ports.insert(name, port);
+        } else if !known && group.tasks.values().all(|task| task.container().is_some()) {
+            group.ports.remove(&name);
+        }
+    }
+    group
+}
+
+/// A path below another, in components of any characters that a path may have.
+fn relative() -> impl Strategy<Value = String> {
+    let part = prop_oneof!["[a-z0-9._-]{1,10}", "\\PC{1,8}", "[ab: #'\"-]{1,8}"];
+    let plain = |part: String| {
+        let part = part.replace(['/', '$', '\0'], "x");
+        if part == "." || part == ".." { "x".to_owned() } else { part }
+    };
+    vec(part.prop_map(plain), 1..4).prop_map(|parts| parts.join("/"))
+}
+
+fn absolute() -> impl Strategy<Value = String> {
+    relative().prop_map(|path| format!("/{path}"))
+}
+
+fn file() -> impl Strategy<Value = TaskFile> {
+    let content = prop_oneof![
+        text().prop_map(String::into_bytes),
+        "[$v{ar.x}\n]{0,20}".prop_map(String::into_bytes),
+        Just(b"$${var.a} ${var.b} ${job.name}".to_vec()),
+        vec(any::<u8>(), 0..30),
+    ];
+    (relative(), content, 0u32..=0o777).prop_map(|(to, content, mode)| TaskFile {
+        to,
+        content: content.into(),
+        mode,
+    })
+}
+
+/// Files of which none lies in another.
+fn files() -> impl Strategy<Value = Vec<TaskFile>> {
+    let apart = |files: &Vec<TaskFile>| overlap(files.iter().map(|file| file.to.as_str())).is_none();
+    vec(file(), 0..3).prop_filter("a file in a file", apart)
+}
+
+fn volume() -> impl Strategy<Value = Volume> {
+    let source = prop_oneof![name().prop_map(VolumeSource::Host), absolute().prop_map(VolumeSource::Path)];
+    (source, any::<bool>(), any::<bool>()).prop_map(|(source, read_only, shared)| Volume {
+        source,
+        read_only,
+        shared,
+    })
+}
+
+fn lifecycle() -> impl Strategy<Value = Lifecycle> {
+    prop_oneof![
+        4 => Just(Lifecycle::Main),
+        1 => any::<bool>().prop_map(|sidecar| Lifecycle::Prestart { sidecar }),
+        1 => any::<bool>().prop_map(|sidecar| Lifecycle::Poststart { sidecar }),
+        1 => Just(Lifecycle::Poststop),
+    ]
+}
+
+fn rlimit() -> impl Strategy<Value = Rlimit> {
+    (option::of(0..=RLIMIT_MOST), option::of(0..=RLIMIT_MOST)).prop_map(|(one, other)| match (one, other) {
+        (Some(one), Some(other)) => Rlimit { soft: Some(one.min(other)), hard: Some(one.max(other)) },
+        (one, other) => Rlimit { soft: one.or(other), hard: None },
+    })
+}
+
+fn confinement() -> impl Strategy<Value = Confinement> {
+    let rlimit_name = sample::select(&RLIMITS[..]).prop_map(|(name, _)| name.to_owned());
+    let capabilities = sample::subsequence(CAPABILITIES.to_vec(), 0..5).prop_map(|mut names| {
+        names.sort_unstable();
+        names.into_iter().map(str::to_owned).collect::<Vec<_>>()
+    });
+    let isolate =
+        any::<[bool; 4]>().prop_map(|[pid, ipc, mount, network]| Isolate { pid, ipc, mount, network });
+    let numbers = (option::of(-20i8..=19), option::of(-1000i16..=1000));
+    (btree_map(rlimit_name, rlimit(), 0..4), numbers, option::of(capabilities), any::<bool>(), isolate)
+        .prop_map(|(rlimits, (nice, oom_score_adj), capabilities, new_privileges, isolate)| Confinement {
+            rlimits,
+            nice,
+            oom_score_adj,
+            capabilities,
+            new_privileges,
+            isolate,
+        })
+}
+
+/// What is reserved, and limits that are none or not below it.
+fn resources() -> impl Strategy<Value = (Resources, Limits)> {
+    let cpu = (1u64..=4_096_000, option::of(0u64..=4_096_000))
+        .prop_map(|(cpu, more)| (cpu, more.map(|more| (cpu + more).min(4_096_000))));
+    let memory = (1u64..=1 << 49, option::of(0u64..=1 << 49))
+        .prop_map(|(memory, more)| (memory, more.map(|more| (memory + more).max(MEMORY_LIMIT_LEAST))));
+    (cpu, memory, option::of(1..=PIDS_MOST)).prop_map(|(cpu, memory, pids)| {
+        let resources = Resources { cpu_millis: cpu.0, memory_bytes: memory.0 };
+        (resources, Limits { cpu_millis: cpu.1, memory_bytes: memory.1, pids })
+    })
+}
+
+fn logs() -> impl Strategy<Value = LogPolicy> {
+    let kept = (1u32..=1000, LOG_FILE_LEAST..=1 << 50, millis(0, 1 << 35));
+    (kept, option::of(absolute()), any::<bool>()).prop_map(
+        |((max_files, max_file_bytes, retain), file, journald)| LogPolicy {
+            max_files,
+            max_file_bytes,
+            retain,
+            file,
+            journald,
+        },
+    )
+}
+
+fn task() -> BoxedStrategy<Task> {
+    let env_file = (absolute(), any::<bool>()).prop_map(|(path, optional)| NodeEnvFile { path, optional });
+    let program = (program(), btree_map(key(), text(), 0..5), resources(), logs());
+    let ends = (1i32..=SIGNAL_MAX, millis(0, 1 << 30), lifecycle(), any::<bool>());
+    let found = (files(), templates(), vec(env_file, 0..3), confinement());
+    (program, ends, found)
+        .prop_map(|(program, ends, found)| {
+            let ((program, args, user, workdir), env, (resources, limits), logs) = program;
+            let (stop_signal, stop_timeout, lifecycle, critical) = ends;
+            let (files, templates, env_files, mut confinement) = found;
+            let mut stop_signal = stop_signal;
+            if matches!(program, Program::Container(_)) {
+                stop_signal = if critical { 0 } else { stop_signal };
+                confinement =
+                    Confinement { oom_score_adj: confinement.oom_score_adj, ..Confinement::default() };
+            }
+            Task {
+                program,
+                args,
+                user,
+                workdir,
+                env,
+                resources,
+                stop_signal,
+                stop_timeout,
+                logs,
+                lifecycle,
+                critical,
+                restart: None,
+                after: Vec::new(),
+                limits,
+                files,
+                templates,
+                env_files,
+                mounts: Vec::new(),
+                confinement,
+            }
+        })
+        .boxed()
+}
+
+fn ports() -> impl Strategy<Value = BTreeMap<String, Port>> {
+    btree_map(name(), option::of(1u16..), 0..4).prop_map(|ports| {
+        let mut taken = BTreeSet::new();
+        let fits = |(_, number): &(String, Option<u16>)| number.is_none_or(|number| taken.insert(number));
+        let ports: Vec<(String, Option<u16>)> = ports.into_iter().filter(fits).collect();
+        let port = |number: Option<u16>| number.map_or(Port::DYNAMIC, Port::fixed);
+        ports.into_iter().map(|(name, number)| (name, port(number))).collect()
+    })
+}
+
+fn placement() -> impl Strategy<Value = Placement> {
+    let expression = || {
+        prop_oneof![
+            "[a-z]{1,8}".prop_map(|text| format!("meta[\"{text}\"] != \"#: {text}\"")),
+            Just("version(attr.kernel) >= version('5.10')".to_owned()),
+            "[a-z ]{0,8}".prop_map(|text| format!("node.name in [\"{text}\"]")),
+        ]
+    };
+    let fact = || prop_oneof![Just("node".to_owned()), "(meta|attr)\\.[a-zé.]{1,8}"];
+    let affinity = (expression(), -100i8..=100).prop_map(|(when, weight)| Affinity { when, weight });
+    let targets = btree_map("[a-z0-9: ]{1,6}", 0u8..=30, 0..3);
+    let spread =
+        (fact(), 1u8..=100, targets).prop_map(|(over, weight, targets)| Spread { over, weight, targets });
+    (
+        vec(expression(), 0..3),
+        vec(affinity, 0..3),
+        vec(spread, 0..3),
+        option::of(fact()),
+        option::of("[a-z0-9.-]{1,10}"),
+    )
+        .prop_map(|(constraints, affinities, spread, distinct, node)| Placement {
+            constraints,
+            affinities,
+            spread,
+            distinct,
+            node,
+        })
+}
+
+fn migrate() -> impl Strategy<Value = Migrate> {
+    (1u32..=10_000, millis(0, 1 << 30), millis(1, 1 << 30)).prop_map(|(max_parallel, least, more)| Migrate {
+        max_parallel,
+        min_healthy_time: least,
+        healthy_deadline: least + more,
+    })
+}
+
+/// A group whose tasks mount some of its volumes, and of which at least one is a main task.
+fn group(kind: JobType) -> impl Strategy<Value = Group> {
+    let policies =
+        (restart(), reschedule(), option::of(millis(1000, 1 << 35)), migrate(), millis(0, 1 << 30));
+    let fence = (option::of(millis(3000, 3_600_000)), any::<bool>());
+    let volumes = btree_map(name(), volume(), 0..3);
+    let mounts = vec((any::<sample::Index>(), absolute(), any::<bool>()), 0..3);
+    (0u32..=10_000, btree_map(name(), task(), 1..3), ports(), policies, volumes, mounts, placement(), fence)
+        .prop_map(
+            move |(
+                count,
+                mut tasks,
+                ports,
+                (restart, reschedule, max_run, migrate, shutdown_delay),
+                volumes,
+                mounts,
+                placement,
+                (stop_after, singleton),
+            )| {
+                if let Some(task) = tasks.values_mut().next() {
+                    task.lifecycle = Lifecycle::Main;
+                    for (index, to, read_only) in mounts.into_iter().filter(|_| !volumes.is_empty()) {
+                        let volume =
+                            volumes.keys().nth(index.index(volumes.len())).cloned().unwrap_or_default();
+                        if task.mounts.iter().all(|other| other.to != to) {
+                            task.mounts.push(Mount { volume, to, read_only });
+                        }
+                    }
+                }
+                let max_run = max_run.filter(|_| kind.has_an_end());
+                let Placement { constraints, node, .. } = placement.clone();
+                let (count, placement) = match kind.is_per_node() {
+                    true => (1, Placement { constraints, node, ..Placement::default() }),
+                    false => (count, placement),
+                };
+                heard(Group {
+                    stop_after,
+                    singleton: singleton && !kind.is_per_node() && count <= 1,
+                    count,
+                    ports,
+                    restart,
+                    reschedule,
+                    volumes,
+                    max_run,
+                    placement,
+                    migrate,
+                    shutdown_delay,
+                    ..Group::new(kind, tasks)
+                })
+            },
+        )
+}
+
+/// Picks for what every group waits: groups before it in the order of names, so that there is no cycle, and other jobs.
+fn with_dependencies(
+    mut job: Job,
+    picks: &[(sample::Index, sample::Index, Condition, Option<String>)],
+) -> Job {
+    let names: Vec<String> = job.groups.keys().cloned().collect();
+    for (who, other, condition, of_job) in picks {
+        let (who, other) = (who.index(names.len()), other.index(names.len() + 1));
+        let of_job = of_job.clone().filter(|name| *name != job.key.name);
+        let group = names.get(other).filter(|_| of_job.is_some() || other < who).cloned();
+        let never_ends = |name: &String| !job.groups[name].kind.has_an_end();
+        let mine =
+            of_job.is_none() && *condition == Condition::Completed && group.as_ref().is_some_and(never_ends);
+        let condition = if mine { Condition::Healthy } else { *condition };
+        let Some(waits) = job.groups.get_mut(&names[who]) else { continue };
+        let twice = |known: &Dependency| (&known.job, &known.group) == (&of_job, &group);
+        if (group.is_some() || of_job.is_some()) && !waits.depends_on.iter().any(twice) {
+            waits.depends_on.push(Dependency { job: of_job, group, condition });
+        }
+    }
+    job
+}
+
+/// Any job that a job file can describe.
+pub(crate) fn job() -> impl Strategy<Value = Job> {
+    let kind = || sample::select(&JobType::ALL[..]);
+    let key_of_job = (name(), name()).prop_map(|(namespace, name)| JobKey { namespace, name });
+    let groups =
+        (kind(), btree_map(name(), kind().prop_flat_map(|kind| services::with_services(group(kind))), 1..3));
+    let condition = sample::select(Condition::WORDS.map(|(_, condition)| condition).to_vec());
+    let pick = (any::<sample::Index>(), any::<sample::Index>(), condition, option::of(name()));
+    let kinds = btree_set(sample::select(AlertKind::ALL), 0..3);
+    let alerts = (btree_set(name(), 0..3), kinds, any::<bool>()).prop_map(|(channels, on, mute)| JobAlerts {
+        channels,
+        on,
+        mute,
+    });
+    (key_of_job, 1u8..=100, btree_map(key(), text(), 0..4), groups, vec(pick, 0..4), alerts).prop_map(
+        |(key, priority, meta, (kind, groups), picks, alerts)| {
+            with_dependencies(Job { priority, meta, alerts, ..Job::new(key, kind, groups) }, &picks)
+        },
+    )
+}

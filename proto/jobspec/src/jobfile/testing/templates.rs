@@ -1,0 +1,41 @@
+//! Random templates that can be rendered.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample;
+use proto::model::{OnChange, Template};
+
+use super::millis;
+use crate::validate::rules::SIGNAL_MAX;
+
+const SOURCES: [&str; 4] = [
+    "",
+    "{{ node.name }}\n",
+    "upstream web {\n{% for one in service(\"web\") %}\n  server {{ one.address }}:{{ one.port }};\n{% endfor %}\n}\n",
+    "${HOME} # {{ key('a/b', \"\") }}",
+];
+
+pub(super) fn templates() -> impl Strategy<Value = Vec<Template>> {
+    let on_change = prop_oneof![
+        Just(OnChange::Restart),
+        Just(OnChange::Nothing),
+        (1i32..=SIGNAL_MAX).prop_map(OnChange::Signal),
+        ("[a-z/]{1,10}", vec("[a-z -]{0,5}", 0..3))
+            .prop_map(|(program, args)| OnChange::Reload([program].into_iter().chain(args).collect())),
+    ];
+    let times = (millis(0, 1 << 30), millis(0, 1 << 30));
+    let source =
+        (sample::select(SOURCES.to_vec()), "[a-z:#' ]{0,9}").prop_map(|(one, other)| format!("{one}{other}"));
+    let one = (source, 0u32..=0o777, on_change, times);
+    vec(one, 0..3).prop_map(|list| {
+        let template = |(number, (source, mode, on_change, (quiet, splay)))| Template {
+            to: format!("rendered/{number}.conf"),
+            source,
+            mode,
+            on_change,
+            quiet,
+            splay,
+        };
+        list.into_iter().enumerate().map(template).collect()
+    })
+}
