@@ -1,4 +1,4 @@
-//! Who may ask what: one layer before everything else maps a path to the capability that it requires.
+//! Authentication and authorization: enforces the route table on every request, then forwards it or handles it here.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,46 +14,53 @@ use proto::token;
 use subtle::ConstantTimeEq;
 
 use super::http::Failure;
+use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::{Context, forward};
 use crate::core::state::OperatorToken;
 use crate::enrolment::Enrolment;
 use crate::ops::{Caller, Capabilities, Capability};
 
-/// Every gRPC path begins so.
-const GRPC: &str = "/minijob.v1.";
-/// The service of who wants a certificate.
-const ENROL: &str = "/minijob.v1.Enrol/";
-/// The one order that the cluster's key allows without a token.
-const SET_TOKEN: &str = "/minijob.v1.Control/SetOperatorToken";
-
-/// Refuses what a browser was tricked into sending, and who brings no token; else adds the [`Caller`] and goes on.
-pub(super) async fn check(State(context): State<Context>, mut request: Request, next: Next) -> Response {
-    let grpc = request.uri().path().starts_with(GRPC);
-    let response = match admit(&context, &request) {
-        Ok(None) => next.run(request).await,
-        Ok(Some(caller)) => {
-            if let Some(gate) = request.extensions().get::<Arc<Gate>>() {
-                gate.admit();
-            }
-            forward::take_stale(&mut request);
-            match forward::destination(&context, forward::Ask::of(&request)).await {
-                Ok(Some(leader)) => forward::pass_on(&context, &caller, &leader, request).await,
-                Ok(None) => {
-                    request.extensions_mut().insert(caller);
-                    next.run(request).await
-                }
-                Err(error) => refuse(grpc, error),
-            }
-        }
-        Err(error) => refuse(grpc, error),
-    };
+/// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
+pub(super) async fn guard(
+    State((context, access, mode)): State<(Context, Access, Mode)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let grpc = is_grpc(request.uri());
+    let response = dispatch(&context, access, mode, request, next).await;
+    let response = response.unwrap_or_else(|error| error_response(grpc, error));
     context.metrics.count_request(if grpc { "grpc" } else { "http" }, response.status());
     response
 }
 
-/// Says no in the caller's protocol.
-pub(super) fn refuse(grpc: bool, error: Error) -> Response {
+async fn dispatch(
+    context: &Context,
+    access: Access,
+    mode: Mode,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    if let Some(caller) = authorize(context, access, &request)? {
+        check_body(&request)?;
+        if let Some(gate) = request.extensions().get::<Arc<Gate>>() {
+            gate.admit();
+        }
+        forward::take_stale(&mut request);
+        if let Some(leader) = forward::destination(context, mode, request.headers()).await? {
+            return forward::to_leader(context, &caller, &leader, request).await;
+        }
+        request.extensions_mut().insert(caller);
+    }
+    Ok(next.run(request).await)
+}
+
+pub(super) fn is_grpc(uri: &Uri) -> bool {
+    uri.path().starts_with(GRPC_PREFIX)
+}
+
+/// Encodes an error in the caller's protocol.
+pub(super) fn error_response(grpc: bool, error: Error) -> Response {
     if grpc {
         tonic::Status::from(error).into_http::<axum::body::Body>()
     } else {
@@ -61,34 +68,43 @@ pub(super) fn refuse(grpc: bool, error: Error) -> Response {
     }
 }
 
-/// Returns who asks; none for what anybody may ask.
-fn admit(context: &Context, request: &Request) -> Result<Option<Caller>, Error> {
-    let (path, peer) = (request.uri().path(), request.extensions().get::<Peer>());
-    if let Some(identity) = peer.and_then(|peer| peer.identity.as_ref()) {
-        still_a_member(context, &identity.member)?;
+/// Checks a request against an access rule. Returns the caller, or `None` if the route needs no credentials.
+fn authorize(context: &Context, access: Access, request: &Request) -> Result<Option<Caller>, Error> {
+    let (headers, peer) = (request.headers(), request.extensions().get::<Peer>());
+    let member = peer.and_then(|peer| peer.identity.as_ref()).map(|identity| &identity.member);
+    let knows_key = peer.is_some_and(|peer| peer.knows_key);
+    if let Some(member) = member {
+        still_a_member(context, member)?;
     }
-    if is_of_servers(path) {
-        // No browser knows what is shown here, and a server may be reached by a name that it does not know.
-        return server(path, peer).map(Some);
+    if headers.contains_key(forward::CALLER) && !peer.is_some_and(|peer| peer.is(Role::Server)) {
+        let message = format!("only a server may send the header `{}`", forward::CALLER);
+        return Err(Error::new(Kind::Forbidden, message));
     }
-    // No browser has a member's certificate or asks for one, and a member may reach this server by a name that it does not know.
-    let is_member =
-        path.starts_with(ENROL) || peer.is_some_and(|peer| peer.identity.is_some() || peer.knows_key);
-    if !is_member {
-        let host = host(request.uri(), request.headers())?;
+    // A browser has neither a member certificate nor the key, and a member may use a name that this server does not know.
+    let check_browser = || {
+        if member.is_some() || knows_key {
+            return Ok(());
+        }
+        let host = host(request.uri(), headers)?;
         check_host(&context.hosts, &host)?;
-        check_origin(&host, request.headers())?;
-    }
-    let Some(capability) = required(request.method(), path) else { return Ok(None) };
-    let caller = match peer.and_then(|peer| peer.identity.as_ref()) {
-        Some(identity) => of_member(&identity.member, path, request.headers())?,
-        // Who has the key may become a server, and so do everything: it is what helps where the token was lost.
-        None if path == SET_TOKEN && peer.is_some_and(|peer| peer.knows_key) => Caller::operator(),
-        None if peer.is_some() && is_for_agents(path) => return Err(no_member()),
-        None => identify(context, request.headers())?,
+        check_origin(&host, headers)
+    };
+    let capability = match access {
+        Access::Public => return check_browser().map(|()| None),
+        Access::Enrollment => return Ok(None),
+        Access::ClusterKey => return by_cluster_key(peer).map(Some),
+        Access::Needs(Capability::Peer) => return by_server_certificate(peer).map(Some),
+        // The key is enough to become a server, so it already allows everything.
+        Access::NeedsOrKey(_) if knows_key && member.is_none() => return Ok(Some(Caller::operator())),
+        Access::Needs(capability) | Access::NeedsOrKey(capability) => capability,
+    };
+    check_browser()?;
+    let caller = match member {
+        Some(member) => by_certificate(member, capability, headers)?,
+        None if peer.is_some() && capability == Capability::Node => return Err(no_member()),
+        None => identify(context, headers)?,
     };
     caller.need(capability)?;
-    check_body(request)?;
     Ok(Some(caller))
 }
 
@@ -101,95 +117,26 @@ fn still_a_member(context: &Context, member: &Member) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns what a path requires; none: nothing. What is not named here requires a token too, so that asking for a path tells
-/// a stranger nothing about it.
-fn required(method: &Method, path: &str) -> Option<Capability> {
-    // Who wants a first certificate has nothing to show but the key, which the service looks at.
-    if path == "/health" || path == "/minijob.v1.Enrol/Enrol" {
-        return None;
+fn by_cluster_key(peer: Option<&Peer>) -> Result<Caller, Error> {
+    if peer.ok_or_else(no_key)?.knows_key {
+        return Ok(Caller::peer());
     }
-    Some(match path.strip_prefix(GRPC) {
-        Some(
-            "Control/PutJob"
-            | "Control/StopJob"
-            | "Control/ScaleJob"
-            | "Control/StartJob"
-            | "Control/RevertJob"
-            | "Control/RestartJob"
-            | "Control/RestartAlloc"
-            | "Control/ForgetVolume"
-            | "Control/MoveVolume"
-            | "Control/PlanJob"
-            | "Control/Signal"
-            | "Control/SetService"
-            | "Control/AcknowledgeAlert"
-            | "Control/MuteAlerts",
-        ) => Capability::Submit,
-        Some(
-            "Control/SetEligibility"
-            | "Control/PurgeNode"
-            | "Control/DrainNode"
-            | "Control/RemoveServer"
-            | "Control/ReleaseBrake"
-            | "Control/DenyMember"
-            | "Control/AllowMember"
-            | "Control/SetOperatorToken"
-            | "Control/PutAlerts"
-            | "Control/TestChannel"
-            | "Control/ListChats",
-        ) => Capability::Operator,
-        Some("Control/Exec") => Capability::Exec,
-        Some(rest) if rest.starts_with("Control/") => Capability::Read,
-        Some(rest) if rest.starts_with("Agent/") || rest == "Enrol/Renew" => Capability::Node,
-        Some(_) if is_of_servers(path) => Capability::Peer,
-        Some(_) => Capability::Operator,
-        None if *method == Method::GET || *method == Method::HEAD => Capability::Read,
-        None if [
-            "/v1/nodes/",
-            "/v1/servers/",
-            "/v1/brake/",
-            "/v1/members/",
-            "/v1/operator/",
-            "/v1/channels/",
-        ]
-        .iter()
-        .any(|below| path.starts_with(below)) =>
-        {
-            Capability::Operator
-        }
-        None => Capability::Submit,
-    })
+    let error = Error::new(Kind::Forbidden, "the caller does not have the key of this server's cluster");
+    Err(error.hint("give all servers of a cluster the same key file"))
 }
 
-/// Whether servers call that path, and nobody else.
-fn is_of_servers(path: &str) -> bool {
-    let rest = path.strip_prefix(GRPC);
-    rest.is_some_and(|rest| rest.starts_with("Raft/") || rest.starts_with("Peer/"))
+fn by_server_certificate(peer: Option<&Peer>) -> Result<Caller, Error> {
+    let member = &peer.ok_or_else(no_key)?.identity.as_ref().ok_or_else(no_member)?.member;
+    if member.role == Role::Server {
+        return Ok(Caller::peer());
+    }
+    let error = Error::new(Kind::Forbidden, format!("only a server may ask this, not {member}"));
+    Err(error.hint("only servers of this cluster may ask this"))
 }
 
-/// Lets in servers of this cluster: to the log by their certificates, to greet by the cluster's key, because who joins has no certificate
-/// yet. No token opens either, and without TLS both are shut.
-fn server(path: &str, peer: Option<&Peer>) -> Result<Caller, Error> {
-    let is_greeting = path.strip_prefix(GRPC).is_some_and(|rest| rest.starts_with("Peer/"));
-    match peer {
-        Some(peer) if is_greeting && peer.knows_key => Ok(Caller::peer()),
-        Some(peer) if !is_greeting && peer.is(Role::Server) => Ok(Caller::peer()),
-        Some(Peer { identity: Some(identity), .. }) if !is_greeting => {
-            let error =
-                Error::new(Kind::Forbidden, format!("only a server may ask this, not {}", identity.member));
-            Err(error.hint("only servers of this cluster may ask this"))
-        }
-        Some(_) if is_greeting => {
-            let error =
-                Error::new(Kind::Forbidden, "the caller does not have the key of this server's cluster");
-            Err(error.hint("give all servers of a cluster the same key file"))
-        }
-        Some(_) => Err(no_member()),
-        None => {
-            let error = Error::new(Kind::Forbidden, "this server has no key, so no other server may call it");
-            Err(error.hint("start it with --key-file and the key file of the other servers"))
-        }
-    }
+fn no_key() -> Error {
+    let error = Error::new(Kind::Forbidden, "this server has no key, so no other server may call it");
+    error.hint("start it with --key-file and the key file of the other servers")
 }
 
 /// Returns what follows `Bearer`.
@@ -199,32 +146,26 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.map(|_| bytes[7..].trim_ascii())
 }
 
-/// Whether agents call that path, and nobody else: on a port with TLS no token opens it, because they have certificates.
-fn is_for_agents(path: &str) -> bool {
-    path.strip_prefix(GRPC).is_some_and(|rest| rest.starts_with("Agent/"))
-}
-
 fn no_member() -> Error {
     let error =
         Error::new(Kind::Forbidden, "only members of the cluster may ask this, and show their certificate");
     error.hint("start the agent or server with the cluster's key file, so that it enrols")
 }
 
-/// Returns what a member may do by its certificate: an agent is one and nothing else, however it came by a token; servers do for people what
-/// they ask of another one, and name them.
-fn of_member(member: &Member, path: &str, headers: &HeaderMap) -> Result<Caller, Error> {
-    let (capabilities, asker) = match member.role {
-        Role::Agent => (Capabilities::default().with(Capability::Node), None),
-        Role::Server if is_for_agents(path) => {
+/// Identifies a caller by its certificate and ignores any token. An agent has only the `node` capability. A server has
+/// exactly the permissions of the caller whose request it forwards.
+fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> Result<Caller, Error> {
+    match member.role {
+        Role::Agent => {
+            let capabilities = Capabilities::default().with(Capability::Node);
+            Ok(Caller { actor: member.to_string(), capabilities, namespace: None })
+        }
+        Role::Server if needed == Capability::Node => {
             let error = Error::new(Kind::Forbidden, format!("{member} is no agent"));
-            return Err(error.hint("the agent of a server's machine has a certificate of its own"));
+            Err(error.hint("the agent of a server's machine has a certificate of its own"))
         }
-        Role::Server => {
-            (Capabilities::all(), headers.get(forward::ACTOR).and_then(|name| name.to_str().ok()))
-        }
-    };
-    let actor = asker.map_or_else(|| member.to_string(), ToOwned::to_owned);
-    Ok(Caller { actor, capabilities, namespace: None })
+        Role::Server => headers.get(forward::CALLER).map_or(Ok(Caller::peer()), forward::decode_caller),
+    }
 }
 
 fn identify(context: &Context, headers: &HeaderMap) -> Result<Caller, Error> {
@@ -297,7 +238,7 @@ fn check_origin(host: &str, headers: &HeaderMap) -> Result<(), Error> {
 
 /// A form of another site can post anything but JSON without asking first.
 fn check_body(request: &Request) -> Result<(), Error> {
-    if request.method() != Method::POST || request.uri().path().starts_with(GRPC) {
+    if request.method() != Method::POST || is_grpc(request.uri()) {
         return Ok(());
     }
     let value = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -312,37 +253,6 @@ fn check_body(request: &Request) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_health_is_for_anybody_and_only_agents_paths_are_for_agents() {
-        let get = |path| required(&Method::GET, path);
-        assert_eq!(get("/health"), None);
-        for path in ["/", "/health/", "/healthz", "/metrics", "/v1/jobs", "/nothing"] {
-            assert_eq!(get(path), Some(Capability::Read), "{path}");
-        }
-        assert_eq!(required(&Method::POST, "/v1/jobs"), Some(Capability::Submit));
-        assert_eq!(required(&Method::DELETE, "/v1/jobs/web"), Some(Capability::Submit));
-        let post = |path: &str| required(&Method::POST, path);
-        assert_eq!(post("/minijob.v1.Control/PutJob"), Some(Capability::Submit));
-        assert_eq!(post("/minijob.v1.Control/ListJobs"), Some(Capability::Read));
-        let of_jobs = ["ScaleJob", "StartJob", "RevertJob", "RestartJob", "RestartAlloc", "PlanJob"];
-        for name in of_jobs.into_iter().chain(["ForgetVolume", "MoveVolume"]) {
-            assert_eq!(post(&format!("/minijob.v1.Control/{name}")), Some(Capability::Submit), "{name}");
-        }
-        let of_operators = ["SetEligibility", "PurgeNode", "DrainNode", "RemoveServer", "ReleaseBrake"];
-        for name in of_operators.iter().chain(&["DenyMember", "AllowMember", "SetOperatorToken"]) {
-            assert_eq!(post(&format!("/minijob.v1.Control/{name}")), Some(Capability::Operator), "{name}");
-        }
-        assert_eq!(post("/v1/nodes/n1/cordon"), Some(Capability::Operator));
-        assert_eq!(post("/v1/members/n1/deny"), Some(Capability::Operator));
-        assert_eq!(required(&Method::DELETE, "/v1/nodes/n1"), Some(Capability::Operator));
-        assert_eq!(post("/v1/jobs/web/restart"), Some(Capability::Submit));
-        assert_eq!(post("/minijob.v1.Control/Signal"), Some(Capability::Submit));
-        assert_eq!(post("/minijob.v1.Control/Exec"), Some(Capability::Exec));
-        assert_eq!(post("/minijob.v1.Agent/Session"), Some(Capability::Node));
-        assert_eq!(post("/minijob.v1.Raft/Append"), Some(Capability::Peer));
-        assert_eq!(post("/minijob.v1.Peer/Greet"), Some(Capability::Peer));
-    }
 
     #[test]
     fn hosts_are_addresses_localhost_and_our_names() {

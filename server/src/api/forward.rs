@@ -1,28 +1,29 @@
-//! Requests that only the leader answers, on any server: they are passed on whole, once.
+//! Forwards requests to the leader, at most one hop.
 //!
-//! A request keeps its method, path, body and request id; the leader is told who asked. What the connection breaks under is unknown, not
-//! refused: nobody knows whether the leader did it.
+//! A request keeps its method, path, body and request id. The [`CALLER`] header replaces its credentials. If the
+//! connection breaks, the outcome is reported as unknown, because the leader may have applied the request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use http::{HeaderName, HeaderValue, Method, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use proto::error::{Error, Kind};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
 use super::Context;
-use super::access::refuse;
+use super::routes::Mode;
 use crate::limits::{LAST_ANSWERS_WITHIN, LEADER_WITHIN};
-use crate::ops::Caller;
+use crate::ops::{Caller, Capabilities, Capability};
 use crate::raft::{Dial, Leadership, Purpose};
 
-/// The header that names who asked; only a server may send it.
-pub(super) const ACTOR: HeaderName = HeaderName::from_static("minijob-actor");
+/// The header that carries the original caller of a forwarded request, as JSON. Only a server may send it.
+pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
 /// The header, and for HTTP the parameter, that asks for what this server has, be it old.
 pub(super) const STALE: &str = "minijob-stale";
 
@@ -31,7 +32,7 @@ const AGAIN: &str =
     "try again with the same request id: another server leads soon, if enough of them are there";
 
 /// Headers of one connection, and those that this server answers for itself: the rest goes along.
-const NOT_PASSED_ON: [HeaderName; 10] = [
+const NOT_FORWARDED: [HeaderName; 9] = [
     header::CONNECTION,
     header::HOST,
     header::ORIGIN,
@@ -41,7 +42,6 @@ const NOT_PASSED_ON: [HeaderName; 10] = [
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
     HeaderName::from_static("http2-settings"),
-    ACTOR,
 ];
 
 /// The way to the leader. Clones share the connection.
@@ -71,16 +71,32 @@ impl Forward {
     }
 }
 
-/// Whether a request is answered by any server from what it has: probes, what it measures itself, agents, who are told where to go, and
-/// who the servers are, which matters most when nobody leads.
-fn is_local(path: &str) -> bool {
-    let rest = path.strip_prefix("/minijob.v1.");
-    match rest {
-        Some(rest) => {
-            !rest.starts_with("Control/") || matches!(rest, "Control/Version" | "Control/ListServers")
-        }
-        None => matches!(path, "/health" | "/metrics" | "/v1/version" | "/v1/servers" | "/v1/openapi.json"),
-    }
+/// The value of the [`CALLER`] header.
+#[derive(Deserialize, Serialize)]
+struct ForwardedCaller {
+    actor: String,
+    capabilities: Vec<String>,
+    namespace: Option<String>,
+}
+
+fn encode_caller(caller: &Caller) -> Result<HeaderValue, Error> {
+    let held = Capability::ALL.into_iter().filter(|capability| caller.capabilities.holds(*capability));
+    let forwarded = ForwardedCaller {
+        actor: caller.actor.clone(),
+        capabilities: held.map(|capability| capability.word().to_owned()).collect(),
+        namespace: caller.namespace.clone(),
+    };
+    let value = serde_json::to_vec(&forwarded).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
+    value.ok_or_else(|| Error::new(Kind::Internal, "the caller has a name that no header can carry"))
+}
+
+/// Decodes the [`CALLER`] header. Capabilities that this version does not know are dropped.
+pub(super) fn decode_caller(value: &HeaderValue) -> Result<Caller, Error> {
+    let ForwardedCaller { actor, capabilities, namespace } = serde_json::from_slice(value.as_bytes())
+        .map_err(|error| Error::new(Kind::Forbidden, format!("the header `{CALLER}` is invalid: {error}")))?;
+    let held =
+        Capability::ALL.into_iter().filter(|known| capabilities.iter().any(|word| word == known.word()));
+    Ok(Caller { actor, capabilities: held.fold(Capabilities::default(), Capabilities::with), namespace })
 }
 
 /// Turns the parameter `stale` into the header, so that no endpoint need know it.
@@ -101,48 +117,35 @@ pub(super) fn take_stale(request: &mut Request) {
 }
 
 /// Whether a request is content with what this server has.
-fn is_stale(request: &Request) -> bool {
-    request.headers().get(STALE).is_some_and(|value| value == "true")
-}
-
-/// What of a request decides where it goes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Ask {
-    local: bool,
-    reads: bool,
-    was_passed_on: bool,
-}
-
-impl Ask {
-    /// Reads it.
-    pub(super) fn of(request: &Request) -> Self {
-        Self {
-            local: is_local(request.uri().path()) || is_stale(request),
-            reads: reads(request),
-            was_passed_on: request.headers().contains_key(ACTOR),
-        }
-    }
+fn is_stale(headers: &HeaderMap) -> bool {
+    headers.get(STALE).is_some_and(|value| value == "true")
 }
 
 /// Returns where a request has to go; none: it is answered here.
 ///
 /// # Errors
 /// `not_leader` when nobody leads, or the request was passed on already; `unavailable` when no majority confirms that this server leads.
-pub(super) async fn destination(context: &Context, ask: Ask) -> Result<Option<String>, Error> {
-    if ask.local {
-        return Ok(None);
+pub(super) async fn destination(
+    context: &Context,
+    mode: Mode,
+    headers: &HeaderMap,
+) -> Result<Option<String>, Error> {
+    match mode {
+        Mode::LocalRead | Mode::LocalWrite => return Ok(None),
+        Mode::LeaderRead if is_stale(headers) => return Ok(None),
+        Mode::LeaderRead | Mode::LeaderWrite => {}
     }
     let leadership = led(context.cluster.leadership()).await;
     if leadership.leading {
         // A write proves by itself that this server leads.
-        if ask.reads {
+        if mode == Mode::LeaderRead {
             context.cluster.confirm_lead().await?;
         }
         return Ok(None);
     }
     match leadership.leader {
         // One hop: two servers that disagree about who leads must not send a request in a circle.
-        Some(addr) if ask.was_passed_on => {
+        Some(addr) if headers.contains_key(CALLER) => {
             Err(Error::new(Kind::NotLeader, "another server leads by now").hint(addr))
         }
         Some(addr) => Ok(Some(addr)),
@@ -170,32 +173,22 @@ async fn led(mut leadership: watch::Receiver<Leadership>) -> Leadership {
     }
 }
 
-/// Whether a request only reads.
-fn reads(request: &Request) -> bool {
-    match request.uri().path().strip_prefix("/minijob.v1.Control/") {
-        Some(name) => {
-            ["Get", "List"].iter().any(|verb| name.starts_with(verb))
-                || name.ends_with("Status")
-                || matches!(name, "JobHistory" | "ExportJob" | "Why")
-        }
-        None => matches!(*request.method(), Method::GET | Method::HEAD),
-    }
-}
-
-/// Passes a request on to the leader and returns its answer as it comes.
+/// Forwards a request to the leader at `addr` and streams its response.
 ///
-/// A machine that vanishes ends no connection. Who asked it is let go as soon as somebody else leads, or would by now if this server could hear it.
-pub(super) async fn pass_on(context: &Context, caller: &Caller, addr: &str, request: Request) -> Response {
-    let grpc = request.uri().path().starts_with("/minijob.v1.");
-    let leadership = context.cluster.leadership();
-    let answered = tokio::select! {
-        answered = try_pass_on(&context.forward, caller, addr, request) => answered,
-        () = given_up(leadership, addr) => {
+/// A host that disappears does not close its connections, so the wait also ends when the leader changes or is lost.
+pub(super) async fn to_leader(
+    context: &Context,
+    caller: &Caller,
+    addr: &str,
+    request: Request,
+) -> Result<Response, Error> {
+    tokio::select! {
+        response = send(&context.forward, caller, addr, request) => response,
+        () = given_up(context.cluster.leadership(), addr) => {
             let why = format!("the server that led, at {addr}, has not answered, and is not heard any more");
             Err(Error::new(Kind::Unavailable, why).hint(AGAIN))
         }
-    };
-    answered.unwrap_or_else(|error| refuse(grpc, error))
+    }
 }
 
 /// Waits until another server leads, and what the one before has answered is here; or until nobody answers us, or nobody was heard for longer than an
@@ -222,20 +215,18 @@ async fn given_up(mut leadership: watch::Receiver<Leadership>, addr: &str) {
     }
 }
 
-async fn try_pass_on(
+/// Sends a request to another server on behalf of `caller`.
+pub(super) async fn send(
     forward: &Forward,
     caller: &Caller,
     addr: &str,
     mut request: Request,
 ) -> Result<Response, Error> {
     let mut channel = forward.to(addr)?;
-    for name in &NOT_PASSED_ON {
+    for name in &NOT_FORWARDED {
         request.headers_mut().remove(name);
     }
-    let actor = HeaderValue::from_str(&caller.actor);
-    let actor =
-        actor.map_err(|_| Error::new(Kind::Internal, "the caller has a name that no header can carry"))?;
-    request.headers_mut().insert(ACTOR, actor);
+    request.headers_mut().insert(CALLER, encode_caller(caller)?);
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() =
         Uri::try_from(path).map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
@@ -254,6 +245,7 @@ async fn try_pass_on(
 mod tests {
     use std::time::Duration;
 
+    use http::Method;
     use tokio::time::timeout;
 
     use super::*;
@@ -317,45 +309,32 @@ mod tests {
     }
 
     #[test]
-    fn what_says_who_is_there_is_answered_everywhere() {
-        for path in [
-            "/health",
-            "/metrics",
-            "/v1/servers",
-            "/minijob.v1.Control/ListServers",
-            "/minijob.v1.Agent/Session",
-        ] {
-            assert!(is_local(path), "{path}");
-        }
-        for path in ["/", "/v1/jobs", "/minijob.v1.Control/PutJob", "/minijob.v1.Control/Logs", "/v1/health"]
-        {
-            assert!(!is_local(path), "{path}");
-        }
-    }
-
-    #[test]
     fn the_parameter_stale_becomes_the_header_and_the_rest_stays() {
         let mut request = of(Method::GET, "/v1/jobs?namespace=a&stale=true");
         take_stale(&mut request);
-        assert!(is_stale(&request));
+        assert!(is_stale(request.headers()));
         assert_eq!(request.uri().to_string(), "/v1/jobs?namespace=a");
         let mut request = of(Method::GET, "/v1/jobs?stale");
         take_stale(&mut request);
-        assert!(is_stale(&request) && request.uri().query().is_none());
+        assert!(is_stale(request.headers()) && request.uri().query().is_none());
         let mut request = of(Method::GET, "/v1/jobs?namespace=stale");
         take_stale(&mut request);
-        assert!(!is_stale(&request) && request.uri().query() == Some("namespace=stale"));
+        assert!(!is_stale(request.headers()) && request.uri().query() == Some("namespace=stale"));
     }
 
     #[test]
-    fn reads_are_told_from_what_changes_something() {
-        for name in ["ListJobs", "JobStatus", "AllocStatus", "NodeStatus", "GetSetting", "JobHistory", "Why"]
-        {
-            assert!(reads(&of(Method::POST, &format!("/minijob.v1.Control/{name}"))), "{name}");
+    fn the_caller_header_preserves_actor_capabilities_and_namespace() {
+        let capabilities = Capabilities::default().with(Capability::Read).with(Capability::Exec);
+        let limited = Caller { actor: "Zoë".into(), capabilities, namespace: Some("shop".into()) };
+        for caller in [limited, Caller::operator()] {
+            assert_eq!(decode_caller(&encode_caller(&caller).unwrap()), Ok(caller));
         }
-        for name in ["PutJob", "StopJob", "Signal", "Exec", "PlanJob"] {
-            assert!(!reads(&of(Method::POST, &format!("/minijob.v1.Control/{name}"))), "{name}");
-        }
-        assert!(reads(&of(Method::GET, "/v1/jobs")) && !reads(&of(Method::POST, "/v1/jobs")));
+    }
+
+    #[test]
+    fn the_caller_header_grants_no_unknown_or_peer_capability() {
+        let value = HeaderValue::from_static(r#"{"actor":"a","capabilities":["peer","future"]}"#);
+        assert_eq!(decode_caller(&value).unwrap().capabilities, Capabilities::default());
+        assert!(decode_caller(&HeaderValue::from_static("operator")).is_err());
     }
 }

@@ -1,6 +1,5 @@
 //! The one port of a server: gRPC and HTTP/1.1 with JSON. Thin: decode, call [`crate::ops`], encode.
 
-/// Which capability a path requires, and whose token that is.
 mod access;
 /// A call that runs a command.
 mod exec;
@@ -12,6 +11,7 @@ mod grpc;
 mod http;
 /// Where the output of tasks comes from.
 mod output;
+mod routes;
 /// Accepting connections within limits.
 mod serve;
 /// A call that restores a snapshot.
@@ -22,8 +22,13 @@ mod token;
 use std::sync::Arc;
 
 use axum::extract::DefaultBodyLimit;
-use axum::middleware;
+use axum::handler::Handler as _;
+use axum::http::{Method, Uri};
+use axum::response::Response;
+use axum::routing::post_service;
+use axum::{Router, middleware};
 use pki::tls::Credentials;
+use proto::error::{Error, Kind};
 use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::control_server::ControlServer;
 use tonic::service::Routes;
@@ -32,6 +37,7 @@ pub use forward::Forward;
 pub use serve::serve;
 pub use token::{BadToken, Token};
 
+use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
 use crate::agents::Hub;
 use crate::channels::Vault;
 use crate::cluster::Cluster;
@@ -39,6 +45,7 @@ use crate::enrolment::Enrolment;
 use crate::forming::Forming;
 use crate::limits;
 use crate::metrics::Metrics;
+use crate::ops::Capability;
 use crate::ops::logs::Sources;
 
 /// What requests are answered from. Clones are the same.
@@ -72,18 +79,46 @@ pub struct Context {
     pub metrics: Metrics,
 }
 
-/// Puts everything that the port answers together. `services` are gRPC services of other parts: the one for agents, Raft's.
-pub fn router(context: Context, services: Routes) -> axum::Router {
+/// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service
+/// and Raft. Their methods are reachable only through the table.
+pub fn router(context: Context, services: Routes) -> Router {
     let control = ControlServer::new(grpc::Control::new(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
-    let grpc = services.add_service(control).into_axum_router().reset_fallback();
-    let http =
-        http::router().layer(DefaultBodyLimit::max(limits::HTTP_BODY_BYTES)).with_state(context.clone());
-    http.merge(grpc)
-        .fallback(http::unknown_path)
-        .method_not_allowed_fallback(http::unknown_method)
-        .layer(middleware::from_fn_with_state(context, access::check))
+    let grpc = services.add_service(control).prepare().into_axum_router();
+    let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
+    let mut router = Router::new();
+    for Endpoint { path, access, mode, handler, .. } in routes::endpoints() {
+        router = router.route(path, handler().route_layer(guard(access, mode)));
+    }
+    router = router.layer(DefaultBodyLimit::max(limits::HTTP_BODY_BYTES));
+    for &(method, access, mode) in routes::RPCS {
+        let service = post_service(grpc.clone()).route_layer(guard(access, mode));
+        router = router.route(&format!("{GRPC_PREFIX}{method}"), service);
+    }
+    // Only an authenticated caller learns that a route does not exist.
+    let unlisted = guard(Access::Needs(Capability::Read), Mode::LocalRead);
+    router
+        .fallback(unlisted_path.layer(unlisted.clone()))
+        .method_not_allowed_fallback(unlisted_method.layer(unlisted))
+        .with_state(context)
+}
+
+async fn unlisted_path(uri: Uri) -> Response {
+    let path: String = uri.path().chars().take(200).collect();
+    let error = if access::is_grpc(&uri) {
+        Error::new(Kind::Forbidden, format!("the method `{path}` is not in this server's route table"))
+            .hint("check that the client and the server have the same version")
+    } else {
+        Error::new(Kind::NotFound, format!("there is nothing at `{path}`"))
+            .hint("docs/api.md and /v1/openapi.json list the paths")
+    };
+    access::error_response(access::is_grpc(&uri), error)
+}
+
+async fn unlisted_method(method: Method, uri: Uri) -> Response {
+    let path: String = uri.path().chars().take(200).collect();
+    access::error_response(false, Error::new(Kind::Invalid, format!("{method} is not possible at `{path}`")))
 }
 
 #[cfg(test)]

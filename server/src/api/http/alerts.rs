@@ -19,7 +19,7 @@ use crate::ops::{self, Caller};
 /// Who is to be told.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AlertsBody {
+pub(crate) struct AlertsBody {
     /// The text of alerts.yml.
     file: String,
     /// What its secrets are, by channel and key: `oncall.token`. One that is not named stays as it was.
@@ -36,7 +36,7 @@ pub(super) struct AlertsBody {
 /// Of what nobody is to be told.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct MuteBody {
+pub(crate) struct MuteBody {
     /// A job, a node, or `*` for everything.
     target: String,
     /// The job's namespace; none: the token's own, or `default`.
@@ -50,14 +50,14 @@ pub(super) struct MuteBody {
     request_id: Option<String>,
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<AlertList>, Failure> {
     Ok(Json(ops::list_alerts(&context.cluster, &caller)?))
 }
 
-pub(super) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<AlertsBody>,
@@ -67,7 +67,7 @@ pub(super) async fn put(
     Ok(Json(ops::put_alerts(cluster, vault, &caller, id, file, body.expected_version).await?))
 }
 
-pub(super) async fn test(
+pub(crate) async fn test(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -76,7 +76,7 @@ pub(super) async fn test(
     Ok(Json(ops::test_channel(&context.cluster, &context.vault, &caller, &name).await?))
 }
 
-pub(super) async fn acknowledge(
+pub(crate) async fn acknowledge(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
@@ -86,7 +86,7 @@ pub(super) async fn acknowledge(
     Ok(Json(ops::acknowledge_alert(&context.cluster, &caller, request, id).await?))
 }
 
-pub(super) async fn mute(
+pub(crate) async fn mute(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<MuteBody>,

@@ -10,7 +10,7 @@ use super::versions::PlainBody;
 use crate::api::Context;
 use crate::ops::{self, Caller};
 
-pub(super) async fn release(
+pub(crate) async fn release(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlainBody>,

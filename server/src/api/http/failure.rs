@@ -7,7 +7,7 @@ use proto::error::{Error, Kind};
 
 /// A refusal.
 #[derive(Debug)]
-pub(in crate::api) struct Failure(pub(in crate::api) Error);
+pub(crate) struct Failure(pub(crate) Error);
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {

@@ -17,7 +17,7 @@ use crate::ops::{self, Caller, PutJob};
 /// What to submit.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PutBody {
+pub(crate) struct PutBody {
     /// The job file's text.
     job_file: String,
     /// What to call it in messages.
@@ -33,7 +33,7 @@ pub(super) struct PutBody {
 
 /// What became of one job of the file.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(super) struct PutItem {
+pub(crate) struct PutItem {
     namespace: String,
     name: String,
     #[serde(flatten)]
@@ -43,7 +43,7 @@ pub(super) struct PutItem {
 /// Which job to stop, and how.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct StopParams {
+pub(crate) struct StopParams {
     #[serde(default)]
     namespace: String,
     #[serde(default, deserialize_with = "switch")]
@@ -52,7 +52,7 @@ pub(super) struct StopParams {
     request_id: Option<String>,
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(read): Params<Read>,
@@ -60,7 +60,7 @@ pub(super) async fn list(
     Ok(Json(ops::list_jobs(&context.cluster, &caller, &read.namespace, read.wait()).await?))
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -72,7 +72,7 @@ pub(super) async fn show(
 }
 
 /// Submits the jobs of a file, after all of them were checked.
-pub(super) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PutBody>,
@@ -112,7 +112,7 @@ fn after(done: &[PutItem], name: &str, mut error: Error) -> Error {
     error
 }
 
-pub(super) async fn stop(
+pub(crate) async fn stop(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,

@@ -18,7 +18,7 @@ use crate::ops::{self, Caller};
 /// Nothing but the name of a write.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PurgeParams {
+pub(crate) struct PurgeParams {
     #[serde(default)]
     request_id: Option<String>,
 }
@@ -26,7 +26,7 @@ pub(super) struct PurgeParams {
 /// How a node is drained.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DrainBody {
+pub(crate) struct DrainBody {
     /// When what is left is told to end, from now; 0: at once; none: 1 h.
     #[serde(default)]
     deadline_ms: Option<u64>,
@@ -44,21 +44,21 @@ pub(super) struct DrainBody {
 /// Which nodes are taken to be lost.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LossParams {
+pub(crate) struct LossParams {
     #[serde(default)]
     nodes: String,
     #[serde(default)]
     failure_domains: String,
 }
 
-pub(super) async fn neighbours(
+pub(crate) async fn neighbours(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<NeighbourList>, Failure> {
     Ok(Json(ops::list_neighbours(&context.cluster, &caller)?))
 }
 
-pub(super) async fn loss(
+pub(crate) async fn loss(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(params): Params<LossParams>,
@@ -68,7 +68,7 @@ pub(super) async fn loss(
     Ok(Json(ops::plan_loss(&context.cluster, &caller, &lost, Vec::new()).await?))
 }
 
-pub(super) async fn nodes(
+pub(crate) async fn nodes(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(read): Params<Read>,
@@ -76,7 +76,7 @@ pub(super) async fn nodes(
     Ok(Json(ops::list_nodes(&context.cluster, &caller, read.wait()).await?))
 }
 
-pub(super) async fn node(
+pub(crate) async fn node(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -84,7 +84,7 @@ pub(super) async fn node(
     Ok(Json(ops::node_status(&context.cluster, &caller, &name)?))
 }
 
-pub(super) async fn cordon(
+pub(crate) async fn cordon(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -94,7 +94,7 @@ pub(super) async fn cordon(
     Ok(Json(ops::set_eligibility(&context.cluster, &caller, id, &name, wanted).await?))
 }
 
-pub(super) async fn uncordon(
+pub(crate) async fn uncordon(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -104,7 +104,7 @@ pub(super) async fn uncordon(
     Ok(Json(ops::set_eligibility(&context.cluster, &caller, id, &name, wanted).await?))
 }
 
-pub(super) async fn purge(
+pub(crate) async fn purge(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -114,7 +114,7 @@ pub(super) async fn purge(
     Ok(Json(ops::purge_node(&context.cluster, &caller, id, &name).await?))
 }
 
-pub(super) async fn drain(
+pub(crate) async fn drain(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -126,7 +126,7 @@ pub(super) async fn drain(
     Ok(Json(ops::drain_node(&context.cluster, &caller, id, &name, wish).await?))
 }
 
-pub(super) async fn cancel_drain(
+pub(crate) async fn cancel_drain(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -136,7 +136,7 @@ pub(super) async fn cancel_drain(
     Ok(Json(ops::cancel_drain(&context.cluster, &caller, id, &name).await?))
 }
 
-pub(super) async fn servers(
+pub(crate) async fn servers(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<ServerList>, Failure> {
@@ -144,7 +144,7 @@ pub(super) async fn servers(
     Ok(Json(ops::list_servers(cluster, forming.as_ref(), &caller, name, address).await?))
 }
 
-pub(super) async fn remove_server(
+pub(crate) async fn remove_server(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,

@@ -10,14 +10,14 @@ use super::versions::PlainBody;
 use crate::api::Context;
 use crate::ops::{self, Caller};
 
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<MemberList>, Failure> {
     Ok(Json(ops::list_members(&context.cluster, &caller)?))
 }
 
-pub(super) async fn deny(
+pub(crate) async fn deny(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -27,7 +27,7 @@ pub(super) async fn deny(
     Ok(Json(ops::deny_member(&context.cluster, context.forming.as_ref(), &caller, id, &name).await?))
 }
 
-pub(super) async fn allow(
+pub(crate) async fn allow(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,

@@ -7,11 +7,11 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::table::{Answer, Endpoint, Param, endpoints};
+use crate::api::routes::{Access, Endpoint, Param, ResponseBody, endpoints};
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
 
-pub(super) async fn show() -> Json<Value> {
+pub(crate) async fn show() -> Json<Value> {
     Json(DOCUMENT.clone())
 }
 
@@ -61,7 +61,7 @@ fn operation(
         "summary": endpoint.summary,
         "parameters": parameters,
         "responses": {
-            "200": { "description": endpoint.summary, "content": content(&endpoint.answer, written) },
+            "200": { "description": endpoint.summary, "content": content(&endpoint.response, written) },
             "default": { "description": "a refusal", "content": { "application/json": { "schema": error } } },
         },
     });
@@ -69,21 +69,21 @@ fn operation(
         let content = json!({ "application/json": { "schema": body(read) } });
         operation["requestBody"] = json!({ "required": true, "content": content });
     }
-    if endpoint.path == "/health" {
+    if endpoint.access == Access::Public {
         operation["security"] = json!([]);
     }
     operation
 }
 
-fn content(answer: &Answer, written: &mut SchemaGenerator) -> Value {
-    match answer {
-        Answer::Json(schema) => json!({ "application/json": { "schema": schema(written) } }),
-        Answer::Events(schema) => json!({
+fn content(response: &ResponseBody, written: &mut SchemaGenerator) -> Value {
+    match response {
+        ResponseBody::Json(schema) => json!({ "application/json": { "schema": schema(written) } }),
+        ResponseBody::Events(schema) => json!({
             "application/json": { "schema": schema(written) },
             "application/x-ndjson": { "schema": { "type": "string" } },
         }),
-        Answer::Text(kind) => json!({ *kind: { "schema": { "type": "string" } } }),
-        Answer::Object => json!({ "application/json": { "schema": { "type": "object" } } }),
+        ResponseBody::Text(kind) => json!({ *kind: { "schema": { "type": "string" } } }),
+        ResponseBody::Object => json!({ "application/json": { "schema": { "type": "object" } } }),
     }
 }
 

@@ -13,7 +13,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 /// Whether this server can serve.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
-pub(super) struct Health {
+pub(crate) struct Health {
     /// `ok`, or `no_leader`.
     status: &'static str,
     /// Whether this server leads.
@@ -21,7 +21,7 @@ pub(super) struct Health {
 }
 
 /// Well as long as somebody leads: then this server takes part and knows whom to send writers to.
-pub(super) async fn health(State(context): State<Context>) -> Response {
+pub(crate) async fn health(State(context): State<Context>) -> Response {
     let leadership = context.cluster.leadership().borrow().clone();
     let led = leadership.leading || leadership.leader.is_some();
     let (status, word) =
@@ -29,7 +29,7 @@ pub(super) async fn health(State(context): State<Context>) -> Response {
     (status, Json(Health { status: word, leader: leadership.leading })).into_response()
 }
 
-pub(super) async fn metrics(State(context): State<Context>) -> Response {
+pub(crate) async fn metrics(State(context): State<Context>) -> Response {
     let text = context.metrics.render(&context.cluster);
     ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response()
 }

@@ -14,7 +14,7 @@ use super::Failure;
 use crate::ops::Wait;
 
 /// The query string as a `T`.
-pub(super) struct Params<T>(pub(super) T);
+pub(crate) struct Params<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
     type Rejection = Failure;
@@ -32,7 +32,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
 }
 
 /// The body, read as JSON.
-pub(super) struct Body<T>(pub(super) T);
+pub(crate) struct Body<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = Failure;
@@ -61,7 +61,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 /// `?wait=5s&revision=42`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Read {
+pub(crate) struct Read {
     #[serde(default)]
     pub(super) namespace: String,
     #[serde(default)]
@@ -80,14 +80,14 @@ impl Read {
 /// Where names are looked up.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Within {
+pub(crate) struct Within {
     #[serde(default)]
     pub(super) namespace: String,
 }
 
 /// A duration with its unit.
 #[derive(Debug)]
-pub(super) struct Span(pub(super) Duration);
+pub(crate) struct Span(pub(super) Duration);
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

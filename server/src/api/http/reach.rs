@@ -17,7 +17,7 @@ use crate::ops::{self, Caller, TaskQuery};
 /// Which signal.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SignalBody {
+pub(crate) struct SignalBody {
     signal: String,
     /// Which task; without one the only one.
     #[serde(default)]
@@ -26,7 +26,7 @@ pub(super) struct SignalBody {
     request_id: Option<String>,
 }
 
-pub(super) async fn signal(
+pub(crate) async fn signal(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(alloc): Path<String>,
@@ -41,7 +41,7 @@ pub(super) async fn signal(
 /// What registries show of a service beside what its job file says.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ServiceBody {
+pub(crate) struct ServiceBody {
     /// Which service; without one the only one.
     #[serde(default)]
     service: String,
@@ -53,7 +53,7 @@ pub(super) struct ServiceBody {
     request_id: Option<String>,
 }
 
-pub(super) async fn set_service(
+pub(crate) async fn set_service(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(alloc): Path<String>,

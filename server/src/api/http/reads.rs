@@ -11,7 +11,7 @@ use super::versions::PlainBody;
 use crate::api::Context;
 use crate::ops::{self, Caller};
 
-pub(super) async fn alloc(
+pub(crate) async fn alloc(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
@@ -21,7 +21,7 @@ pub(super) async fn alloc(
     Ok(Json(ops::add_usage(&context.hub, view).await))
 }
 
-pub(super) async fn restart_alloc(
+pub(crate) async fn restart_alloc(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
@@ -32,7 +32,7 @@ pub(super) async fn restart_alloc(
     Ok(Json(ops::restart_alloc(&context.cluster, &caller, request, &within.namespace, &id).await?))
 }
 
-pub(super) async fn why(
+pub(crate) async fn why(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,
@@ -44,14 +44,14 @@ pub(super) async fn why(
 /// Which jobs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct UptimeParams {
+pub(crate) struct UptimeParams {
     #[serde(default)]
     namespace: String,
     #[serde(default)]
     job: String,
 }
 
-pub(super) async fn uptime(
+pub(crate) async fn uptime(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(asked): Params<UptimeParams>,
@@ -59,7 +59,7 @@ pub(super) async fn uptime(
     Ok(Json(ops::list_uptime(&context.cluster, &caller, &asked.namespace, &asked.job)?))
 }
 
-pub(super) async fn scrape_targets(
+pub(crate) async fn scrape_targets(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(within): Params<Within>,
@@ -67,6 +67,6 @@ pub(super) async fn scrape_targets(
     Ok(Json(ops::scrape_targets(&context.cluster, &caller, &within.namespace)?))
 }
 
-pub(super) async fn version() -> Json<Version> {
+pub(crate) async fn version() -> Json<Version> {
     Json(ops::version())
 }

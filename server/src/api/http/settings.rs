@@ -16,7 +16,7 @@ use crate::ops::{self, Caller};
 /// What to change.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SettingsBody {
+pub(crate) struct SettingsBody {
     /// The new values by name; what is not named stays as it is.
     settings: BTreeMap<String, NewValue>,
     /// Names the write.
@@ -43,14 +43,14 @@ impl From<NewValue> for String {
     }
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<SettingList>, Failure> {
     Ok(Json(ops::list_settings(&context.cluster, &caller)?))
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -58,7 +58,7 @@ pub(super) async fn show(
     Ok(Json(ops::setting(&context.cluster, &caller, &name)?))
 }
 
-pub(super) async fn set(
+pub(crate) async fn set(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<SettingsBody>,

@@ -16,7 +16,7 @@ use crate::ops::{self, Caller};
 /// Which version.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ExportParams {
+pub(crate) struct ExportParams {
     #[serde(default)]
     namespace: String,
     #[serde(default)]
@@ -26,7 +26,7 @@ pub(super) struct ExportParams {
 /// What to change of a group.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ScaleBody {
+pub(crate) struct ScaleBody {
     /// The group; none: the job's only one.
     #[serde(default)]
     group: String,
@@ -40,7 +40,7 @@ pub(super) struct ScaleBody {
 /// Where to go back to.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct RevertBody {
+pub(crate) struct RevertBody {
     /// The version whose description is made a new one.
     version: u64,
     /// Names the write.
@@ -51,7 +51,7 @@ pub(super) struct RevertBody {
 /// How to restart.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct RestartBody {
+pub(crate) struct RestartBody {
     /// All allocations together, not one by one.
     #[serde(default)]
     at_once: bool,
@@ -66,7 +66,7 @@ pub(super) struct RestartBody {
 /// A write that says nothing more; the body may be empty.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PlainBody {
+pub(crate) struct PlainBody {
     /// Names the write.
     #[serde(default)]
     pub(super) request_id: Option<String>,
@@ -75,7 +75,7 @@ pub(super) struct PlainBody {
 /// What might be submitted.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PlanBody {
+pub(crate) struct PlanBody {
     /// The job file's text.
     job_file: String,
     /// What to call it in messages.
@@ -83,7 +83,7 @@ pub(super) struct PlanBody {
     file: Option<String>,
 }
 
-pub(super) async fn history(
+pub(crate) async fn history(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -93,7 +93,7 @@ pub(super) async fn history(
     Ok(Json(ops::job_history(&context.cluster, &caller, &key)?))
 }
 
-pub(super) async fn export(
+pub(crate) async fn export(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -103,7 +103,7 @@ pub(super) async fn export(
     Ok(Json(ops::export_job(&context.cluster, &caller, &key, params.version.map(JobVersion))?))
 }
 
-pub(super) async fn scale(
+pub(crate) async fn scale(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -114,7 +114,7 @@ pub(super) async fn scale(
     Ok(Json(ops::scale_job(&context.cluster, &caller, id, &key, &body.group, body.count).await?))
 }
 
-pub(super) async fn start(
+pub(crate) async fn start(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -125,7 +125,7 @@ pub(super) async fn start(
     Ok(Json(ops::start_job(&context.cluster, &caller, id, &key).await?))
 }
 
-pub(super) async fn revert(
+pub(crate) async fn revert(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -136,7 +136,7 @@ pub(super) async fn revert(
     Ok(Json(ops::revert_job(&context.cluster, &caller, id, &key, JobVersion(body.version)).await?))
 }
 
-pub(super) async fn restart(
+pub(crate) async fn restart(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
@@ -152,7 +152,7 @@ pub(super) async fn restart(
 }
 
 /// Plans every job of a file, each on the present state.
-pub(super) async fn plan(
+pub(crate) async fn plan(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlanBody>,

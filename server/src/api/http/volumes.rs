@@ -15,7 +15,7 @@ use crate::ops::{self, Caller};
 /// Where data is by now.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct MoveBody {
+pub(crate) struct MoveBody {
     /// The node that has it.
     node: String,
     /// Names the write.
@@ -23,7 +23,7 @@ pub(super) struct MoveBody {
     request_id: Option<String>,
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(within): Params<Within>,
@@ -31,7 +31,7 @@ pub(super) async fn list(
     Ok(Json(ops::list_volumes(&context.cluster, &caller, &within.namespace)?))
 }
 
-pub(super) async fn forget(
+pub(crate) async fn forget(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,
@@ -43,7 +43,7 @@ pub(super) async fn forget(
     Ok(Json(ops::forget_volume(&context.cluster, &caller, request, whose).await?))
 }
 
-pub(super) async fn relocate(
+pub(crate) async fn relocate(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,

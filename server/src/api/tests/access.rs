@@ -1,10 +1,5 @@
 //! Who is let in: every endpoint, with no token, a wrong one and the right one.
 
-use proto::wire::v1::control_client::ControlClient;
-use proto::wire::v1::{self, agent_client::AgentClient};
-use tonic::Code;
-use tonic::transport::Channel;
-
 use super::rig::Rig;
 
 const ENDPOINTS: [&str; 14] = [
@@ -55,52 +50,6 @@ async fn no_endpoint_but_health_says_anything_without_the_token() {
     );
     let health = rig.send("GET /health", &[host], "").await;
     assert_eq!((health.status, health.body.as_str()), (200, r#"{"status":"ok","leader":true}"#));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_grpc_method_answers_without_the_token() {
-    let rig = Rig::leading().await;
-    let channel = Channel::from_shared(format!("http://{}", rig.addr)).unwrap().connect().await.unwrap();
-    let mut control = ControlClient::new(channel.clone());
-    let mut codes = vec![
-        control.list_jobs(v1::ListJobsRequest::default()).await.map(drop).unwrap_err(),
-        control.put_job(v1::PutJobRequest::default()).await.map(drop).unwrap_err(),
-        control.stop_job(v1::StopJobRequest::default()).await.map(drop).unwrap_err(),
-        control.job_status(v1::JobStatusRequest::default()).await.map(drop).unwrap_err(),
-        control.alloc_status(v1::AllocStatusRequest::default()).await.map(drop).unwrap_err(),
-        control.list_nodes(v1::ListNodesRequest::default()).await.map(drop).unwrap_err(),
-        control.events(v1::EventsRequest::default()).await.map(drop).unwrap_err(),
-        control.logs(v1::LogsRequest::default()).await.map(drop).unwrap_err(),
-        control.version(v1::VersionRequest::default()).await.map(drop).unwrap_err(),
-        control.scale_job(v1::ScaleJobRequest::default()).await.map(drop).unwrap_err(),
-        control.start_job(v1::StartJobRequest::default()).await.map(drop).unwrap_err(),
-        control.revert_job(v1::RevertJobRequest::default()).await.map(drop).unwrap_err(),
-        control.restart_job(v1::RestartJobRequest::default()).await.map(drop).unwrap_err(),
-        control.restart_alloc(v1::RestartAllocRequest::default()).await.map(drop).unwrap_err(),
-        control.list_volumes(v1::ListVolumesRequest::default()).await.map(drop).unwrap_err(),
-        control.forget_volume(v1::ForgetVolumeRequest::default()).await.map(drop).unwrap_err(),
-        control.move_volume(v1::MoveVolumeRequest::default()).await.map(drop).unwrap_err(),
-        control.set_eligibility(v1::SetEligibilityRequest::default()).await.map(drop).unwrap_err(),
-        control.purge_node(v1::PurgeNodeRequest::default()).await.map(drop).unwrap_err(),
-        control.drain_node(v1::DrainNodeRequest::default()).await.map(drop).unwrap_err(),
-        control.plan_job(v1::PlanJobRequest::default()).await.map(drop).unwrap_err(),
-        control.plan_loss(v1::PlanLossRequest::default()).await.map(drop).unwrap_err(),
-        control.job_history(v1::JobHistoryRequest::default()).await.map(drop).unwrap_err(),
-        control.export_job(v1::ExportJobRequest::default()).await.map(drop).unwrap_err(),
-        control.why(v1::WhyRequest::default()).await.map(drop).unwrap_err(),
-        control.list_uptime(v1::ListUptimeRequest::default()).await.map(drop).unwrap_err(),
-        control.node_status(v1::NodeStatusRequest::default()).await.map(drop).unwrap_err(),
-        control.remove_server(v1::RemoveServerRequest::default()).await.map(drop).unwrap_err(),
-        control.list_servers(v1::ListServersRequest::default()).await.map(drop).unwrap_err(),
-    ];
-    let mut agent = AgentClient::new(channel);
-    let nothing = || tokio_stream::iter(Vec::new());
-    codes.push(agent.session(nothing()).await.map(drop).unwrap_err());
-    codes.push(agent.logs(tokio_stream::iter(Vec::new())).await.map(drop).unwrap_err());
-    for status in codes {
-        assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
-        assert_eq!(proto::error::Error::from(&status).kind, proto::error::Kind::Forbidden);
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

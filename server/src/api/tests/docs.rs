@@ -208,5 +208,5 @@ async fn every_endpoint_of_the_documentation_is_there() {
         assert!(!answer.body.contains("is not possible at"), "{request}: {answer:?}");
         seen += 1;
     }
-    assert_eq!(seen, crate::api::http::endpoints().len(), "all of them, and nothing else");
+    assert_eq!(seen, crate::api::routes::endpoints().count(), "all of them, and nothing else");
 }

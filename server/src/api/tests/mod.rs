@@ -8,5 +8,6 @@ mod http;
 mod openapi;
 mod people;
 mod rig;
+mod routes;
 mod settings;
 mod tls;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::rig::Rig;
-use crate::api::http::endpoints;
+use crate::api::routes::endpoints;
 
 /// Calls a function with every value of a document, and the path to it.
 fn walk(value: &Value, at: &str, visit: &mut impl FnMut(&str, &Value)) {
@@ -49,7 +49,7 @@ async fn every_route_is_in_the_document_and_nothing_else() {
             }
         }
     }
-    let table = endpoints().into_iter().map(|one| (one.method.to_owned(), one.path.to_owned()));
+    let table = endpoints().map(|one| (one.method.to_owned(), one.path.to_owned()));
     assert_eq!(documented, table.collect());
 }
 
@@ -111,7 +111,7 @@ async fn every_documented_word_of_a_query_string_is_understood() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_endpoint_of_the_table_answers_a_stranger() {
     let rig = Rig::leading().await;
-    for endpoint in endpoints().into_iter().filter(|endpoint| endpoint.path != "/health") {
+    for endpoint in endpoints().filter(|endpoint| endpoint.path != "/health") {
         let request = request(endpoint.method, endpoint.path);
         let answer = rig.send(&request, &["Host: localhost"], "").await;
         assert_eq!(answer.status, 403, "{request}: {answer:?}");

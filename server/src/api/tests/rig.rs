@@ -17,6 +17,9 @@ use crate::metrics::Metrics;
 pub(super) use crate::ops::testing::live::{Live, SOON};
 use crate::raft::Plain;
 
+/// Paths that have a handler in the test server but no row in the route table.
+pub(super) const UNLISTED: [&str; 2] = ["/minijob.v1.Unlisted/Call", "/v1/unlisted"];
+
 pub(super) struct Rig {
     pub(super) addr: SocketAddr,
     pub(super) token: String,
@@ -76,7 +79,11 @@ impl Rig {
             address: addr.to_string().into(),
             metrics: Metrics::default(),
         };
-        let router = router(context, Routes::new(live.hub.service()));
+        let mut services = Routes::new(live.hub.service()).into_axum_router();
+        for path in UNLISTED {
+            services = services.route(path, axum::routing::any(async || "an unlisted handler ran"));
+        }
+        let router = router(context, services.into());
         tokio::spawn(serve(listener, router, tls, live.stopping()));
         Self { addr, token: shown, live }
     }

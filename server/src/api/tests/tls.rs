@@ -1,5 +1,6 @@
 //! The port with TLS: who shows a certificate, who shows none, and what changes while the server runs.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pki::tls::{Credentials, Expected, Trust, explain};
@@ -11,7 +12,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::rig::{Live, Rig};
+use crate::api::forward::{self, CALLER, Forward};
 use crate::limits::FIRST_REQUEST_WITHIN;
+use crate::ops::{Caller, Capabilities, Capability};
 use crate::raft::{Dial, Purpose, Secured};
 
 /// A cluster's CA and a server with its certificate.
@@ -129,4 +132,43 @@ async fn who_never_shakes_hands_is_let_go() {
     assert!(began.elapsed() >= FIRST_REQUEST_WITHIN - Duration::from_millis(500), "both were waited for");
     let mut control = ControlClient::new(secure.channel(secure.person()));
     control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarded_request_keeps_the_limits_of_its_caller() {
+    let secure = Secure::leading().await;
+    let follower = Forward::new(Arc::new(Secured::new(secure.member(Role::Server, "s2", 2))));
+    let leader = secure.rig.addr.to_string();
+    let status = async |caller: &Caller, method: &str, path: &str| {
+        let request = http::Request::builder().method(method).uri(path);
+        let body = axum::body::Body::from(r#"{"job_file":"name: a\ncommand: /bin/true\n"}"#);
+        let request = request.header("content-type", "application/json").body(body).unwrap();
+        forward::send(&follower, caller, &leader, request).await.unwrap().status()
+    };
+    let capabilities = Capabilities::default().with(Capability::Read);
+    let reader = Caller { actor: "ann".into(), capabilities, namespace: Some("shop".into()) };
+    assert_eq!(status(&reader, "GET", "/v1/jobs").await, 200);
+    assert_eq!(status(&reader, "GET", "/v1/jobs?namespace=bank").await, 403);
+    assert_eq!(status(&reader, "POST", "/v1/jobs").await, 403);
+    assert_eq!(status(&Caller::operator(), "POST", "/v1/jobs").await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_server_may_name_the_caller() {
+    let secure = Secure::leading().await;
+    let list_jobs = async |credentials, caller: Option<&'static str>| {
+        let mut request = secure.with_token(v1::ListJobsRequest::default());
+        if let Some(caller) = caller {
+            let key: tonic::metadata::AsciiMetadataKey = CALLER.as_str().parse().unwrap();
+            request.metadata_mut().insert(key, caller.parse().unwrap());
+        }
+        let response = ControlClient::new(secure.channel(credentials)).list_jobs(request).await;
+        response.map(drop).map_err(|status| status.code())
+    };
+    let reader = Some(r#"{"actor":"ann","capabilities":["read"]}"#);
+    let (server, denied) = (secure.member(Role::Server, "s2", 2), Err(Code::PermissionDenied));
+    assert_eq!(list_jobs(secure.person(), reader).await, denied);
+    assert_eq!(list_jobs(secure.member(Role::Agent, "vm7", 7), reader).await, denied);
+    assert_eq!(list_jobs(server.clone(), reader).await, Ok(()));
+    assert_eq!(list_jobs(server, None).await, denied, "a server has no client capabilities of its own");
 }

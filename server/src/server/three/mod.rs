@@ -23,6 +23,7 @@ use crate::raft::Purpose;
 
 /// Agents find the leader.
 mod agents;
+mod forwarding;
 /// A snapshot of three becomes the state of three others.
 mod restore;
 

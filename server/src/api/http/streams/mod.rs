@@ -24,7 +24,7 @@ use crate::ops::{self, Caller, EventsQuery};
 /// Which facts.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct EventsParams {
+pub(crate) struct EventsParams {
     #[serde(default)]
     namespace: String,
     #[serde(default)]
@@ -46,7 +46,7 @@ pub(super) struct EventsParams {
 /// Which output.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LogsParams {
+pub(crate) struct LogsParams {
     #[serde(default)]
     namespace: String,
     #[serde(default)]
@@ -68,7 +68,7 @@ pub(super) struct LogsParams {
 }
 
 /// One list of the most recent facts; with `follow` one fact per line, without end.
-pub(super) async fn events(
+pub(crate) async fn events(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(params): Params<EventsParams>,
@@ -111,7 +111,7 @@ fn lines(list: &EventList) -> Bytes {
 }
 
 /// The output of a job or an allocation as plain text; what could not be read is a line that begins with `minijob: `.
-pub(super) async fn logs(
+pub(crate) async fn logs(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,
