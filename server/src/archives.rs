@@ -1,12 +1,10 @@
 //! Files of snapshots that people keep: written whole or not at all, never over another unless that is said, read by their owner only.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use proto::ids::random_u64;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tempfile::NamedTempFile;
 
 use crate::core::archive::{self, Archive};
 use crate::raft::sync_parent;
@@ -37,8 +35,7 @@ pub fn read(path: &Path) -> Result<Archive, Unusable> {
 /// A file that is being written, beside its place. Dropping it without [`NewFile::keep`] leaves nothing behind.
 #[derive(Debug)]
 pub struct NewFile {
-    file: File,
-    temporary: PathBuf,
+    file: NamedTempFile,
     path: PathBuf,
     replace: bool,
 }
@@ -57,13 +54,10 @@ impl NewFile {
         if !replace && path.symlink_metadata().is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let temporary = path.with_file_name(format!(
-            ".{}.{:08x}{TEMPORARY}",
-            name.to_string_lossy(),
-            random_u64() as u32
-        ));
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        Ok(Self { file, temporary, path: path.to_owned(), replace })
+        let prefix = format!(".{}.", name.to_string_lossy());
+        let directory = path.parent().unwrap_or(path);
+        let file = tempfile::Builder::new().prefix(&prefix).suffix(TEMPORARY).tempfile_in(directory)?;
+        Ok(Self { file, path: path.to_owned(), replace })
     }
 
     /// Reads what was written, and checks every byte of it.
@@ -71,7 +65,7 @@ impl NewFile {
     /// # Errors
     /// [`archive::Error`].
     pub fn check(&self) -> Result<Archive, archive::Error> {
-        let file = File::open(&self.temporary).map_err(archive::Error::Io)?;
+        let file = self.file.reopen().map_err(archive::Error::Io)?;
         archive::read(BufReader::new(file))
     }
 
@@ -80,26 +74,15 @@ impl NewFile {
     /// # Errors
     /// [`io::ErrorKind::AlreadyExists`] when another has come there meanwhile; those of the file system.
     pub fn keep(self) -> io::Result<u64> {
-        self.file.sync_all()?;
-        let size = self.file.metadata()?.len();
+        self.file.as_file().sync_all()?;
+        let size = self.file.as_file().metadata()?.len();
         if self.replace {
-            std::fs::rename(&self.temporary, &self.path)?;
+            self.file.persist(&self.path)?;
         } else {
-            rename_to_free(&self.temporary, &self.path)?;
+            self.file.persist_noclobber(&self.path)?;
         }
         sync_parent(&self.path)?;
         Ok(size)
-    }
-}
-
-/// Renames unless something has that name. Where the file system cannot do both at once the name is looked at before.
-fn rename_to_free(from: &Path, to: &Path) -> io::Result<()> {
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) if to.symlink_metadata().is_err() => {
-            std::fs::rename(from, to)
-        }
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => Err(io::ErrorKind::AlreadyExists.into()),
-        result => Ok(result?),
     }
 }
 
@@ -110,13 +93,6 @@ impl Write for NewFile {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
-    }
-}
-
-impl Drop for NewFile {
-    fn drop(&mut self) {
-        // It has another name by now if it was kept.
-        std::fs::remove_file(&self.temporary).ok();
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jobspec::alertfile::{Address, Web, Webhook};
 use jobspec::notification::NotificationTemplate;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pki::proof::mac;
 use pki::tls::ExternalTls;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header, redirect};
@@ -131,7 +132,7 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
     let place = NotificationTemplate::new(url).map_err(Refused::for_good)?;
     for alert in &message.alerts {
         let facts = facts_of(file, message, alert);
-        let url = place.render(&facts, in_path).map_err(Refused::for_good)?;
+        let url = place.render(&facts, percent_encode).map_err(Refused::for_good)?;
         let body = wording.and_then(|wording| wording.render(&facts, in_json).ok());
         let alone = || proto::model::Message { alerts: vec![alert.clone()], more: 0, ..message.clone() };
         let body = body.unwrap_or_else(|| serde_json::to_string(&alone()).unwrap_or_default());
@@ -143,12 +144,10 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
     Ok(String::new())
 }
 
-/// Writes what has a meaning of its own in an address as its number.
-fn in_path(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+/// Percent-encodes a URL component: everything except the unreserved characters of RFC 3986.
+fn percent_encode(text: &str) -> String {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 /// Escapes a value as it stands between quotes in JSON, which most of these templates are.

@@ -1,6 +1,6 @@
 //! Facts and output over HTTP: whole, or as they come.
 
-mod sent; // facts as browsers are sent them
+mod sse;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -75,11 +75,11 @@ pub(crate) async fn events(
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let most = limits::EVENTS_PER_LIST;
-    let (is_sent, seen) = (sent::are_wanted(&headers), sent::last(&headers));
+    let (is_sse, seen) = (sse::is_accepted(&headers), sse::last_event_id(&headers));
     let query = EventsQuery {
         namespace: params.namespace,
         subject: params.subject,
-        follow: params.follow || is_sent,
+        follow: params.follow || is_sse,
         // A change may have several facts, of which the last were not sent.
         after: seen.map_or(Revision(params.after), |(revision, _)| Revision(revision.0.saturating_sub(1))),
         limit: params.limit.unwrap_or(most).clamp(1, most),
@@ -88,8 +88,8 @@ pub(crate) async fn events(
         last: params.since.map(|since| since.0),
     };
     let lists = ops::events(&context.cluster, &caller, query)?;
-    if is_sent {
-        return Ok(streamed(sent::TYPE, sent::stream(lists, seen)));
+    if is_sse {
+        return Ok(sse::response(lists, seen));
     }
     if params.follow {
         return Ok(streamed("application/x-ndjson", lists.map(|list| lines(&list))));
