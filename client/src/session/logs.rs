@@ -44,7 +44,7 @@ pub(super) async fn serve(manager: Handle, allocs: PathBuf, server: String, way:
 async fn send_all(manager: Handle, allocs: PathBuf, ask: OpenLogs, sender: mpsc::Sender<LogsUp>) {
     let ticket = ask.ticket;
     // Says at once which ticket this is: a task that prints nothing may keep the server waiting.
-    let hello = LogsUp { ticket, both: ask.both, ..LogsUp::default() };
+    let hello = LogsUp { ticket, ..LogsUp::default() };
     if sender.send(hello).await.is_err() {
         return;
     }

@@ -110,8 +110,8 @@ impl Hub {
         self.shared.closing.cancel();
     }
 
-    /// Asks an agent for the output of a task and returns it chunk by chunk, as soon as the agent has dialled. The first chunk says
-    /// whether both streams come, the last one may carry an error; dropping the receiver ends the reading on the agent too.
+    /// Asks an agent for the output of a task and returns it chunk by chunk, as soon as the agent has dialled. The last chunk
+    /// may carry an error; dropping the receiver ends the reading on the agent too.
     ///
     /// # Errors
     /// `unavailable` when the agent is not connected here, does not dial within 10 s, or too many readers wait.

@@ -19,7 +19,7 @@ pub struct LogsSpec {
     pub alloc: AllocId,
     /// Of which task.
     pub task: String,
-    /// Both streams as one; `stderr` counts for agents that do not know this.
+    /// Merge both streams and ignore `stderr`.
     pub both: bool,
     /// Standard error, not standard output.
     pub stderr: bool,
@@ -60,11 +60,7 @@ pub(super) async fn serve(dials: &Dials<Reader>, mut up: Streaming<v1::LogsUp>) 
         .ok_or_else(|| Status::invalid_argument("no ticket came"))?;
     let reader = dials.take(first.ticket);
     let chunks = reader.ok_or_else(|| Status::not_found("nobody waits with this ticket"))?;
-    // The first is passed on in any case: it says what the agent understood.
-    if chunks.send(v1::LogsUp { ticket: 0, ..first }).await.is_err() {
-        return Ok(());
-    }
-    let mut next = Some(v1::LogsUp::default());
+    let mut next = Some(v1::LogsUp { ticket: 0, ..first });
     while let Some(chunk) = next {
         let says_something = !chunk.data.is_empty() || !chunk.error.is_empty();
         if says_something && chunks.send(chunk).await.is_err() {

@@ -92,7 +92,7 @@ pub struct Wanted {
     pub follow: bool,
     /// How much of what was printed before.
     pub portion: Portion,
-    /// Of that only what was printed at this time of the node's clock or later; agents that do not know it send all of it.
+    /// Of that only what was printed at this time of the node's clock or later.
     pub since: Option<Timestamp>,
 }
 
@@ -103,7 +103,7 @@ pub struct Lines {
     pub stderr: bool,
     /// When, by the clock of the node; none: not known.
     pub time: Option<Timestamp>,
-    /// The bytes; agents that are older than this server cut lines anywhere.
+    /// Whole lines, except at the end of the output and in very long lines.
     pub data: Bytes,
 }
 

@@ -18,7 +18,7 @@ pub fn event(state: &State, event: &Event) -> Event {
     shown
 }
 
-/// Returns what a version changes that a fact speaks of. Older servers have said it in the fact itself.
+/// Returns what a version changes that a fact speaks of.
 fn changed(state: &State, event: &Event) -> Option<String> {
     let is_version = matches!(event.kind, EventKind::JobUpdated | EventKind::JobSubmitted);
     let record = state.jobs.get(&event.subject.job_key()?).filter(|_| is_version)?;
