@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 
+use server_core::state::backup::{self, Backup};
 use tempfile::NamedTempFile;
 
-use crate::core::archive::{self, Archive};
 use crate::raft::sync_parent;
 
 /// What the name of a file ends with that is not whole yet; it begins with a point.
@@ -19,17 +19,17 @@ pub struct Unusable {
     /// The file.
     pub path: PathBuf,
     /// What is wrong with it.
-    pub source: archive::Error,
+    pub source: backup::Error,
 }
 
 /// Reads a file and checks every byte of it.
 ///
 /// # Errors
 /// [`Unusable`].
-pub fn read(path: &Path) -> Result<Archive, Unusable> {
+pub fn read(path: &Path) -> Result<Backup, Unusable> {
     let unusable = |source| Unusable { path: path.to_owned(), source };
-    let file = File::open(path).map_err(|error| unusable(archive::Error::Io(error)))?;
-    archive::read(BufReader::new(file)).map_err(unusable)
+    let file = File::open(path).map_err(|error| unusable(backup::Error::Io(error)))?;
+    backup::read(BufReader::new(file)).map_err(unusable)
 }
 
 /// A file that is being written, beside its place. Dropping it without [`NewFile::keep`] leaves nothing behind.
@@ -63,10 +63,10 @@ impl NewFile {
     /// Reads what was written, and checks every byte of it.
     ///
     /// # Errors
-    /// [`archive::Error`].
-    pub fn check(&self) -> Result<Archive, archive::Error> {
-        let file = self.file.reopen().map_err(archive::Error::Io)?;
-        archive::read(BufReader::new(file))
+    /// [`backup::Error`].
+    pub fn check(&self) -> Result<Backup, backup::Error> {
+        let file = self.file.reopen().map_err(backup::Error::Io)?;
+        backup::read(BufReader::new(file))
     }
 
     /// Puts the file in its place, durable; returns its size in bytes.
@@ -106,9 +106,10 @@ pub fn is_unfinished(name: &str) -> bool {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use server_core::state::State;
+    use server_core::state::backup::Meta;
+
     use super::*;
-    use crate::core::archive::Meta;
-    use crate::core::state::State;
 
     fn names(dir: &Path) -> Vec<String> {
         let mut names: Vec<String> = std::fs::read_dir(dir)
@@ -121,7 +122,7 @@ mod tests {
 
     fn fill(file: &mut NewFile) {
         let state = State::default();
-        archive::write(&state, &Meta::of(&state, Default::default()), file).unwrap();
+        backup::write(&state, &Meta::of(&state, Default::default()), file).unwrap();
     }
 
     #[test]
@@ -163,7 +164,7 @@ mod tests {
         let file = NewFile::create(&dir.path().join("minijob-a.snapshot"), false).unwrap();
         let left = names(dir.path());
         assert!(is_unfinished(&left[0]) && !is_unfinished("minijob-a.snapshot"), "{left:?}");
-        assert!(matches!(file.check(), Err(archive::Error::Foreign)));
+        assert!(matches!(file.check(), Err(backup::Error::Foreign)));
         drop(file);
         assert!(names(dir.path()).is_empty());
         assert!(NewFile::create(dir.path(), true).is_err());

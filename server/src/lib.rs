@@ -8,7 +8,6 @@ pub mod api;
 pub mod archives;
 pub mod channels;
 pub mod cluster;
-pub mod core;
 pub mod enrolment;
 pub mod forming;
 pub mod identity;

@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-/// Results of named writes: 15 minutes at 1,000 writes a second; full is an answer, never an early eviction.
-pub const REQUESTS_KEPT: usize = 1_000_000;
-/// Results of named writes that are kept whatever their age: those of the seconds in which a client tries again.
-pub const REQUESTS_LEAST: usize = 4096;
-/// Events about the cluster as a whole: leaders come and go rarely.
-pub const EVENTS_OF_CLUSTER: usize = 1000;
+use server_core::state::COMMAND_BYTES_MAX;
+
 /// Batches of facts kept for followers that read slower than facts arise; who falls further behind reads the state's log.
 pub const FACT_BATCHES_KEPT: usize = 1024;
 /// Jobs of one scheduling decision: more would make the first of them wait for the last, fewer would leave the log's syncs unused.
@@ -20,8 +16,6 @@ pub const STATUS_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
 pub const STATUSES_PENDING: usize = 20_000;
 /// Batches of reports of one node that wait for their acknowledgement; an agent sends one per 20 ms at most.
 pub const BATCHES_PENDING: usize = 1000;
-/// Touched allocations of one node that are named: looking at more one by one costs as much as looking at all.
-pub const TOUCHED_MAX: usize = 256;
 /// Messages that wait for one agent; one that reads slower is disconnected and asks for the complete set when it returns.
 pub const SESSION_MESSAGES_QUEUED: usize = 128;
 /// Bytes of assignments in one message to an agent: far below what it accepts, large enough that most sets are one message.
@@ -61,16 +55,6 @@ pub const EXEC_INPUT_BYTES: usize = 64 << 10;
 pub const EXEC_START_WITHIN: Duration = Duration::from_secs(5);
 /// Chunks of output between an agent's connection and its reader: enough to keep both busy; a slow reader slows the agent down.
 pub const LOG_CHUNKS_QUEUED: usize = 16;
-/// Dynamic host ports begin here: above what programs choose for themselves, below the kernel's ephemeral range.
-pub const DYNAMIC_PORT_FIRST: u16 = 20_000;
-/// The last dynamic host port.
-pub const DYNAMIC_PORT_LAST: u16 = 32_000;
-/// Bytes of one record of a snapshot: the largest holds the versions of one job, ten of at most 192 KiB, and those in use.
-pub const SNAPSHOT_RECORD_BYTES: usize = 64 << 20;
-
-/// The largest command that can be proposed. A follower must receive an entry within one heartbeat interval even on
-/// a 20 Mbit/s link, or it is resent for ever: 256 KiB take 105 ms there.
-pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 
 /// The most bytes of commands in one log entry; the same bound as one command, for the same reason.
 pub const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX;
@@ -205,12 +189,6 @@ pub const JOIN_WITHIN: Duration = Duration::from_secs(25);
 /// Entries that a server which learns may be behind when it is let vote: what a busy cluster writes within a second.
 pub const LEARNED_WITHIN: u64 = 1000;
 
-/// How long the brake may hold everything: hardly at all, to a night and a day.
-pub const BRAKE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
-
-/// Nodes named one by one in a sentence: what a person reads; the rest is a number.
-pub const NODES_NAMED: usize = 10;
-
 /// How long answers of a server that led may still be on their way when another leads: a round trip around the world.
 pub const LAST_ANSWERS_WITHIN: Duration = Duration::from_millis(200);
 
@@ -219,9 +197,6 @@ pub const LEADER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The oldest wire version between servers that is understood, and the oldest that understands ours.
 pub const PEER_WIRE_OLDEST: u32 = 1;
-
-/// Bytes per checksummed block of a snapshot file.
-pub const SNAPSHOT_BLOCK_BYTES: usize = 256 << 10;
 
 /// Snapshots kept on disk: the newest, and the one before it in case the newest turns out to be damaged.
 pub const SNAPSHOTS_KEPT: usize = 2;
@@ -242,12 +217,6 @@ pub const ENROL_MESSAGE_BYTES: usize = 64 << 10;
 pub const ENROL_AGAIN: Duration = Duration::from_secs(1);
 /// How often at most a server looks whether the state says something new about members: one that is thrown out is gone within that.
 pub const ENROL_LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long a server is gone before the others remove it, unless people say otherwise: longer than a weekend, after which it shall come back as the one that it
-/// was. It costs little to keep it: only where three voters are left without it, all of them there, is it removed at all.
-pub const DEAD_SERVER_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
-/// The shortest and the longest that people may say: a restart of a machine is no death, and a year is never.
-pub const DEAD_SERVER_TIMEOUTS: (Duration, Duration) =
-    (Duration::from_secs(60), Duration::from_secs(365 * 24 * 3600));
 /// How often a leader that can more than the state says looks whether all servers can.
 pub const LEVEL_EVERY: Duration = Duration::from_secs(5);
 /// The same before the first reign of a cluster: what people submit then may wait for it.
@@ -258,12 +227,8 @@ pub const LEVEL_WAIT: Duration = Duration::from_secs(3);
 pub const SEAL_EVERY: Duration = Duration::from_secs(1);
 /// How often a leader looks which servers answer: a small part of the shortest time after which one is removed.
 pub const CLEAN_EVERY: Duration = Duration::from_secs(10);
-/// Voters that remain at least when a server is removed by itself: of three one more may be lost.
-pub const VOTERS_LEAST: usize = 3;
 /// How often a server whose address has changed says so, until the leader has taken it.
 pub const MOVE_EVERY: Duration = Duration::from_secs(2);
-/// Members that are shut out at once: who must shut out more has lost the key, and changes it. All are in one record of a snapshot.
-pub const DENIED_MAX: usize = 1_000;
 /// For how much longer than a certificate holds a member that was thrown out is remembered: a server that had not heard of it may have renewed one
 /// more, and its clock may be ahead.
 pub const DENIED_MARGIN: Duration = Duration::from_secs(24 * 3600);
@@ -309,20 +274,10 @@ pub const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 pub const HTTP2_HEAD_BYTES: u32 = 16 << 10;
 /// Requests beside each other on one HTTP/2 connection: a CLI needs one or two, an agent a few.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
-/// Allocations that a node has at once: when it registers it names all of them in one command of at most 256 KiB, and one with
-/// three tasks takes 190 bytes there.
-pub const ALLOCS_PER_NODE: usize = 1000;
-/// Bytes of free disk below which clients may not write: room for the servers' own commands and for one more snapshot of a large
-/// state, until somebody makes some.
-pub const FREE_DISK_BYTES: u64 = 512 << 20;
-/// Bytes of free disk that a server has at least to lead in the place of one that takes no writes: what a busy log takes in minutes is left until it does not either.
-pub const ROOM_TO_LEAD_BYTES: u64 = FREE_DISK_BYTES + (64 << 20);
 /// How often a leader looks whether it has room: as long writes are refused that another one could take.
 pub const ROOM_EVERY: Duration = Duration::from_secs(1);
 /// Bytes of free disk that a snapshot wants beside twice the size of the last one: the first one has no last.
 pub const SNAPSHOT_ROOM_BYTES: u64 = 64 << 20;
-/// Keys that the history names for one version: a person sees what kind of change it was.
-pub const CHANGES_IN_HISTORY: usize = 20;
 /// Keys that a plan names: each carries both values, and a document must pass in one message of 8 MiB.
 pub const CHANGES_IN_PLAN: usize = 200;
 /// Characters of one value in a plan: a script of a hundred lines says nothing there.
@@ -333,31 +288,12 @@ pub const EVENTS_OF_NODE: usize = 20;
 pub const STORY_PAST: usize = 20;
 /// Allocations that the story of a job speaks of, those that are not well first.
 pub const STORY_ALLOCS: usize = 10;
-/// Between two heartbeats of an agent: more often, and a thousand nodes send more than ten thousand a second; more seldom, and a
-/// change of this very setting takes minutes to reach them.
-pub const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
-/// How long a lease lasts: shorter, and a pause of a busy machine is the loss of a node; longer, and nobody would call it failover.
-pub const NODE_TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
-/// Heartbeats that fit into a lease: two may be lost on their way, or come late, before a node is.
-pub const HEARTBEATS_PER_TIMEOUT: u32 = 3;
-/// Events kept per job and per node: as many as one list shows.
-pub const EVENTS_PER_SUBJECT_MAX: u64 = EVENTS_PER_LIST as u64;
-/// Ended allocations kept per job: as many as the document of a job shows.
-pub const ENDED_ALLOCS_MAX: u64 = ALLOCS_SHOWN as u64;
-/// How long ended allocations are kept: long enough for a person to look at what failed, and no archive.
-pub const ENDED_ALLOCS_FOR: (Duration, Duration) =
-    (Duration::from_secs(60), Duration::from_secs(30 * 24 * 3600));
-/// Versions kept per job: a hundred of at most 192 KiB stay far below what one record of a snapshot holds.
-pub const VERSIONS_MAX: u64 = 100;
 /// How long a drain may take that names no deadline: a service has moved long before, a batch job has had a chance to end.
 pub const DRAIN_DEADLINE: Duration = Duration::from_secs(3600);
 /// The longest deadline of a drain: what may take longer has none.
 pub const DRAIN_DEADLINE_MOST: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Bytes of what a person says about a drain: it is kept with the node and in an event.
 pub const DRAIN_MESSAGE_BYTES: usize = 1024;
-
-/// Bytes of a snapshot that is restored: its parts wait in the memory of every server and in its log. A million allocations take less.
-pub const RESTORE_BYTES_MAX: u64 = 1 << 30;
 
 /// Bytes of it in one command, with room for the command around it.
 pub const RESTORE_PART_BYTES: usize = COMMAND_BYTES_MAX - (16 << 10);
@@ -368,50 +304,14 @@ pub const RESTORE_PART_WITHIN: Duration = Duration::from_secs(60);
 /// Parts of a snapshot that wait for who saves it: one on its way, one ready.
 pub const SAVE_PARTS_QUEUED: usize = 2;
 
-/// Lives of a cluster that its agents may come from: more restores than anybody makes while an agent is away.
-pub const ANCESTORS_KEPT: usize = 64;
-
-/// How long a node has to come back after a restore: its agent may have to be told where the new servers are.
-pub const RESTORED_NODES_WITHIN: Duration = Duration::from_secs(60);
-
 /// How long the answer to a restore waits for the reign that begins after it.
 pub const RESTORED_REIGN_WITHIN: Duration = Duration::from_secs(5);
 
 /// The pause after a scheduled snapshot that failed: a full disk or a share that is away is mended by a person.
 pub const SCHEDULED_SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 
-/// What a node may tell of that it runs beside the servers' work: more than that nobody reads.
-pub const NEIGHBOURS_PER_NODE: usize = 200;
-
-/// For how long it is kept how a job was.
-pub const HEALTH_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
-
-/// Times of a job's health that are kept: they are a few kilobytes.
-pub const HEALTH_INTERVALS: usize = 200;
-
-/// The cause that is kept of one, in characters.
-pub const HEALTH_WHY_CHARS: usize = 200;
-
 /// Jobs that the leader judges before others have their turn, and whose news are one write.
 pub const JOBS_JUDGED_AT_ONCE: usize = 200;
 
-/// Alerts that are over and can still be looked at.
-pub const ALERTS_ENDED: usize = 200;
-
-/// Messages that a channel has not taken yet: a day of reminders; those beyond are counted.
-pub const MESSAGES_PER_CHANNEL: usize = 100;
-
-/// Messages after which a channel is given a pause, and what goes wrong meanwhile is one message; after half as many for what is not critical.
-pub const MESSAGES_COUNTED: usize = 10;
-
-/// Of so many subjects people want to hear nothing for a time.
-pub const MUTES: usize = 1_000;
-
 /// Bytes of the file that says who is told what.
 pub const ALERTS_FILE_BYTES: usize = 64 << 10;
-
-/// Alerts in one decision of the leader: what fails together is told together, and a storm is over soon.
-pub const ALERTS_PER_DECISION: usize = 150;
-
-/// Bytes of them: each is in a decision once, and once more in its messages, and all of that must fit into one command.
-pub const ALERT_BYTES_PER_DECISION: usize = COMMAND_BYTES_MAX / 3;

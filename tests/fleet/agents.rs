@@ -4,7 +4,7 @@ use proto::ids::{AllocId, NodeId};
 use proto::model::{
     AllocState, AllocStatus, Desired, Eligibility, EndReason, Liveness, TaskEnd, TaskPhase, TaskStatus,
 };
-use server::core::state::{Alloc, Kind, LivenessChange};
+use server_core::state::{Alloc, Kind, LivenessChange};
 
 use crate::fleet::{DAY, Due, Fleet, HOUR, INCARNATION, MINUTE};
 

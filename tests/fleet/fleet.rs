@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::ids::{AllocId, Incarnation, NodeId, ServerId};
 use proto::model::{NodeIdentity, Resources};
 use proto::time::Timestamp;
-use server::core::rules::{Collect, Health, Rule};
-use server::core::state::{Applied, Changes, Command, Kind, State};
+use server_core::controllers::{AllocHealthController, Controller, GcController};
+use server_core::state::{Applied, Changes, Command, Kind, State};
 use support::rng::Rng;
 
 use crate::leader::Leader;
@@ -150,11 +150,11 @@ impl Fleet {
             }
             // Long enough for room that was gained to be looked at, and for what runs to be healthy.
             self.now += 1_100;
-            for kind in Health.decide(&self.state, Timestamp(self.now)).proposals {
+            for kind in AllocHealthController.decide(&self.state, Timestamp(self.now)).proposals {
                 self.apply(kind);
             }
         }
-        for kind in Collect.decide(&self.state, Timestamp(self.now)).proposals {
+        for kind in GcController.decide(&self.state, Timestamp(self.now)).proposals {
             self.apply(kind);
         }
         self.decide();

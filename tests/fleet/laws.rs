@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jobspec::expr::{Expr, Facts};
 use proto::ids::NodeId;
 use proto::model::{Group, Port};
-use server::core::state::{JobRecord, NodeRecord};
+use server_core::state::{JobRecord, NodeRecord};
 
 use crate::fleet::Fleet;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
 use proto::model::{Affinity, Group, Job, JobType, Placement, Port, Resources, Spread, Task};
-use server::core::state::Kind;
+use server_core::state::Kind;
 use support::rng::Rng;
 
 use crate::fleet::{Due, Fleet, HOUR};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use server::core::state::State;
+use server_core::state::State;
 
 use crate::fleet::{DAY, Size};
 

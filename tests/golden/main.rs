@@ -15,10 +15,10 @@ use proto::model::{
     Reschedule, Resources, Restart, Task, TaskEnd, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
-use server::core::archive::{self, Meta};
-use server::core::rules::{Health, Rule};
-use server::core::scheduler::schedule;
-use server::core::state::{
+use server_core::controllers::{AllocHealthController, Controller};
+use server_core::scheduler::schedule;
+use server_core::state::backup::{self, Meta};
+use server_core::state::{
     Authority, Command, Denied, DrainStep, Gc, Kind, LivenessChange, OperatorToken, Plan, Setting,
     SettingChange, SettingValue, Settings, State, decode_command, encode_command, read_snapshot,
     write_snapshot,
@@ -155,7 +155,7 @@ fn history() -> History {
     story.report("web", 1, AllocState::Running, TaskPhase::Running, None);
     story.report("sum", 1, AllocState::Complete, TaskPhase::Ended, Some(EndReason::Exit(0)));
     story.now += 2000;
-    for kind in Health.decide(&story.state, Timestamp(story.now)).proposals {
+    for kind in AllocHealthController.decide(&story.state, Timestamp(story.now)).proposals {
         story.own(kind);
     }
     if let Some(group) = web.groups.get_mut("web") {
@@ -254,7 +254,7 @@ fn brakes(story: &mut History) {
 /// The state is saved, goes on, and is restored; of a second restore only the first part comes.
 fn restores(story: &mut History) {
     let meta = Meta::of(&story.state, Timestamp(story.now));
-    let file = archive::write(&story.state, &meta, Vec::new()).expect("memory takes everything");
+    let file = backup::write(&story.state, &meta, Vec::new()).expect("memory takes everything");
     story.say(22, Kind::StopJob { key: JobKey::new("default", "web"), purge: false });
     let bytes = file.len() as u64;
     let (first, second) = file.split_at(file.len() / 2);

@@ -26,7 +26,7 @@ const IMPURE: &[(&str, &str)] = &[
 #[test]
 fn core_is_pure() {
     let mut faults = Vec::new();
-    for house in ["server/src/core", "client/core/src"] {
+    for house in ["server/core/src", "client/core/src"] {
         let sources = files(house, ".rs");
         assert!(!sources.is_empty(), "{house} is there");
         for file in sources {

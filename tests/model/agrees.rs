@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use proto::ids::{JobKey, NodeId};
 use proto::model::StopReason;
-use server::core::scheduler::{Decision, Memory};
+use server_core::scheduler::{Decision, Memory};
 
 use crate::history::{History, cases, crowded_histories, histories, large_histories};
 use crate::reference::{Keepers, Verdict, decide, keep_room};

@@ -7,8 +7,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proto::model::{AllocState, EndReason, JobType, Liveness};
-use server::core::scheduler::Decision;
-use server::core::state::{DrainStep, Kind};
+use server_core::scheduler::Decision;
+use server_core::state::{DrainStep, Kind};
 
 use crate::plots::{JOBS, JobPlot, NodePlot, jobs, key, node_id, nodes};
 use crate::world::World;

@@ -6,8 +6,8 @@ use jobspec::expr::{Facts, Path};
 use proptest::prelude::*;
 use proto::ids::NodeId;
 use proto::model::{Desired, Spread};
-use server::core::scheduler::schedule;
-use server::core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
+use server_core::scheduler::schedule;
+use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
 
 use crate::history::{any_histories, cases, histories};
 use crate::plots::{NodePlot, jobs, key, nodes};

@@ -24,8 +24,8 @@ use std::path::PathBuf;
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EndReason, NodeIdentity, Resources, StopReason};
 use proto::units::{parse_duration, parse_size};
-use server::core::scheduler::Decision;
-use server::core::state::{Edge, Kind, stop_word};
+use server_core::scheduler::Decision;
+use server_core::state::{DecidingScore, Kind, stop_word};
 
 use crate::world::World;
 
@@ -91,7 +91,7 @@ fn play(text: &str, file: &str) -> String {
 
 /// What has not ended, and where it is.
 fn list(world: &World) -> Vec<String> {
-    let one = |alloc: &server::core::state::Alloc| {
+    let one = |alloc: &server_core::state::Alloc| {
         let node = &world.state.nodes.get(&alloc.node).unwrap().identity.name;
         let ends = if let Desired::Stop(reason) = alloc.desired { stop_word(reason) } else { "" };
         let is_lost = if alloc.lost { ", lost" } else { "" };
@@ -208,13 +208,13 @@ fn tell(world: &World, decision: &Decision, after: &World) -> Vec<String> {
     lines.iter().map(named).collect()
 }
 
-const fn edge_word(edge: Edge) -> &'static str {
+const fn edge_word(edge: DecidingScore) -> &'static str {
     match edge {
-        Edge::Liking => "what the job likes",
-        Edge::Spread => "its spread",
-        Edge::Domain => "its failure domain",
-        Edge::Copies => "how many of the group it has",
-        Edge::Fit => "how well it is filled",
-        Edge::Id => "its lower id",
+        DecidingScore::Affinity => "what the job likes",
+        DecidingScore::Spread => "its spread",
+        DecidingScore::Domain => "its failure domain",
+        DecidingScore::AntiAffinity => "how many of the group it has",
+        DecidingScore::BinPack => "how well it is filled",
+        DecidingScore::Id => "its lower id",
     }
 }

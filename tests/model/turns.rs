@@ -7,8 +7,8 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::ids::{JobKey, NodeId};
 use proto::model::{Desired, StopReason};
-use server::core::scheduler::{Decision, Memory};
-use server::core::state::{Alloc, State};
+use server_core::scheduler::{Decision, Memory};
+use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
 use crate::reference::{self, Keepers};

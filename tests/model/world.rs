@@ -9,9 +9,9 @@ use proto::model::{
     TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
-use server::core::rules::{Draining, Health, Rule};
-use server::core::scheduler::{Decision, Memory, schedule_with};
-use server::core::state::{
+use server_core::controllers::{AllocHealthController, Controller, DrainController};
+use server_core::scheduler::{Decision, Memory, schedule_with};
+use server_core::state::{
     Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, STATE_VERSION, Settings, State,
 };
 
@@ -204,7 +204,7 @@ impl World {
     /// Time passes: what has run long enough is believed healthy, and drains do what is due.
     pub fn pass(&mut self, ms: u64) {
         self.state.now = Timestamp(self.state.now.0 + ms);
-        for rule in [&Health as &dyn Rule, &Draining] {
+        for rule in [&AllocHealthController as &dyn Controller, &DrainController] {
             for kind in rule.decide(&self.state, self.state.now).proposals {
                 self.apply(kind);
             }

@@ -8,12 +8,12 @@ use proto::model::{
     Backoff, Condition, Dependency, Eligibility, Group, Interval, Job, JobType, Lifecycle, Migrate,
     OnExhausted, Port, Reschedule, Resources, Restart, RestartOn, Task,
 };
-use server::core::state::{Alloc, Command, DrainStep, Kind, Outcome, Settings};
+use server_core::state::{Alloc, Command, DrainStep, Kind, Outcome, Settings};
+use support::rng::Rng;
 
 use crate::event::Event;
 use crate::log::Asker;
 use crate::sim::{Sim, TROUBLE, say};
-use support::rng::Rng;
 
 /// What all people want.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
 use proto::model::Resources;
-use server::core::state::Kind;
+use server_core::state::Kind;
 
 use crate::laws::{Step, must};
 use crate::machine::Machine;

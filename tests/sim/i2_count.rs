@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{JobKey, NodeId};
-use server::core::state::{JobRecord, Kind, State};
+use server_core::state::{JobRecord, Kind, State};
 
 use crate::laws::{Step, must};
 use crate::sim::Broken;

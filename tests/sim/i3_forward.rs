@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::model::Desired;
-use server::core::state::{Alloc, DrainStep, Kind};
+use server_core::state::{Alloc, DrainStep, Kind};
 
 use crate::laws::{Step, must};
 use crate::sim::Broken;

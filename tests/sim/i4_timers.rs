@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use proto::ids::AllocId;
 use proto::model::{AllocState, Desired, Liveness};
-use server::core::scheduler::{self, Wanted, is_held};
-use server::core::state::{Alloc, JobRecord, NodeRecord, Slot, State};
+use server_core::scheduler::{self, Wanted, is_held};
+use server_core::state::{Alloc, JobRecord, NodeRecord, Slot, State};
 
 use crate::sim::Sim;
 

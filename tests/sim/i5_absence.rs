@@ -4,7 +4,7 @@
 use client_core::assignments::Position;
 use proto::ids::AllocId;
 use proto::model::Desired;
-use server::core::state::State;
+use server_core::state::State;
 
 use crate::laws::must;
 use crate::sim::Broken;

@@ -1,6 +1,6 @@
 //! I6: the same log gives the same state, byte for byte, also through snapshots; and the same seed gives the same story.
 
-use server::core::state::read_snapshot;
+use server_core::state::read_snapshot;
 
 use crate::log::bytes_of;
 use crate::planted::Bug;

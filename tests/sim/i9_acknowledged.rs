@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::ids::{JobKey, RequestId};
-use server::core::state::{Kind, Outcome};
+use server_core::state::{Kind, Outcome};
 
 use crate::laws::{Step, must};
 use crate::sim::{Broken, Sim};

@@ -1,6 +1,6 @@
 //! The promises, one per file, looked at after every command and at the end.
 
-use server::core::state::{Applied, Command, State};
+use server_core::state::{Applied, Command, State};
 
 use crate::i1_capacity::Capacity;
 use crate::i2_count::Count;

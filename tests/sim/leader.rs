@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{Incarnation, JobKey, NodeId, Reign, RequestId, ServerId};
-use server::core::rules::brake::mass_loss;
-use server::core::rules::fence::Fences;
-use server::core::rules::liveness::Leases;
-use server::core::rules::{Braking, Collect, Draining, Health, Rule, Step};
-use server::core::scheduler::{Memory, schedule_with};
-use server::core::state::{Changes, Kind, Outcome, Plan, STATE_VERSION, Settings, State};
-use server::leader::desk::Desk;
+use server_core::controllers::liveness::Leases;
+use server_core::controllers::mass_loss::mass_loss;
+use server_core::controllers::{
+    AllocHealthController, Controller, DrainController, GcController, MassLossController, Step,
+};
+use server_core::fence::Fences;
+use server_core::scheduler::{Memory, SchedulingQueue, schedule_with};
+use server_core::state::{Changes, Kind, Outcome, Plan, STATE_VERSION, Settings, State};
 
 use crate::clients::some_settings;
 use crate::event::{Event, Lead};
@@ -18,7 +19,8 @@ use crate::sessions::Session;
 use crate::sim::{Sim, say};
 
 /// The rules that a leader drives, beside leases and the scheduler.
-const RULES: [&dyn Rule; 4] = [&Health, &Collect, &Draining, &Braking];
+const RULES: [&dyn Controller; 4] =
+    [&AllocHealthController, &GcController, &DrainController, &MassLossController];
 const OWN: RequestId = RequestId(0);
 const JOBS_PER_DECISION: usize = 4;
 
@@ -34,7 +36,7 @@ pub struct Leader {
     /// What it has acknowledged for fences.
     pub fences: Fences,
     losing: bool,
-    pub desk: Desk,
+    pub queue: SchedulingQueue,
     pub memory: Memory,
     pub dirty: BTreeSet<JobKey>,
     gained: BTreeSet<NodeId>,
@@ -64,7 +66,7 @@ impl Leader {
             leases: None,
             fences: Fences::default(),
             losing: false,
-            desk: Desk::default(),
+            queue: SchedulingQueue::default(),
             memory: Memory::default(),
             dirty: BTreeSet::new(),
             gained: BTreeSet::new(),
@@ -253,16 +255,16 @@ impl Sim {
             let (Some(reign), None) = (leader.reign, &leader.plan) else { return };
             leader.memory.fences = bug.fences(Fences { now: Some(boot), ..leader.fences.clone() });
             let (dirty, gained) = (std::mem::take(&mut leader.dirty), std::mem::take(&mut leader.gained));
-            leader.desk.take_in(&leader.view, dirty, gained, now);
-            leader.desk.ring(&leader.view, now, &mut leader.memory);
-            let jobs = leader.desk.take(JOBS_PER_DECISION);
+            leader.queue.enqueue_changed(&leader.view, dirty, gained, now);
+            leader.queue.enqueue_due(&leader.view, now, &mut leader.memory);
+            let jobs = leader.queue.take(JOBS_PER_DECISION);
             if jobs.is_empty() {
                 return;
             }
             let decision = schedule_with(&leader.view, &jobs, now, &mut leader.memory);
-            leader.desk.settle(&jobs, &decision);
+            leader.queue.settle(&jobs, &decision);
             if decision.plan.is_empty() {
-                leader.desk.note_refusals(&jobs, &BTreeSet::new());
+                leader.queue.note_refusals(&jobs, &BTreeSet::new());
                 continue;
             }
             leader.seq += 1;
@@ -281,7 +283,7 @@ impl Sim {
         match outcome {
             Outcome::Planned { refused } => {
                 let refused = refused.into_iter().map(|run| run.job).collect();
-                leader.desk.note_refusals(&jobs, &refused);
+                leader.queue.note_refusals(&jobs, &refused);
             }
             _ => leader.dirty.extend(jobs),
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use proto::ids::RequestId;
-use server::core::state::{Command, Kind, Outcome, State, decode_command, encode_command, write_snapshot};
+use server_core::state::{Command, Kind, Outcome, State, decode_command, encode_command, write_snapshot};
 
 use crate::event::{Event, Lead};
 use crate::leader::Leader;

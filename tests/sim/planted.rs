@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use client_core::assignments::{Action, Decision, Held, Position};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, RequestId};
-use server::core::rules::fence::Fences;
-use server::core::state::{Applied, Command, Kind, State};
+use server_core::fence::Fences;
+use server_core::state::{Applied, Command, Kind, State};
 
 /// A mistake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

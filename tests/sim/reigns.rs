@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use client_core::assignments::Position;
-use server::core::state::Kind;
+use server_core::state::Kind;
 
 use crate::laws::{Step, must};
 use crate::leader::server_id;

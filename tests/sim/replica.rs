@@ -1,7 +1,7 @@
 //! A server's copy of the state: it applies what is committed at its own pace, and after a restart begins again from its snapshot
 //! and its log.
 
-use server::core::state::{State, decode_command, read_snapshot};
+use server_core::state::{State, decode_command, read_snapshot};
 
 use crate::event::Event;
 use crate::log::bytes_of;

@@ -8,7 +8,7 @@ use proto::time::BootTime;
 use proto::wire::{status, v1, v1::server_message};
 use server::agents::session::message;
 use server::agents::wanted::Wanted;
-use server::core::state::{Kind, Outcome, Touched, Touches};
+use server_core::state::{Kind, Outcome, Touched, Touches};
 
 use crate::event::Lead;
 use crate::log::Asker;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use proto::time::{BootTime, Timestamp};
-use server::core::state::State;
+use server_core::state::State;
+use support::rng::Rng;
 
 use crate::clients::Clients;
 use crate::event::{Event, Lead, Queue};
@@ -14,7 +15,6 @@ use crate::network::Conn;
 use crate::planted::Bug;
 use crate::servers::Server;
 use crate::trace::Trace;
-use support::rng::Rng;
 
 /// The time of day at the beginning.
 const DAY: u64 = 1_700_000_000_000;

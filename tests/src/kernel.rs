@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use proto::ids::{AllocId, Incarnation, JobKey, NodeId, ServerId};
 use proto::model::{AllocState, AllocStatus, Group, Job, JobType, NodeIdentity, Resources, Task};
-use server::core::scheduler::{Memory, schedule_with};
-use server::core::state::{Command, Gc, Kind, Outcome, Plan, State};
+use server_core::scheduler::{Memory, schedule_with};
+use server_core::state::{Command, Gc, Kind, Outcome, Plan, State};
 
 /// A state and what deciding on it has taken.
 #[derive(Debug, Default)]

@@ -7,16 +7,16 @@ use std::time::Duration;
 use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
-use server::core::archive::schedule::Schedule;
+use server_core::state::backup::schedule::Schedule;
 
 use super::entry::{self, Entry};
 use super::origin::{Given, Setting};
 use super::table::{Key, Table, acted, later, later_unless};
 use super::values::{self, Span};
-use crate::address::Address;
+use crate::address::{self, Address};
+use crate::args;
 use crate::daemon::server::{Backend, Scheduled};
 use crate::daemon::{self, logging};
-use crate::{address, args};
 
 const KEYS: &[Key] = &[
     acted("name"),

@@ -2,8 +2,8 @@
 
 use proto::ids::{Incarnation, Revision};
 use proto::time::Timestamp;
-use server::core::archive::{self, Meta};
-use server::core::state::State;
+use server_core::state::State;
+use server_core::state::backup::{self, Meta};
 
 use crate::world::World;
 
@@ -13,7 +13,7 @@ const FILE: &str = "a.snapshot";
 fn world() -> (World, Vec<u8>) {
     let world = World::new();
     let state = State { incarnation: Some(Incarnation(5)), revision: Revision(7), ..State::default() };
-    let bytes = archive::write(&state, &Meta::of(&state, Timestamp(1_700_000_000_125)), Vec::new());
+    let bytes = backup::write(&state, &Meta::of(&state, Timestamp(1_700_000_000_125)), Vec::new());
     let bytes = bytes.expect("memory takes everything");
     std::fs::write(world.path(FILE), &bytes).expect("written");
     (world, bytes)

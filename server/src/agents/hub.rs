@@ -9,6 +9,7 @@ use proto::ids::{Generation, NodeId};
 use proto::model::Liveness;
 use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::{self, agent_server::AgentServer, answer, server_message};
+use server_core::state::NodeRecord;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +24,6 @@ use super::news::News;
 use super::service::Service;
 use super::told::{Neighbours, Turns};
 use crate::cluster::Cluster;
-use crate::core::state::NodeRecord;
 use crate::limits::{DIAL_WITHIN, EXEC_QUEUED, LOG_CHUNKS_QUEUED, SESSION_WITHIN};
 
 /// What waits for one agent.

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use proto::ids::{Generation, NodeId};
 use proto::time::{BootTime, Timestamp, boottime};
-
-use crate::core::rules::brake::mass_loss;
-use crate::core::rules::fence::Fences;
-use crate::core::rules::liveness::Leases;
-use crate::core::state::{Kind, State};
+use server_core::controllers::liveness::Leases;
+use server_core::controllers::mass_loss::mass_loss;
+use server_core::fence::Fences;
+use server_core::state::{Kind, State};
 
 /// How long the loop waits where there is nothing to look at: it is about to be dropped.
 const BETWEEN_REIGNS: Duration = Duration::from_millis(100);

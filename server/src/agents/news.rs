@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use server_core::state::{State, Touched};
 use tokio::sync::Notify;
-
-use crate::core::state::{State, Touched};
 
 /// News of one node. Whoever reads late reads once: what was touched meanwhile, by the newest snapshot.
 #[derive(Default)]

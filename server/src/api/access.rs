@@ -11,13 +11,13 @@ use pki::tls::Peer;
 use pki::{Member, Role};
 use proto::error::{Error, Kind};
 use proto::token;
+use server_core::state::OperatorToken;
 use subtle::ConstantTimeEq;
 
 use super::http::Failure;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::{Context, forward};
-use crate::core::state::OperatorToken;
 use crate::enrolment::Enrolment;
 use crate::ops::{Caller, Capabilities, Capability};
 

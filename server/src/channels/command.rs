@@ -3,12 +3,12 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use server_core::alerts::render::{facts_of, headline, title};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::{Delivery, Refused};
-use crate::core::messages::{facts_of, headline, title};
 
 /// How long a program may take: those behind it wait.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,9 +7,9 @@ use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
+use server_core::alerts::render;
 
 use super::{Delivery, Refused, secret};
-use crate::core::messages;
 
 /// How long a mail server may take for each of its answers: some look a client up first.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,7 +62,7 @@ fn written(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), 
         text.parse::<Mailbox>()
             .map_err(|error| Refused::for_good(format!("`{text}` is no address of mail: {error}")))
     };
-    let subject: String = messages::title(message).split_whitespace().collect::<Vec<_>>().join(" ");
+    let subject: String = render::title(message).split_whitespace().collect::<Vec<_>>().join(" ");
     let subject: String = subject.chars().take(SUBJECT_CHARS).collect();
     let mut mail = Message::builder()
         .from(mailbox(&email.from)?)
@@ -75,7 +75,7 @@ fn written(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), 
     if !delivery.reference.is_empty() {
         mail = mail.in_reply_to(delivery.reference.to_owned()).references(delivery.reference.to_owned());
     }
-    let text = messages::plain(delivery.file, "email", message);
+    let text = render::plain(delivery.file, "email", message);
     let mail = mail.body(text).map_err(|error| Refused::for_good(said(&error)))?;
     Ok((id, mail))
 }

@@ -1,4 +1,4 @@
-//! Hands messages over to who takes them to people. What is said is decided in [`crate::core::messages`]; here it is sent, once, and the answer understood.
+//! Hands messages over to who takes them to people. What is said is decided in [`server_core::alerts::render`]; here it is sent, once, and the answer understood.
 
 /// Programs on this server.
 mod command;

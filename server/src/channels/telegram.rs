@@ -6,10 +6,10 @@ use jobspec::alertfile::Telegram;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use server_core::alerts::render;
 
 use super::web::{client, said};
 use super::{Delivery, Refused, secret};
-use crate::core::messages;
 
 /// How long its servers may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -195,7 +195,7 @@ struct Sent {
 pub(super) async fn deliver(telegram: &Telegram, delivery: Delivery<'_>) -> Result<String, Refused> {
     let Delivery { file, secrets, message, reference, done, .. } = delivery;
     let bot = Bot::new(&telegram.api_url, secret(secrets, &telegram.token.name)?, telegram.proxy.as_deref())?;
-    let text = messages::telegram(file, message);
+    let text = render::telegram(file, message);
     let mut refused = None;
     for chat in &telegram.chats {
         if done.iter().any(|taken| taken.split(' ').next() == Some(chat)) {
@@ -209,7 +209,7 @@ pub(super) async fn deliver(telegram: &Telegram, delivery: Delivery<'_>) -> Resu
         if let Some(thread) = telegram.thread {
             body["message_thread_id"] = json!(thread);
         }
-        if let Some(buttons) = messages::buttons(message).filter(|_| !telegram.users.is_empty()) {
+        if let Some(buttons) = render::buttons(message).filter(|_| !telegram.users.is_empty()) {
             body["reply_markup"] = buttons;
         }
         let before =

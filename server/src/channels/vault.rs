@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::proof::{Secret, mac};
 use pki::seal;
+use server_core::state::State;
 
-use crate::core::state::State;
 use crate::enrolment::Enrolment;
 
 /// What secrets of channels are sealed for.

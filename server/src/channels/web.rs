@@ -8,9 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pki::proof::mac;
 use pki::tls::ExternalTls;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header, redirect};
+use server_core::alerts::render::{self, facts_of};
 
 use super::{Delivery, Refused, Secrets, secret};
-use crate::core::messages::{self, facts_of};
 
 /// How long a connection may take.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
@@ -86,14 +86,14 @@ fn client_of(web: &Web, secrets: &Secrets) -> Result<Client, Refused> {
 
 pub(super) async fn alertmanager(web: &Web, delivery: Delivery<'_>) -> Result<String, Refused> {
     let url = format!("{}/api/v2/alerts", address(&web.url, delivery.secrets)?.trim_end_matches('/'));
-    let body = messages::alertmanager(delivery.message).to_string();
+    let body = render::alertmanager(delivery.message).to_string();
     let request =
         client_of(web, delivery.secrets)?.post(url).header(header::CONTENT_TYPE, "application/json");
     send(request.body(body), web.url.secret().is_none()).await.map(|()| String::new())
 }
 
 pub(super) async fn slack(web: &Web, delivery: Delivery<'_>) -> Result<String, Refused> {
-    let body = messages::slack(delivery.file, delivery.message).to_string();
+    let body = render::slack(delivery.file, delivery.message).to_string();
     let request = client_of(web, delivery.secrets)?.post(address(&web.url, delivery.secrets)?);
     let request = request.header(header::CONTENT_TYPE, "application/json");
     send(request.body(body), web.url.secret().is_none()).await.map(|()| String::new())

@@ -5,9 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::error::{Error, Kind};
+use server_core::membership::leadership_transfer::{FREE_DISK_BYTES, takes_writes};
 
-use crate::core::succession::takes_writes;
-use crate::limits::FREE_DISK_BYTES;
 use crate::raft::free_bytes;
 
 /// How long the file system's last answer does for writes: asking it for each of thousands a second takes longer than writing some

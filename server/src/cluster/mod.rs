@@ -17,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 
 pub use clock::Clock;
 
-use crate::core::state::{Command, Kind, Outcome, State, encode_command};
+use server_core::state::{Command, Kind, Outcome, State, encode_command};
+
 use crate::identity::Member;
 use crate::machine::{Facts, StateMachine, View};
 use crate::raft::{self, Leadership, ProposeError};

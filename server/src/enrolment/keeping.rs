@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use pki::renew::{self, Renewal};
 use proto::time::now;
+use server_core::membership::enrollment::{Facts, Step, decide};
+use server_core::state::{Kind, OperatorToken, Outcome, State};
 use tokio::time::sleep;
 
 use super::{Enrolment, Error, lock};
 use crate::cluster::Cluster;
-use crate::core::enrolment::{Facts, Step, decide};
-use crate::core::state::{Kind, OperatorToken, Outcome, State};
 use crate::limits::{ENROL_AGAIN, ENROL_LOOK_EVERY};
 
 pub(super) async fn run(enrolment: &Enrolment, cluster: &Cluster) {

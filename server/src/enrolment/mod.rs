@@ -1,4 +1,4 @@
-//! Certificates: this server's own, the cluster's CA, and those that it grants to members. [`crate::core::enrolment`] decides.
+//! Certificates: this server's own, the cluster's CA, and those that it grants to members. [`server_core::membership::enrollment`] decides.
 //!
 //! Before there is a state that could keep the CA, the server that makes it keeps it in its data directory, and gives it, sealed, to the
 //! servers that enrol with it; whichever leads first puts it into the state.
@@ -26,9 +26,10 @@ use proto::wire::v1::enrol_server::EnrolServer;
 
 pub use service::Service;
 
+use server_core::state::{Authority, State};
+
 use self::keys::{Held, Key};
 use crate::cluster::Cluster;
-use crate::core::state::{Authority, State};
 use crate::limits::ENROL_MESSAGE_BYTES;
 
 /// What a server goes by.

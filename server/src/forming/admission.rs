@@ -1,10 +1,10 @@
 //! The leader's part: it adds who asks, and lets vote who has caught up.
 
 use proto::error::{Error, Kind};
+use server_core::membership::bootstrap::{self, Admission, Greeting, Promise, Server};
 use tokio::time::sleep;
 
 use super::{Forming, member_of, server_of};
-use crate::core::forming::{self, Admission, Greeting, Promise, Server};
 use crate::limits::{GREET_EVERY, LEARNED_WITHIN};
 use crate::raft::MembershipError;
 
@@ -25,7 +25,7 @@ pub(super) async fn admit(forming: &Forming, asks: &Greeting) -> Result<(), Erro
             format!("server {} has not agreed to join this cluster, {cluster_id:x}", asks.server.name);
         return Err(Error::new(Kind::Refused, message));
     }
-    match forming::admit(&members, &asks.server, asks.formed) {
+    match bootstrap::admit(&members, &asks.server, asks.formed) {
         Admission::Member => return Ok(()),
         Admission::Move(before) => return move_to(forming, &before, &asks.server).await,
         Admission::Refuse(why) => {
@@ -97,7 +97,7 @@ pub(super) async fn promote(forming: &Forming) {
         let last = cluster.raft_metrics().last_log.unwrap_or(0);
         let members = cluster.raft().members();
         let learned = |status: &&crate::raft::MemberStatus| {
-            !status.votes && forming::has_caught_up(status.matched, last, LEARNED_WITHIN)
+            !status.votes && bootstrap::has_caught_up(status.matched, last, LEARNED_WITHIN)
         };
         // One at a time: each is a change of the membership of its own.
         let Some(next) = members.iter().find(learned).map(|status| status.member.clone()) else { continue };

@@ -1,13 +1,13 @@
-//! The leader's part in removing servers that are gone for long; [`crate::core::cleaning`] decides.
+//! The leader's part in removing servers that are gone for long; [`server_core::membership::autopilot`] decides.
 
 use futures::future::join_all;
 use proto::error::Kind;
 use proto::time::millis;
 use proto::units::show_duration;
+use server_core::membership::autopilot::{Seen, Silences};
 use tokio::time::{Instant, sleep};
 
 use super::{Forming, admission};
-use crate::core::cleaning::{Seen, Silences};
 use crate::limits::CLEAN_EVERY;
 use crate::raft::Member;
 

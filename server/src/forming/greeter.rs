@@ -2,10 +2,10 @@
 
 use futures::future::join_all;
 use proto::time::now;
+use server_core::membership::bootstrap::{Greeting, Promise, Server, Step};
 use tokio::time::{Instant, sleep};
 
 use super::{Forming, Heard, promise, wire};
-use crate::core::forming::{Greeting, Promise, Server, Step};
 use crate::limits::GREET_EVERY;
 
 /// What people were last told, so that it is told once.

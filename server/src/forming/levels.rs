@@ -1,10 +1,10 @@
-//! The leader's part in a rolling upgrade: new behaviour of the state begins when all servers can; [`crate::core::level`] decides.
+//! The leader's part in a rolling upgrade: new behaviour of the state begins when all servers can; [`server_core::state::cluster_version`] decides.
 
+use server_core::state::cluster_version::raised;
+use server_core::state::{Kind, STATE_VERSION};
 use tokio::time::sleep;
 
 use super::Forming;
-use crate::core::level::raised;
-use crate::core::state::{Kind, STATE_VERSION};
 use crate::limits::{LEVEL_EVERY, LEVEL_FIRST};
 
 /// Looks again and again while this server leads. The others are asked only while this server can more than the state says.

@@ -1,4 +1,4 @@
-//! Servers find each other and become one cluster; [`crate::core::forming`] decides how.
+//! Servers find each other and become one cluster; [`server_core::membership::bootstrap`] decides how.
 //!
 //! Every server greets those that it was told of and those that greeted it, until it belongs to a cluster. From then on it answers: it says
 //! who it is, and, while it leads, adds who asks.
@@ -38,10 +38,11 @@ use tokio::time::Instant;
 pub use promise::Unreadable;
 pub use service::Service;
 
+use server_core::membership::bootstrap::{Greeting, Promise, Server, decide};
+use server_core::state::{STATE_VERSION, State};
+
 use self::calls::Calls;
 use crate::cluster::Cluster;
-use crate::core::forming::{Greeting, Promise, Server, decide};
-use crate::core::state::{STATE_VERSION, State};
 use crate::enrolment::Enrolment;
 use crate::limits;
 use crate::raft::{ClusterId, DISK_VERSION, Dial, Member, MemberStatus};
@@ -207,7 +208,7 @@ impl Forming {
         own
     }
 
-    fn decide(&self) -> crate::core::forming::Step {
+    fn decide(&self) -> server_core::membership::bootstrap::Step {
         let (own, heard) = (self.greeting(), self.heard_now());
         decide(&own, &heard, self.others())
     }

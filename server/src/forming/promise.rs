@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use proto::wire::v1;
+use server_core::membership::bootstrap::Promise;
 
 use super::wire;
-use crate::core::forming::Promise;
 use crate::identity::write_whole;
 
 /// The file's name, in the data directory.

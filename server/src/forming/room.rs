@@ -1,9 +1,9 @@
-//! The leader's part in having room on its disk: without any it lets another server lead; [`crate::core::succession`] decides.
+//! The leader's part in having room on its disk: without any it lets another server lead; [`server_core::membership::leadership_transfer`] decides.
 
+use server_core::membership::leadership_transfer::{heirs, takes_writes};
 use tokio::time::sleep;
 
 use super::Forming;
-use crate::core::succession::{heirs, takes_writes};
 use crate::limits::ROOM_EVERY;
 
 /// Looks again and again while this server leads. The others are asked only while it takes no writes.

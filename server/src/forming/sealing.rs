@@ -1,10 +1,10 @@
 //! The leader's part in a change of the cluster's key: it seals the CA with the new one when all servers have that.
 
+use server_core::membership::enrollment::seals_anew;
+use server_core::state::Kind;
 use tokio::time::sleep;
 
 use super::Forming;
-use crate::core::enrolment::seals_anew;
-use crate::core::state::Kind;
 use crate::enrolment::Enrolment;
 use crate::limits::SEAL_EVERY;
 

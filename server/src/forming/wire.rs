@@ -1,12 +1,12 @@
 //! Greetings to and from `peer.proto`.
 
+use pki::tls::KEYS_MAX;
 use proto::error::{Error, Kind};
 use proto::time::Timestamp;
 use proto::wire::v1;
+use server_core::membership::bootstrap::{Greeting, Promise, Server};
 
-use crate::core::forming::{Greeting, Promise, Server};
 use crate::limits::PEERS_KNOWN;
-use pki::tls::KEYS_MAX;
 
 pub(super) fn greeting_to_wire(greeting: &Greeting) -> v1::PeerGreeting {
     v1::PeerGreeting {

@@ -4,11 +4,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use server_core::state::Kind;
 use tokio::time::Instant;
 
 use crate::agents::LeaseBook;
 use crate::cluster::Cluster;
-use crate::core::state::Kind;
 
 /// Looks at the leases, as often as they want it, until it is dropped. It never waits for a proposal: a late look extends every lease.
 pub(super) async fn run(cluster: Cluster, book: LeaseBook) {

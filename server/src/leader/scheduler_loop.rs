@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use proto::ids::{JobKey, Reign};
 use proto::time::Timestamp;
+use server_core::scheduler::{Decision, Memory, SchedulingQueue, plan_split, schedule_with};
+use server_core::state::{Kind, Outcome, Plan, State};
 
-use super::desk::Desk;
-use super::{plan_parts, timer};
+use super::timer;
 use crate::agents::LeaseBook;
 use crate::cluster::Cluster;
-use crate::core::scheduler::{Decision, Memory, schedule_with};
-use crate::core::state::{Kind, Outcome, Plan, State};
 use crate::limits::{JOBS_PER_DECISION, PLAN_BYTES_MAX};
 use crate::machine::Board;
 use crate::raft::ProposeError;
@@ -30,8 +29,8 @@ const LARGE: usize = 5000;
 pub(super) async fn run(cluster: Cluster, leases: LeaseBook, reign: Reign) {
     let _open = OpenBoard::open(&cluster);
     let seq = cluster.snapshot().last_plan_seq;
-    let (desk, memory) = (Desk::default(), Memory::default());
-    let mut scheduler = Scheduler { cluster, leases, reign, seq, desk, memory };
+    let (queue, memory) = (SchedulingQueue::default(), Memory::default());
+    let mut scheduler = Scheduler { cluster, leases, reign, seq, queue, memory };
     while scheduler.turn().await.is_continue() {}
     // The term sees the same and drops its loops.
     std::future::pending().await
@@ -43,7 +42,7 @@ struct Scheduler {
     reign: Reign,
     /// The number of the last plan proposed. Never used twice, whatever became of it.
     seq: u64,
-    desk: Desk,
+    queue: SchedulingQueue,
     memory: Memory,
 }
 
@@ -55,20 +54,20 @@ impl Scheduler {
         let now = self.cluster.now();
         // After the state: whatever was acknowledged to a node that it shows as lost is known by now.
         self.memory.fences = self.leases.fences();
-        self.desk.take_in(&state, drained.jobs, drained.gained, now);
-        self.desk.ring(&state, now, &mut self.memory);
-        let jobs = self.desk.take(JOBS_PER_DECISION);
+        self.queue.enqueue_changed(&state, drained.jobs, drained.gained, now);
+        self.queue.enqueue_due(&state, now, &mut self.memory);
+        let jobs = self.queue.take(JOBS_PER_DECISION);
         if jobs.is_empty() {
             tokio::select! {
                 () = self.board().woken() => {}
-                () = timer::until(&self.cluster, self.desk.next_due()) => {}
+                () = timer::until(&self.cluster, self.queue.next_due()) => {}
             }
             return ControlFlow::Continue(());
         }
         let memory = std::mem::take(&mut self.memory);
         let (decision, memory) = decide(state, jobs.clone(), now, memory).await;
         self.memory = memory;
-        self.desk.settle(&jobs, &decision);
+        self.queue.settle(&jobs, &decision);
         let next = self.submit(decision, &jobs).await;
         self.board().done(&jobs);
         next
@@ -77,7 +76,7 @@ impl Scheduler {
     /// Proposes a decision's plan, part by part. Whatever is not applied leaves its jobs marked.
     async fn submit(&mut self, decision: Decision, jobs: &[JobKey]) -> ControlFlow<()> {
         let mut refused = BTreeSet::new();
-        for part in plan_parts::split(decision.plan, PLAN_BYTES_MAX) {
+        for part in plan_split::split(decision.plan, PLAN_BYTES_MAX) {
             self.seq += 1;
             let plan = Plan { reign: self.reign, seq: self.seq, ..part };
             match self.cluster.try_propose(Kind::ApplyPlan(plan)).await {
@@ -102,7 +101,7 @@ impl Scheduler {
                 }
             }
         }
-        self.desk.note_refusals(jobs, &refused);
+        self.queue.note_refusals(jobs, &refused);
         ControlFlow::Continue(())
     }
 

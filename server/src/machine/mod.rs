@@ -12,8 +12,8 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
+use server_core::state::{Changes, Outcome, Refusal, State, Touches, read_snapshot, write_snapshot};
 
-use crate::core::state::{Changes, Outcome, Refusal, State, Touches, read_snapshot, write_snapshot};
 use crate::raft::{Frozen, Machine, RestoreError};
 
 /// The state, owned by the consensus core.
@@ -112,9 +112,9 @@ impl Frozen for FrozenState {
 mod tests {
     use proto::ids::{Incarnation, Revision, ServerId};
     use proto::time::Timestamp;
+    use server_core::state::{Command, Kind, encode_command};
 
     use super::*;
-    use crate::core::state::{Command, Kind, encode_command};
 
     fn begin() -> Vec<u8> {
         let kind = Kind::BeginReign { server: ServerId(1), boot_nonce: 2, incarnation: Incarnation(3) };

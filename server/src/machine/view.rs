@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use proto::ids::Revision;
 use proto::model::Event;
+use server_core::state::{Changes, State, Touches};
 use tokio::sync::{Notify, broadcast, watch};
 
 use super::Board;
-use crate::core::state::{Changes, State, Touches};
 use crate::limits::FACT_BATCHES_KEPT;
 
 /// The facts of one batch of commands, in their order.

@@ -14,11 +14,11 @@ use prometheus_client::registry::Registry;
 use proto::model::{AllocState, Eligibility, Liveness};
 use proto::time::Timestamp;
 use proto::view::Health;
+use server_core::health;
+use server_core::state::State;
 
 use crate::cluster::Cluster;
-use crate::core::state::State;
 use crate::leader::Counts;
-use crate::ops::views;
 
 /// A whole number that is never negative.
 type Amount = Gauge<u64, AtomicU64>;
@@ -164,7 +164,7 @@ fn state(registry: &mut Registry, state: &State, now: Timestamp) {
         drop(jobs.get_or_create(&HealthLabels { health: health_word(health) }));
     }
     for (_, record) in state.jobs.iter() {
-        let health = views::judge(state, record, &views::tally(state, record), now).health;
+        let health = health::job_health(state, record, &health::group_counts(state, record), now).health;
         jobs.get_or_create(&HealthLabels { health: health_word(health) }).inc();
     }
     registry.register("jobs", "Jobs by health", jobs);

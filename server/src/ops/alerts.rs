@@ -9,13 +9,14 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision};
 use proto::model::{Action, AlertKind, Message};
 use proto::view::{AlertList, ChatList, ChatView, Written};
+use server_core::alerts::conditions;
+use server_core::state::cluster_version::ALERTS;
+use server_core::state::{AlertChange, Kind, State};
 
 use super::jobs::{await_level, written};
 use super::{Caller, Capability, find, views};
 use crate::channels::{Bot, Delivery, Refused, Secrets, Vault, deliver};
 use crate::cluster::Cluster;
-use crate::core::level::ALERTS;
-use crate::core::state::{AlertChange, Kind, State};
 use crate::limits::ALERTS_FILE_BYTES;
 
 /// The longest time in which nobody is told of something: longer is for ever, which is what a rule is for.
@@ -147,7 +148,7 @@ pub async fn test_channel(
     })?;
     let now = cluster.now();
     let summary = format!("{} tries out channel {name}: messages arrive", caller.actor);
-    let alert = views::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
+    let alert = conditions::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
     let life = state.incarnation.map(|id| id.to_string()).unwrap_or_default();
     let id = format!("{life}-test-{}", now.0);
     let message =
@@ -255,7 +256,7 @@ pub async fn mute_alerts(
         caller.need(Capability::Operator)?;
         target.to_owned()
     } else if state.jobs.get(&key).is_some() {
-        views::subject_of_job(&key)
+        conditions::subject_of_job(&key)
     } else if state.nodes.named(target).next().is_some() || (time.is_none() && is_muted()) {
         caller.need(Capability::Operator)?;
         node
@@ -265,7 +266,7 @@ pub async fn mute_alerts(
             "all" => error.hint("everything is `'*'`"),
             _ => error,
         };
-        views::subject_of_job(&found.map_err(is_everything_meant)?.key)
+        conditions::subject_of_job(&found.map_err(is_everything_meant)?.key)
     };
     let until = time.map(|time| cluster.now().plus(time));
     let mute = AlertChange::Mute { subject, until, by: None };

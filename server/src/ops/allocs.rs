@@ -3,11 +3,11 @@
 use proto::error::{Error, Kind};
 use proto::ids::RequestId;
 use proto::view::{AllocView, Story, Written};
+use server_core::state::Kind as Change;
 
 use super::jobs::{with_placement, written};
 use super::{Caller, Capability, find, neighbours, views};
 use crate::cluster::Cluster;
-use crate::core::state::Kind as Change;
 
 /// Shows an allocation: by its id, a unique beginning of it, `job.group.index`, or the name of a job that has only one.
 ///

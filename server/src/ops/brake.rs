@@ -6,12 +6,12 @@ use proto::error::Error;
 use proto::ids::{NodeId, RequestId};
 use proto::model::Liveness;
 use proto::view::Written;
+use server_core::state::Kind;
 use tokio::time::timeout;
 
 use super::jobs::written;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::core::state::Kind;
 
 /// Lets everything be replaced now that was lost with many nodes at once. Where nothing is held nothing changes.
 ///

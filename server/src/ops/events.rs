@@ -12,12 +12,12 @@ use proto::model::{Event, EventKind, Severity};
 use proto::names::{did_you_mean, nearest};
 use proto::time::{Timestamp, millis};
 use proto::view::EventList;
+use server_core::state::State;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{Caller, Capability, find, views};
 use crate::cluster::Cluster;
-use crate::core::state::State;
 use crate::limits;
 use crate::machine::Facts;
 

@@ -8,6 +8,8 @@ use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName};
 use proto::view::Written;
 use proto::wire::v1::{self, answer, ask, read_digests};
+use server_core::state::images::{Digests, askable, kept, known};
+use server_core::state::{Kind, cluster_version};
 
 use super::jobs::{with_placement, write_job};
 use super::versions::own;
@@ -15,9 +17,6 @@ use super::volumes::known_by_all;
 use super::{Caller, Capability, find};
 use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
-use crate::core::images::{Digests, askable, kept, known};
-use crate::core::level;
-use crate::core::state::Kind;
 use crate::limits::{DIGEST_NODES, DIGESTS_WITHIN};
 
 /// What became of a question for images.
@@ -96,7 +95,7 @@ pub async fn renew_images(
     caller.need(Capability::Submit)?;
     let key = own(caller, key)?;
     let state = cluster.snapshot();
-    known_by_all(&state, level::DIGESTS, "`restart --pull`")?;
+    known_by_all(&state, cluster_version::DIGESTS, "`restart --pull`")?;
     let job = find::job(&state, caller, &key)?.current().job.clone();
     let images = kept(&job);
     if images.is_empty() {

@@ -7,16 +7,14 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
 use proto::view::{JobList, JobStatus, Placement, Written};
+use server_core::state::cluster_version::{self, needed};
+use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 
 use super::images::look_up;
 use super::volumes::check_shared;
 use super::{Caller, Capability, Wait, bounds, find, views};
 use crate::agents::Hub;
 use crate::cluster::Cluster;
-use crate::core::images;
-use crate::core::level::{self, needed};
-use crate::core::passwords;
-use crate::core::state::{JobRecord, Kind, Outcome, State};
 use crate::limits;
 
 /// A job to submit.
@@ -73,7 +71,7 @@ async fn keep_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<St
     }
     let mut answers = look_up(cluster, hub, &job.key, new).await;
     images::record(job, &answers.known);
-    if cluster.snapshot().level < level::DIGESTS {
+    if cluster.snapshot().level < cluster_version::DIGESTS {
         let why = "not all servers can keep its digest yet";
         answers.unknown.extend(images::known(job).into_keys().map(|image| (image, why.to_owned())));
         job.containers_mut().for_each(|container| container.digest = None);

@@ -6,12 +6,12 @@ use proto::error::{Error, Kind};
 use proto::ids::NodeId;
 use proto::model::{Job, Liveness};
 use proto::view::LossView;
+use server_core::scheduler::simulate_loss;
+use server_core::state::{Refusal, State};
 
 use super::jobs::check_job;
 use super::{Caller, Capability, find, views};
 use crate::cluster::Cluster;
-use crate::core::scheduler::loss;
-use crate::core::state::{Refusal, State};
 
 /// Nodes that are taken to be lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub async fn plan_loss(
     // As much work as placing all that they run, and others wait for this thread.
     let shown = state.clone();
     let decided = tokio::task::spawn_blocking(move || {
-        let told = loss(&state, jobs, &nodes, now)?;
+        let told = simulate_loss(&state, jobs, &nodes, now)?;
         Ok((told, nodes))
     });
     let stopped = |_| Error::new(Kind::Unavailable, "the server is stopping");

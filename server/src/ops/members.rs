@@ -7,11 +7,11 @@ use pki::ca::CERTIFICATE_LASTS;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{RequestId, ServerId};
 use proto::view::{MemberList, MemberView, Written};
+use server_core::state::{Denied, Kind, State};
 
 use super::jobs::written;
 use super::{Caller, Capability, servers};
 use crate::cluster::Cluster;
-use crate::core::state::{Denied, Kind, State};
 use crate::forming::Forming;
 use crate::limits::DENIED_MARGIN;
 use crate::raft::MemberStatus;

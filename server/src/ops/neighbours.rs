@@ -3,10 +3,10 @@
 use proto::error::Error;
 use proto::model::{Event, NeighbourState};
 use proto::view::{NeighbourList, NeighbourView, Sentence, Story};
+use server_core::state::State;
 
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::core::state::State;
 
 /// Lists all that nodes look at without running it: what is down first, then by name.
 ///

@@ -7,11 +7,11 @@ use proto::ids::RequestId;
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{NodeList, NodeStatus, Written};
+use server_core::state::{DrainStep, Kind};
 
 use super::jobs::written;
 use super::{Caller, Capability, Wait, find, views};
 use crate::cluster::Cluster;
-use crate::core::state::{DrainStep, Kind};
 use crate::limits;
 
 /// Lists all nodes, by name.

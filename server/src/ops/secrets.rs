@@ -3,11 +3,11 @@
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::RequestId;
 use proto::view::{KeyHolder, KeyStatus, Written};
+use server_core::state::{Kind, OperatorToken};
 
 use super::jobs::written;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::core::state::{Kind, OperatorToken};
 use crate::forming::Forming;
 
 /// Says which keys the servers have, each asked at this moment, and which of them the cluster's CA is sealed with.

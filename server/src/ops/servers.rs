@@ -6,10 +6,10 @@ use futures::future::join_all;
 use proto::error::{Error, Kind};
 use proto::ids::ServerId;
 use proto::view::{ServerList, ServerView, Version, Written};
+use server_core::membership::bootstrap::{Greeting, may_remove};
 
 use super::{Caller, Capability, version};
 use crate::cluster::Cluster;
-use crate::core::forming::{Greeting, may_remove};
 use crate::forming::Forming;
 use crate::raft::{Member, MemberStatus};
 

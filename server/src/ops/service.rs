@@ -5,12 +5,12 @@ use proto::ids::RequestId;
 use proto::model::Addition;
 use proto::view::ServiceView;
 use proto::wire::v1::{self, ask};
+use server_core::state::{Alloc, State};
 
 use super::signal::running_task;
 use super::{Caller, Capability, TaskQuery, find, logs};
 use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
-use crate::core::state::{Alloc, State};
 use crate::limits::SIGNAL_WITHIN;
 
 /// Replaces what a running task has added to a service, by the name that registries show; empty: the only one of its allocation. Nothing: it adds

@@ -6,11 +6,11 @@ use proto::names::{did_you_mean, nearest};
 use proto::time::millis;
 use proto::units::parse_duration;
 use proto::view::{SettingList, SettingView, Written};
+use server_core::state::{Allowed, Kind, Setting, SettingChange, SettingValue, Settings};
 
 use super::jobs::written;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::core::state::{Allowed, Kind, Setting, SettingChange, SettingValue, Settings};
 
 /// What a setting is set to so that it is what it is in a new cluster.
 const DEFAULT: &str = "default";

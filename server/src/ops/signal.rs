@@ -6,12 +6,12 @@ use proto::model::{Liveness, TaskPhase};
 use proto::signals;
 use proto::view::Signalled;
 use proto::wire::v1::ask;
+use server_core::format::node_name;
+use server_core::state::{Alloc, State};
 
-use super::views::node_name;
 use super::{Caller, Capability, find, logs};
 use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
-use crate::core::state::{Alloc, State};
 use crate::limits::SIGNAL_WITHIN;
 
 /// Which task to reach.

@@ -9,18 +9,17 @@ use futures::{Stream, StreamExt as _};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Incarnation, RequestId, random_request_id};
 use proto::view::Written;
+use server_core::state::backup::{self, Meta};
+use server_core::state::cluster_version::NEWEST;
+use server_core::state::{Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::jobs::{await_level, written};
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::core::archive::{self, Meta};
-use crate::core::level::NEWEST;
-use crate::core::state::Kind;
 use crate::limits::{
-    RESTORE_BYTES_MAX, RESTORE_PART_BYTES, RESTORE_PART_WITHIN, RESTORED_REIGN_WITHIN, SAVE_PARTS_QUEUED,
-    SNAPSHOT_CHUNK_BYTES,
+    RESTORE_PART_BYTES, RESTORE_PART_WITHIN, RESTORED_REIGN_WITHIN, SAVE_PARTS_QUEUED, SNAPSHOT_CHUNK_BYTES,
 };
 
 /// How often a part is proposed again when nobody knows whether it was applied: an election takes less.
@@ -47,7 +46,7 @@ pub fn save_snapshot(
     let (parts, queue) = mpsc::channel(SAVE_PARTS_QUEUED);
     tokio::task::spawn_blocking(move || {
         let out = Parts { parts: parts.clone(), part: BytesMut::new() };
-        let end = archive::write(&state, &Meta::of(&state, now), out).and_then(|mut out| out.flush());
+        let end = backup::write(&state, &Meta::of(&state, now), out).and_then(|mut out| out.flush());
         if let Err(error) = end {
             // With nobody left to read there is nobody left to tell.
             let error = Error::new(ErrorKind::Internal, format!("the snapshot cannot be written: {error}"));

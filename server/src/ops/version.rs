@@ -2,8 +2,8 @@
 
 use proto::view::Version;
 use proto::wire::WIRE_VERSION;
+use server_core::state::STATE_VERSION;
 
-use crate::core::state::STATE_VERSION;
 use crate::raft::DISK_VERSION;
 
 /// Returns the version of the program, and the newest wire, state and disk formats that it knows.

@@ -5,14 +5,14 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
 use proto::view::{Export, History, Plan, Written};
+use server_core::scheduler::dry_run;
+use server_core::state::Kind;
+use server_core::state::images::carry_over;
+use server_core::state::passwords::kept;
 
 use super::jobs::{check_job, with_placement, write_job};
 use super::{Caller, Capability, find, views};
 use crate::cluster::Cluster;
-use crate::core::images::carry_over;
-use crate::core::passwords::kept;
-use crate::core::scheduler::forecast;
-use crate::core::state::Kind;
 
 /// Shows the versions of a job that are kept, the newest first.
 ///
@@ -141,11 +141,11 @@ pub async fn plan_job(cluster: &Cluster, caller: &Caller, job: Job) -> Result<Pl
         // As submitting it would, so that what is shown is what would differ.
         let present = state.jobs.get(&job.key).map(|record| record.current().job.clone());
         let job = kept(job, present.as_deref())?;
-        let told = forecast(&state, job.clone(), now)?;
+        let told = dry_run(&state, job.clone(), now)?;
         Ok(views::plan(&state, &job, &told))
     });
     let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
-    decided.await.map_err(stopped)?.map_err(|refusal: crate::core::state::Refusal| refusal.into())
+    decided.await.map_err(stopped)?.map_err(|refusal: server_core::state::Refusal| refusal.into())
 }
 
 pub(super) fn own(caller: &Caller, key: &JobKey) -> Result<JobKey, Error> {

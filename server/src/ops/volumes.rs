@@ -4,13 +4,12 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{NodeId, RequestId};
 use proto::model::Job;
 use proto::view::{VolumeList, VolumeView, Written};
+use server_core::state::{Kind, State, cluster_version};
 
 use super::find::{self, Target};
 use super::jobs::{with_placement, write_job};
 use super::{Caller, Capability, views};
 use crate::cluster::Cluster;
-use crate::core::level;
-use crate::core::state::{Kind, State};
 
 /// Lists the data that is on one node alone, by job and slot: of one namespace, or of all that the caller may see.
 ///
@@ -64,7 +63,7 @@ async fn settle(
     caller.need(Capability::Submit)?;
     let (key, group, index) = {
         let state = cluster.snapshot();
-        known_by_all(&state, level::DATA_STAYS, "that data stays where it is")?;
+        known_by_all(&state, cluster_version::DATA_STAYS, "that data stays where it is")?;
         match find::target(&state, caller, namespace, text)? {
             Target::Job(key) => (key, None, None),
             Target::Slot(key, group, index) => (key, Some(group), Some(index)),
@@ -84,7 +83,7 @@ async fn settle(
 pub(super) fn check_shared(state: &State, job: &Job) -> Result<(), Error> {
     let mut volumes = job.groups.values().flat_map(|group| group.volumes.values());
     if volumes.any(|volume| volume.shared) {
-        known_by_all(state, level::DATA_STAYS, "`shared` of a volume")
+        known_by_all(state, cluster_version::DATA_STAYS, "`shared` of a volume")
     } else {
         Ok(())
     }

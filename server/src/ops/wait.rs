@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::Revision;
+use server_core::state::State;
 
 use crate::cluster::Cluster;
-use crate::core::state::State;
 use crate::limits;
 
 /// A read that waits for news: it answers when the state has passed a revision, or the time is over.

@@ -1,5 +1,5 @@
 //! Elections: openraft's own are off. A server whose leader is silent asks the others first whether they would vote for it, and a leader
-//! that stops asks its successor to stand. What to do is decided by [`crate::core::election`].
+//! that stops asks its successor to stand. What to do is decided by [`server_core::membership::election`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ids::random_u64;
 use proto::wire::v1;
+use server_core::membership::election::{Answer, Asked, Standing, Step, Voters, answer, decide, successor};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::codec;
@@ -19,7 +20,6 @@ use super::network::dial::Purpose;
 use super::network::links::{Link, Links};
 use super::network::wire::place;
 use super::types::{LogId, Membership, Peer, Raft, StorageError};
-use crate::core::election::{Answer, Asked, Standing, Step, Voters, answer, decide, successor};
 use crate::limits::{HAND_OVER_WITHIN, TAKE_OVER_TRIES};
 
 /// The part of a server that stands for election, and answers those that want to. Clones are the same.

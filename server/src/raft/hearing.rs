@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use server_core::membership::election::Backing;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::types::Vote;
-use crate::core::election::Backing;
 
 /// When this server last heard a leader, and which candidate it has backed since. Where it leads itself, it counts as heard when a
 /// majority has answered. Clones share it.

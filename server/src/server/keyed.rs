@@ -10,13 +10,13 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{WIRE_VERSION, agent};
+use server_core::state::{Denied, Kind, Outcome};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use super::*;
-use crate::core::state::{Denied, Kind, Outcome};
 use crate::ops::testing::identity as node;
 use crate::raft::Purpose;
 

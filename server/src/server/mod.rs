@@ -8,6 +8,7 @@ use pki::tls::Credentials;
 use pki::{Member, Role};
 use proto::key::ClusterKey;
 use proto::time::now;
+use server_core::membership::bootstrap::Server;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,18 +16,16 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::agents::{Hub, LeaseBook};
-use crate::api;
 use crate::channels::Vault;
 use crate::cluster::Cluster;
-use crate::core::forming::Server;
 use crate::enrolment::{self, Enrolment};
 use crate::forming::{self, Forming};
 use crate::identity::{self, Identity};
 use crate::leader::alerts::{Alerting, tell_that_nobody_leads};
 use crate::leader::{self, Duties, Overrides, Scheduled};
 use crate::metrics::{self, Metrics};
-use crate::peers;
 use crate::raft::{self, Backend, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
+use crate::{api, peers};
 
 /// What a server is given.
 #[derive(Debug)]

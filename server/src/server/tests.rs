@@ -5,12 +5,12 @@ use std::time::Duration;
 use proto::ids::{JobKey, NodeId, RequestId, Revision, random_request_id};
 use proto::model::{AllocState, Liveness};
 use proto::wire::v1::{self, agent_message, server_message};
+use server_core::state::{Kind, Outcome, Plan, STATE_VERSION, State};
+use server_core::testing::{job, node_identity};
 
 use super::*;
 use crate::agents::LogsSpec;
 use crate::agents::testing::{self, Agent, Door};
-use crate::core::state::{Kind, Outcome, Plan, STATE_VERSION, State};
-use crate::core::testing::{job, node_identity};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(600);
 const PATIENCE: Duration = Duration::from_secs(5);

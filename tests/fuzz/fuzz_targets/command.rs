@@ -6,8 +6,8 @@ use std::cell::OnceCell;
 
 use fuzz::{commands, join, parts, seed, world};
 use libfuzzer_sys::fuzz_target;
-use server::core::state::{Kind, State, decode_command, encode_command, read_snapshot, write_snapshot};
 use server::ops::bounds::check;
+use server_core::state::{Kind, State, decode_command, encode_command, read_snapshot, write_snapshot};
 
 /// More commands in one input find nothing that fewer do not.
 const COMMANDS: usize = 32;

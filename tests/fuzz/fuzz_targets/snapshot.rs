@@ -3,7 +3,7 @@
 
 use fuzz::{commands, seed, world};
 use libfuzzer_sys::fuzz_target;
-use server::core::state::{State, read_snapshot, write_snapshot};
+use server_core::state::{State, read_snapshot, write_snapshot};
 
 fn written(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();

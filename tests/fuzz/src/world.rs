@@ -8,12 +8,8 @@ use proto::model::{
     TaskEnd, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
-use server::core::scheduler::schedule;
-use server::core::state::{
-    Command, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
-    Settings,
-    State,
-};
+use server_core::scheduler::schedule;
+use server_core::state::{Command, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, Settings, State};
 
 const INCARNATION: Incarnation = Incarnation(5);
 

@@ -2,7 +2,7 @@
 
 use proto::ids::NodeId;
 use proto::model::{Group, VolumeSource};
-use server::core::state::JobRecord;
+use server_core::state::JobRecord;
 
 /// Returns whether a group leaves data on its nodes: what its tasks may write to and is not shared, or what an engine keeps.
 pub fn stays(spec: &Group) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::ids::JobKey;
 use proto::model::{AllocState, Condition, Dependency};
-use server::core::state::{JobRecord, State};
+use server_core::state::{JobRecord, State};
 
 use super::present;
 
@@ -52,7 +52,7 @@ pub fn has_begun(state: &State, record: &JobRecord, group: &str, index: u32) -> 
         let is_it = *alloc.job == *record.key && *alloc.group == *group && alloc.index == index;
         is_it && alloc.lost && alloc.work == work
     });
-    let is_remembered = |memory: &server::core::state::GroupState| {
+    let is_remembered = |memory: &server_core::state::GroupState| {
         memory.failed.contains_key(&index) || memory.restarts.contains_key(&index)
     };
     was_lost || memory.is_some_and(is_remembered)

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use proto::ids::NodeId;
 use proto::model::{Dependency, Group};
-use server::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 use super::Look;
 use super::keep::Keepers;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::ids::{JobKey, NodeId, Revision};
 use proto::model::{Desired, Group};
-use server::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 use super::lack::Want;
 use super::room::{Room, Rooms};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::Desired;
-use server::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 use super::{data, depends, moves, present};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, NodeId};
-use server::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 use super::depends;
 use super::lack::{Has, Lack, Want};

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::Desired;
-use server::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 pub use keep::{Keepers, keep_room};
 use lack::{Lack, Want};

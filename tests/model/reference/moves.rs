@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::ids::AllocId;
 use proto::model::{Desired, Group, StopReason};
-use server::core::state::{Alloc, Drain, JobRecord, State};
+use server_core::state::{Alloc, Drain, JobRecord, State};
 
 use super::data;
 use super::lack::{Has, Lack, Want};

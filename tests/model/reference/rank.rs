@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::expr::{Expr, Facts, Path};
 use proto::ids::NodeId;
 use proto::model::{Eligibility, Group, Liveness};
-use server::core::state::{JobRecord, NodeRecord, State};
+use server_core::state::{JobRecord, NodeRecord, State};
 
 use super::lack::Want;
 use super::room::{Room, Rooms};

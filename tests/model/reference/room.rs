@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
 use proto::model::{Group, Port};
-use server::core::state::{Alloc, State};
-use server::limits::{ALLOCS_PER_NODE, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST};
+use server_core::state::{ALLOCS_PER_NODE, Alloc, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, State};
 
 /// What one node has, and what of that is taken.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jobspec::expr::{Expr, Facts, Path};
 use proto::ids::NodeId;
 use proto::model::{Eligibility, Group, Liveness, NodeIdentity};
-use server::core::state::{JobRecord, NodeRecord, State};
+use server_core::state::{JobRecord, NodeRecord, State};
 
 use super::keep::Keepers;
 use super::room::Rooms;

@@ -12,9 +12,9 @@ use prost::Message as _;
 use proto::ids::{AllocId, Generation, NodeId};
 use proto::model::AllocStatus;
 use proto::wire::{BadMessage, status, v1};
+use server_core::state::{Kind, Outcome, Refusal};
 
 use crate::cluster::Cluster;
-use crate::core::state::{Kind, Outcome, Refusal};
 use crate::limits::{BATCHES_PENDING, STATUS_BYTES_MAX, STATUSES_PENDING};
 use crate::raft::ProposeError;
 

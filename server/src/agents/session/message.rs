@@ -4,10 +4,10 @@ use prost::Message as _;
 use proto::ids::{Incarnation, Revision};
 use proto::time::millis;
 use proto::wire::v1::{self, server_message::Kind};
+use server_core::state::State;
 
 use super::super::Hub;
 use super::super::wanted::Delta;
-use crate::core::state::State;
 use crate::limits::SESSION_MESSAGE_BYTES;
 
 /// Returns where a state is in the history of the cluster.

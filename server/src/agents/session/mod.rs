@@ -18,14 +18,13 @@ use proto::ids::{AllocId, Generation, NodeId, Reign, Revision};
 use proto::model::Liveness;
 use proto::wire::neighbour;
 use proto::wire::v1::{self, agent_message, server_message};
+use server_core::state::{NEIGHBOURS_PER_NODE, State, Touched};
 use tonic::{Status, Streaming};
 
 use super::Hub;
 use super::hub::{Outgoing, Seat};
 use super::inbox::{self, Inbox, Settled};
 use super::wanted::Wanted;
-use crate::core::state::{State, Touched};
-use crate::limits::NEIGHBOURS_PER_NODE;
 use confirming::{Beat, Confirming};
 
 /// Why a session ended.

@@ -9,6 +9,7 @@ use proto::ids::{Generation, Incarnation, Reign, Revision};
 use proto::model::{AllocStatus, NodeIdentity, Resources};
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{BadMessage, agent, job, status};
+use server_core::state::{Kind, Outcome, State};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
@@ -18,7 +19,6 @@ use super::super::inbox::{self, Inbox};
 use super::super::wanted::Wanted;
 use super::confirming::Confirming;
 use super::{End, Session, message, superseded};
-use crate::core::state::{Kind, Outcome, State};
 use crate::limits::{REGISTER_WITHIN, STATUS_BYTES_MAX};
 
 /// The oldest wire version that is understood.

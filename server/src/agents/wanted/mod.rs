@@ -8,8 +8,7 @@ use proto::ids::{AllocId, Incarnation, JobVersion, NodeId};
 use proto::model::{AllocStatus, Desired};
 use proto::time::millis;
 use proto::wire::{job, v1};
-
-use crate::core::state::{Alloc, State, Touched};
+use server_core::state::{Alloc, State, Touched};
 
 /// What one session knows of what its agent has and was told.
 #[derive(Clone, Debug)]

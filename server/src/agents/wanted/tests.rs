@@ -1,9 +1,9 @@
 use proto::ids::JobKey;
 use proto::model::{AllocState, StopReason};
+use server_core::state::{Gc, Kind};
+use server_core::testing::{INCARNATION, World, job, node_identity};
 
 use super::*;
-use crate::core::state::{Gc, Kind};
-use crate::core::testing::{INCARNATION, World, job, node_identity};
 
 /// A world of one node with two running allocations of one job, numbered 1 and 2.
 fn world() -> World {
@@ -107,7 +107,7 @@ fn what_the_state_takes_for_ended_and_still_runs_is_stopped() {
 fn what_was_lost_with_the_node_is_not_ordered_to_run() {
     let mut world = world();
     let generation = world.state.nodes.get(&node()).unwrap().generation;
-    let down = crate::core::state::LivenessChange {
+    let down = server_core::state::LivenessChange {
         node: node(),
         generation,
         liveness: proto::model::Liveness::Down,

@@ -11,9 +11,9 @@ use proto::ids::{AllocId, JobKey, Revision};
 use proto::model::{AllocState, EndReason, TaskPhase, TaskStatus};
 use proto::view::{EventList, List, ServerView, Written};
 use serde_json::{Value, json};
+use server_core::state::Outcome;
 
 use super::rig::Rig;
-use crate::core::state::Outcome;
 use crate::ops::testing::{World, end, job, running};
 use crate::ops::{self, views};
 
@@ -77,7 +77,7 @@ fn examples() -> BTreeMap<&'static str, Value> {
         ("health", json!({ "status": "ok", "leader": true })),
     ]);
     examples.extend(more(&world, alloc));
-    let stop = crate::core::state::Kind::StopJob { key: JobKey::new("default", "web"), purge: false };
+    let stop = server_core::state::Kind::StopJob { key: JobKey::new("default", "web"), purge: false };
     if let Outcome::Written { changed, version, revision } = world.apply(stop) {
         examples.insert("stop-answer", value(&Written { changed, version, revision, ..Written::default() }));
     }
@@ -92,10 +92,10 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
     for task in larger.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
         task.env.insert("COLOR".into(), "blue".into());
     }
-    let forecast = crate::core::scheduler::forecast(state, larger.clone(), world.now).expect("a forecast");
+    let forecast = server_core::scheduler::dry_run(state, larger.clone(), world.now).expect("a forecast");
     let plan = views::plan(state, &larger, &forecast);
     let lost = [proto::ids::NodeId(1)].into();
-    let told = crate::core::scheduler::loss(state, vec![], &lost, world.now).expect("it is told");
+    let told = server_core::scheduler::simulate_loss(state, vec![], &lost, world.now).expect("it is told");
     let node = state.nodes.iter().next().expect("a node").1;
     let server = ServerView {
         id: proto::ids::ServerId(1),

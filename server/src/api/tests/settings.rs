@@ -2,9 +2,9 @@
 
 use proto::model::EventKind;
 use serde_json::{Value, json};
+use server_core::state::Setting;
 
 use super::rig::Rig;
-use crate::core::state::Setting;
 
 async fn set(rig: &Rig, settings: Value) -> (u16, Value) {
     let answer = rig.post("/v1/settings", &json!({ "settings": settings })).await;

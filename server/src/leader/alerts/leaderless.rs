@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use proto::model::{Action, Alert, AlertKind, Message};
 use proto::time::Timestamp;
+use server_core::alerts::conditions::new_alert;
 use tokio::time::{sleep, timeout};
 
 use super::{Alerting, Said, life};
 use crate::channels::{Delivery, deliver};
-use crate::ops::views::new_alert;
 
 /// An election takes a second; this is none. Also between two servers that say so, so that the second hears that the first has led meanwhile.
 const AFTER: Duration = Duration::from_secs(10);

@@ -19,13 +19,13 @@ use std::sync::Arc;
 
 use jobspec::alertfile::{self, Alerting as File};
 use proto::ids::Revision;
+use server_core::state::State;
 use tokio::sync::watch as channel;
 use tokio::task::JoinSet;
 
 use super::Scheduled;
 use crate::channels::{Secrets, Vault};
 use crate::cluster::Cluster;
-use crate::core::state::State;
 use crate::forming::Forming;
 
 pub use leaderless::run as tell_that_nobody_leads;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use proto::ids::Revision;
 use proto::model::Message;
+use server_core::state::{AlertChange, Kind, State};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Alerting, Said};
 use crate::channels::{Delivery, Refused, deliver};
-use crate::core::state::{AlertChange, Kind, State};
 
 /// How often it is looked whether there are other channels, or messages of which nobody has said so.
 const LOOK: Duration = Duration::from_secs(1);

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use jobspec::alertfile::{Channel, Telegram};
 use proto::ids::Revision;
+use server_core::state::{AlertChange, Kind, Outcome};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Alerting, Said};
 use crate::channels::{Bot, Secrets, Update};
-use crate::core::state::{AlertChange, Kind, Outcome};
 
 /// How often it is looked whether there are other bots.
 const LOOK: Duration = Duration::from_secs(1);

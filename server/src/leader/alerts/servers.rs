@@ -7,13 +7,12 @@ use proto::model::AlertKind;
 use proto::time::Timestamp;
 use proto::units::show_size;
 use proto::view::ServerView;
+use server_core::alerts::conditions::{Condition, Finding, SubjectStatus, new_alert};
+use server_core::membership::leadership_transfer::FREE_DISK_BYTES;
+use server_core::state::State;
 use tokio::sync::watch;
 
 use super::Alerting;
-use crate::core::rules::alerting::Trouble;
-use crate::core::state::State;
-use crate::limits::FREE_DISK_BYTES;
-use crate::ops::views::{Finding, Standing, new_alert};
 use crate::ops::{Caller, list_servers};
 
 /// Between two looks.
@@ -27,7 +26,7 @@ pub(super) fn not_asked_yet(state: &State) -> Vec<Finding> {
         matches!(kind, AlertKind::QuorumInDanger | AlertKind::DiskPressure | AlertKind::CertificateOverdue)
     };
     let open = state.alerts.open.values().filter(|alert| is_of_server(alert.kind));
-    open.map(|alert| (alert.subject.clone(), Standing::Unsure)).collect()
+    open.map(|alert| (alert.subject.clone(), SubjectStatus::Unknown)).collect()
 }
 
 pub(super) async fn run(alerting: Alerting, said: watch::Sender<Vec<Finding>>) {
@@ -47,7 +46,7 @@ pub(super) async fn run(alerting: Alerting, said: watch::Sender<Vec<Finding>>) {
     }
 }
 
-fn quorum(servers: &[ServerView], now: Timestamp) -> Option<Trouble> {
+fn quorum(servers: &[ServerView], now: Timestamp) -> Option<Condition> {
     let voters: Vec<_> = servers.iter().filter(|server| server.voter).collect();
     let away: Vec<&str> =
         voters.iter().filter(|server| !server.reachable).map(|server| server.name.as_str()).collect();
@@ -69,7 +68,7 @@ fn of_one(server: &ServerView, now: Timestamp) -> Vec<Finding> {
     let name = &server.name;
     let (disk, certificate) = (format!("disk {name}"), format!("certificate {name}"));
     if !server.reachable {
-        return vec![(disk, Standing::Unsure), (certificate, Standing::Unsure)];
+        return vec![(disk, SubjectStatus::Unknown), (certificate, SubjectStatus::Unknown)];
     }
     let full = server.free_disk.filter(|free| *free < FREE_DISK_BYTES * 2).map(|free| {
         let (free, least) = (show_size(free >> 20 << 20), show_size(FREE_DISK_BYTES));
@@ -82,7 +81,7 @@ fn of_one(server: &ServerView, now: Timestamp) -> Vec<Finding> {
             format!("the certificate of server {name} ends at {ends} and is not renewed: its log says why");
         new_alert(AlertKind::CertificateOverdue, certificate, now, summary)
     });
-    full.into_iter().chain(overdue).map(|alert| Trouble::from(alert).into()).collect()
+    full.into_iter().chain(overdue).map(|alert| Condition::from(alert).into()).collect()
 }
 
 #[cfg(test)]
@@ -116,7 +115,7 @@ mod tests {
         let told: Vec<_> = of_one(&bad, NOW)
             .into_iter()
             .map(|(_, standing)| match standing {
-                Standing::Wrong(trouble) => (trouble.alert.kind, trouble.alert.summary),
+                SubjectStatus::Firing(trouble) => (trouble.alert.kind, trouble.alert.summary),
                 other => panic!("{other:?}"),
             })
             .collect();
@@ -128,7 +127,7 @@ mod tests {
     #[test]
     fn a_server_that_does_not_answer_is_not_called_well() {
         let away = ServerView { reachable: false, free_disk: None, certificate_ends: None, ..server(2) };
-        let of = |what: &str| (format!("{what} s2"), Standing::Unsure);
+        let of = |what: &str| (format!("{what} s2"), SubjectStatus::Unknown);
         assert_eq!(of_one(&away, NOW), [of("disk"), of("certificate")]);
     }
 

@@ -9,16 +9,18 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::JobKey;
 use proto::model::{Alert, AlertKind, Event, EventKind, Severity};
 use proto::time::Timestamp;
+use server_core::alerts::Observed;
+use server_core::alerts::conditions::{Condition, Finding, new_alert, subject_of_job};
+use server_core::alerts::routing::decide;
+use server_core::state::{Kind, State};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Alerting, Said, Scheduled, life, survey};
-use crate::core::rules::alerting::{Seen, Trouble, Well, decide};
-use crate::core::state::{Kind, State};
 use crate::limits::JOBS_JUDGED_AT_ONCE;
 use crate::machine::Facts;
-use crate::ops::views::{Finding, Standing, job_standing, new_alert, nobody_is_told, subject_of_job};
+use crate::ops::views::nobody_is_told;
 
 /// What fails together is told together: so long after a failure nothing else fails any more, mostly.
 const TOGETHER: Duration = Duration::from_millis(40);
@@ -41,7 +43,7 @@ pub(super) async fn run(
         servers,
         snapshots,
         said: Said::default(),
-        seen: Seen::default(),
+        seen: Observed::default(),
         due: BTreeSet::new(),
         tick: Instant::now(),
     };
@@ -66,7 +68,7 @@ struct Watch {
     servers: watch::Receiver<Vec<Finding>>,
     snapshots: Option<Scheduled>,
     said: Said,
-    seen: Seen,
+    seen: Observed,
     /// Jobs to look at.
     due: BTreeSet<JobKey>,
     /// When to look again at all that is not as it should be.
@@ -76,7 +78,7 @@ struct Watch {
 impl Watch {
     async fn until_somebody_listens(&mut self) {
         let mut revisions = self.alerting.cluster.revisions();
-        self.seen = Seen::default();
+        self.seen = Observed::default();
         let mut warned = false;
         loop {
             let state = self.alerting.cluster.snapshot();
@@ -99,14 +101,13 @@ impl Watch {
     async fn look(&mut self) -> Option<Instant> {
         let began = Instant::now();
         if began >= self.tick {
-            let restless = self.seen.wrong.keys().chain(&self.seen.unsure).chain(self.seen.well.keys());
-            self.due.extend(restless.filter_map(|subject| job_of(subject)));
+            self.due.extend(self.seen.jobs_to_recheck());
         }
         while !self.due.is_empty() {
             let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
             for _ in 0..JOBS_JUDGED_AT_ONCE {
                 let Some(key) = self.due.pop_first() else { break };
-                self.judge(&state, &key, now);
+                self.seen.update_job(&state, &key, now);
             }
             tokio::task::yield_now().await;
         }
@@ -147,63 +148,12 @@ impl Watch {
         }
     }
 
-    fn judge(&mut self, state: &State, key: &JobKey, now: Timestamp) {
-        let subject = subject_of_job(key);
-        let standing =
-            state.jobs.get(key).map_or(Standing::Well("purged"), |record| job_standing(state, record, now));
-        self.note(subject, standing, now);
-    }
-
-    fn note(&mut self, subject: String, standing: Standing, now: Timestamp) {
-        let before = self.seen.wrong.remove(&subject);
-        let was_wrong = self.seen.unsure.remove(&subject) || before.is_some();
-        match standing {
-            Standing::Wrong(mut trouble) => {
-                // Of some it is only known that they are so now.
-                let since = before.map_or(trouble.alert.since, |before| before.alert.since);
-                trouble.alert.since = trouble.alert.since.min(since);
-                self.seen.well.remove(&subject);
-                self.seen.wrong.insert(subject, *trouble);
-            }
-            Standing::Unsure => {
-                self.seen.well.remove(&subject);
-                self.seen.unsure.insert(subject);
-            }
-            Standing::Well(how) => {
-                let known = self.seen.well.get(&subject);
-                if was_wrong || known.is_some_and(|known| known.how != how) {
-                    self.seen.well.insert(subject, Well { since: now, how });
-                }
-            }
-        }
-    }
-
     /// Looks at what is no job, all of it: there is little, and most of it is well.
     fn survey(&mut self, state: &State, now: Timestamp) {
         let mut found = self.servers.borrow().clone();
-        found.extend(survey::of_cluster(state, now));
         let snapshots = survey::of_snapshots(&self.alerting.name, self.snapshots.as_ref(), now);
         found.extend(snapshots.map(Finding::from));
-        let there: BTreeSet<&String> = found.iter().map(|(subject, _)| subject).collect();
-        let is_gone = |subject: &&String| job_of(subject).is_none() && !there.contains(subject);
-        let known = self.seen.wrong.keys().chain(&self.seen.unsure);
-        let gone: Vec<String> = known.filter(is_gone).cloned().collect();
-        for subject in gone {
-            let node = subject.strip_prefix("node ").or_else(|| Some(subject.rsplit_once('@')?.1));
-            let is_purged = node.is_some_and(|name| state.nodes.named(name).next().is_none());
-            self.note(subject, Standing::Well(if is_purged { "purged" } else { "" }), now);
-        }
-        for (subject, standing) in found {
-            self.note(subject, standing, now);
-        }
-        // What an earlier leader has seen is well since this one looks.
-        let open: BTreeSet<&String> = state.alerts.open.values().map(|alert| &alert.subject).collect();
-        for subject in &open {
-            if !self.seen.wrong.contains_key(*subject) && !self.seen.unsure.contains(*subject) {
-                self.seen.well.entry((*subject).clone()).or_insert(Well { since: now, how: "" });
-            }
-        }
-        self.seen.well.retain(|subject, _| open.contains(subject));
+        self.seen.update_cluster(state, found, now);
     }
 
     /// Waits until something fails, or it is time. Returns false when facts were missed.
@@ -255,14 +205,9 @@ impl Watch {
         let state = self.alerting.cluster.snapshot();
         let record = event.subject.job_key().and_then(|key| state.jobs.get(&key));
         let own = record.map(|record| record.current().job.alerts.clone()).unwrap_or_default();
-        self.seen.moments.push(Trouble { own, ..alert.into() });
+        self.seen.moments.push(Condition { own, ..alert.into() });
         true
     }
-}
-
-fn job_of(subject: &str) -> Option<JobKey> {
-    let (namespace, name) = subject.strip_prefix("job ")?.split_once('/')?;
-    Some(JobKey::new(namespace, name))
 }
 
 /// What a plain supervisor tells: that a program runs, and that it does not.

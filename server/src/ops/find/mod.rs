@@ -5,10 +5,10 @@ use std::sync::Arc;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::TaskPhase;
+use server_core::format::node_name;
+use server_core::state::{Alloc, JobRecord, NodeRecord, State};
 
 use super::Caller;
-use super::views::node_name;
-use crate::core::state::{Alloc, JobRecord, NodeRecord, State};
 
 /// Candidates that an ambiguous prefix lists.
 const CANDIDATES: usize = 10;

@@ -8,6 +8,7 @@ use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId};
 use proto::model::Liveness;
 use proto::time::now;
+use server_core::state::State;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -17,7 +18,6 @@ use super::pick::{self, Source};
 use super::place::Place;
 use super::unreadable::Unreadable;
 use super::{Chunks, Piece, Portion, Reading, Wanted};
-use crate::core::state::State;
 use crate::limits;
 
 /// How long after an interruption a source is opened again: its node needs a moment to connect.

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, StopReason};
+use server_core::state::{Alloc, State};
+use server_core::{format, health};
 
 use super::{LogsQuery, Piece, Portion, Streams, Wanted};
-use crate::core::state::{Alloc, State};
 use crate::ops::find::{self, Target};
-use crate::ops::views;
 
 /// A source: an allocation's task that has started at least once.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl Source<'_> {
             group: self.alloc.group.to_string(),
             index: self.alloc.index,
             task: self.task.to_owned(),
-            node: views::node_name(state, self.alloc.node).into_owned(),
+            node: format::node_name(state, self.alloc.node).into_owned(),
             stderr: self.streams == Streams::Stderr,
             ..Piece::notice(String::new(), false)
         }
@@ -164,7 +164,7 @@ pub(super) fn more_may_come(state: &State, target: &Target) -> bool {
         Target::Alloc(id) => state.allocs.get(*id).is_some_and(|alloc| !alloc.has_ended()),
         Target::Slot(key, ..) | Target::Job(key) => job(key).is_some_and(|record| {
             let complete = record.current().job.has_an_end()
-                && views::tally(state, record).values().all(views::Tally::is_complete);
+                && health::group_counts(state, record).values().all(health::GroupCounts::is_complete);
             // A lost allocation may live for ever on a machine that never comes back.
             let here = |id: &AllocId| state.allocs.get(*id).is_some_and(|alloc| !alloc.lost);
             record.live.iter().any(here) || !(record.stopped || complete)

@@ -6,9 +6,8 @@ use proto::error::Error;
 use proto::ids::NodeId;
 use proto::model::Liveness;
 use proto::time::Timestamp;
-
-use crate::core::state::State;
-use crate::ops::views;
+use server_core::format;
+use server_core::state::State;
 
 /// Allocations that one sentence names.
 const NAMED: usize = 8;
@@ -40,8 +39,8 @@ impl Unreadable {
         let mut told: BTreeMap<String, Named> = BTreeMap::new();
         for ((node, why), named) in self.nodes {
             let why = down(&node).map_or(why, |record| {
-                let length = views::rough(now.since(record.since));
-                format!("node {} has been down for {length}", views::node_name(state, node))
+                let length = format::rough(now.since(record.since));
+                format!("node {} has been down for {length}", format::node_name(state, node))
             });
             let all = told.entry(why).or_default();
             all.names.extend(named.names);

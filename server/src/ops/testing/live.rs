@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, NodeId, RequestId, ServerId, random_u64};
 use proto::model::{AllocState, AllocStatus, Job, Liveness};
+use server_core::state::{Alloc, Kind, LivenessChange, Outcome, State};
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -11,7 +12,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{identity, running};
 use crate::agents::{Hub, LeaseBook};
 use crate::cluster::Cluster;
-use crate::core::state::{Alloc, Kind, LivenessChange, Outcome, State};
 use crate::identity::Member;
 use crate::leader::{self, Duties, Overrides};
 use crate::ops::{Caller, PutJob, put_job, stop_job};

@@ -10,8 +10,7 @@ use proto::model::{
     Resources, Restart, Task, TaskEnd, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
-
-use crate::core::state::{
+use server_core::state::{
     Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanWait, State,
 };
 

@@ -5,10 +5,9 @@ use std::cmp::Reverse;
 use jobspec::alertfile;
 use proto::ids::JobKey;
 use proto::view::{AlertList, ChannelView};
-
-use super::trouble::{Standing, job_standing};
-use crate::core::level::ALERTS;
-use crate::core::state::State;
+use server_core::alerts::conditions::{SubjectStatus, evaluate_job};
+use server_core::state::State;
+use server_core::state::cluster_version::ALERTS;
 
 /// Shows all alerts that are kept.
 #[must_use]
@@ -23,7 +22,9 @@ pub fn alert_list(state: &State) -> AlertList {
             .zip(alert.job.as_ref())
             .map(|(namespace, job)| JobKey::new(namespace, job));
         let record = key.and_then(|key| state.jobs.get(&key));
-        if record.is_some_and(|record| matches!(job_standing(state, record, state.now), Standing::Well(_))) {
+        if record.is_some_and(|record| {
+            matches!(evaluate_job(state, record, state.now), SubjectStatus::Resolved(_))
+        }) {
             alert.summary.push_str("; it is well by now, and looked at a little longer");
         }
     }

@@ -1,25 +1,21 @@
 //! One allocation as people and scripts read it.
 
-use std::borrow::Cow;
-
-use proto::ids::NodeId;
 use proto::model::{Desired, EndReason, TaskEnd, TaskPhase, TaskStatus};
 use proto::view::{AllocView, TaskView};
-
-use super::next::{Prospect, after};
-use super::words::rough;
-use crate::core::state::{Alloc, State, stop_word};
+use server_core::format::{node_name, rough};
+use server_core::health::{RescheduleInfo, after_failure};
+use server_core::state::{Alloc, State, stop_word};
 
 /// Shows an allocation.
 #[must_use]
 pub fn alloc(state: &State, alloc: &Alloc) -> AllocView {
     let record = state.jobs.get(alloc.job.as_ref());
-    let prospect = record.and_then(|record| Prospect::of(state, record, &alloc.group));
+    let prospect = record.and_then(|record| RescheduleInfo::of(state, record, &alloc.group));
     alloc_of(state, alloc, prospect.as_ref())
 }
 
 /// The same where it is known already how its group goes on.
-pub(super) fn alloc_of(state: &State, alloc: &Alloc, prospect: Option<&Prospect<'_>>) -> AllocView {
+pub(super) fn alloc_of(state: &State, alloc: &Alloc, prospect: Option<&RescheduleInfo<'_>>) -> AllocView {
     let (desired, stop_reason) = match alloc.desired {
         Desired::Run => ("run", ""),
         Desired::Stop(reason) => ("stop", stop_word(reason)),
@@ -45,7 +41,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, prospect: Option<&Prospect<
         ports: alloc.ports.iter().cloned().collect(),
         replaces: alloc.previous,
         replacements: alloc.replacements,
-        next: after(alloc, prospect),
+        next: after_failure(alloc, prospect),
         tasks: alloc.tasks.iter().map(task).collect(),
     }
 }
@@ -78,13 +74,4 @@ fn end_text(end: &TaskEnd) -> String {
         return end.reason.to_string();
     }
     format!("{} after {}", end.reason, rough(end.ran))
-}
-
-/// Returns the name of a node, or its id when the node is not known.
-#[must_use]
-pub fn node_name(state: &State, id: NodeId) -> Cow<'_, str> {
-    match state.nodes.get(&id) {
-        Some(node) => Cow::Borrowed(&node.identity.name),
-        None => Cow::Owned(id.to_string()),
-    }
 }

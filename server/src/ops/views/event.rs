@@ -1,9 +1,8 @@
 //! Facts as people and scripts read them.
 
 use proto::model::{Event, EventKind};
-
-use crate::core::job_diff::changed_keys;
-use crate::core::state::State;
+use server_core::job_diff::changed_keys;
+use server_core::state::State;
 
 /// Shows a fact with the name that its node has now; the state keeps the id alone. A node that is forgotten has none. A new version of a job is told
 /// with what it changes, for as long as it and the one before are kept.

@@ -1,9 +1,8 @@
 //! Until when a lost allocation may still run under its fence, as people are told.
 
 use proto::time::Timestamp;
-
-use crate::core::rules::fence::wait_out;
-use crate::core::state::{Alloc, JobRecord, State};
+use server_core::fence::wait_out;
+use server_core::state::{Alloc, JobRecord, State};
 
 /// Returns when the replacement of a lost allocation may start at about; none: nothing waits for its fence. It is counted from when the
 /// node was taken for lost, so that it is rather sooner, or later if another server has begun to lead since.

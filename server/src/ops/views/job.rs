@@ -9,16 +9,17 @@ use proto::time::Timestamp;
 use proto::view::{
     AllocView, GroupPlacement, GroupStatus, JobList, JobStatus, JobSummary, Placement, Waiting,
 };
+use server_core::controllers::mass_loss::sentence;
+use server_core::format::node_name;
+use server_core::health::{
+    GroupCounts, JobHealth, RescheduleInfo, group_counts, is_current, job_health, live, waiting,
+};
+use server_core::scheduler::{advice, wanted};
+use server_core::state::images::all;
+use server_core::state::{Alloc, JobRecord, State};
 
 use super::alerts::nobody_is_told;
-use super::alloc::{alloc_of, node_name};
-use super::health::{Verdict, judge};
-use super::next::{Prospect, waiting};
-use super::tally::{Tally, is_current, live, tally};
-use crate::core::images::all;
-use crate::core::rules::brake::sentence;
-use crate::core::scheduler::{advice, wanted};
-use crate::core::state::{Alloc, JobRecord, State};
+use super::alloc::alloc_of;
 use crate::limits;
 
 /// Shows all jobs that `shown` accepts, the unhealthy first, then by namespace and name.
@@ -35,11 +36,11 @@ pub fn job_list(state: &State, shown: impl Fn(&JobRecord) -> bool, now: Timestam
 /// Shows everything about one job. Of a very large one only [`limits::ALLOCS_SHOWN`] allocations, those that are not healthy first.
 #[must_use]
 pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatus {
-    let tallies = tally(state, record);
+    let tallies = group_counts(state, record);
     let shown =
-        |(name, tally): (&&str, &Tally)| ((*name).to_owned(), group_status(state, record, name, tally));
+        |(name, tally): (&&str, &GroupCounts)| ((*name).to_owned(), group_status(state, record, name, tally));
     JobStatus {
-        summary: summary(record, &tallies, judge(state, record, &tallies, now)),
+        summary: summary(record, &tallies, job_health(state, record, &tallies, now)),
         created_at: record.created_at,
         submitted_at: record.current().at,
         revision: state.revision,
@@ -80,13 +81,13 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
 
 /// In a list of many stands the cause; what to do about it is told with the job.
 fn brief_summary(state: &State, record: &JobRecord, now: Timestamp) -> JobSummary {
-    let tallies = tally(state, record);
-    let verdict = judge(state, record, &tallies, now);
+    let tallies = group_counts(state, record);
+    let verdict = job_health(state, record, &tallies, now);
     JobSummary { why: verdict.in_short.clone(), ..summary(record, &tallies, verdict) }
 }
 
-fn summary(record: &JobRecord, tallies: &BTreeMap<&str, Tally>, verdict: Verdict) -> JobSummary {
-    let total = tallies.values().fold(Tally::default(), |sum, tally| sum.plus(*tally));
+fn summary(record: &JobRecord, tallies: &BTreeMap<&str, GroupCounts>, verdict: JobHealth) -> JobSummary {
+    let total = tallies.values().fold(GroupCounts::default(), |sum, tally| sum.plus(*tally));
     JobSummary {
         namespace: record.key.namespace.clone(),
         name: record.key.name.clone(),
@@ -102,15 +103,15 @@ fn summary(record: &JobRecord, tallies: &BTreeMap<&str, Tally>, verdict: Verdict
     }
 }
 
-fn group_status(state: &State, record: &JobRecord, name: &str, tally: &Tally) -> GroupStatus {
-    let prospect = Prospect::of(state, record, name);
+fn group_status(state: &State, record: &JobRecord, name: &str, tally: &GroupCounts) -> GroupStatus {
+    let prospect = RescheduleInfo::of(state, record, name);
     GroupStatus {
         wanted: tally.wanted,
         running: tally.running,
         healthy: tally.healthy,
         complete: tally.complete,
-        waiting: prospect.as_ref().and_then(Prospect::waiting_advised),
-        next_at: prospect.as_ref().and_then(Prospect::next_at),
+        waiting: prospect.as_ref().and_then(RescheduleInfo::waiting_advised),
+        next_at: prospect.as_ref().and_then(RescheduleInfo::next_at),
     }
 }
 
@@ -129,8 +130,10 @@ pub(super) fn allocs(
     }
     rows.sort_by_key(|alloc| (alloc.has_ended(), alloc.group.clone(), alloc.index, Reverse(alloc.id)));
     let groups = &record.current().job.groups;
-    let prospects: BTreeMap<&str, Prospect<'_>> =
-        groups.keys().filter_map(|name| Some((name.as_str(), Prospect::of(state, record, name)?))).collect();
+    let prospects: BTreeMap<&str, RescheduleInfo<'_>> = groups
+        .keys()
+        .filter_map(|name| Some((name.as_str(), RescheduleInfo::of(state, record, name)?)))
+        .collect();
     let shown = |row: &Alloc| alloc_of(state, row, prospects.get(&*row.group));
     rows.into_iter().map(|row| with_less_output(shown(row), &mut tail_bytes)).collect()
 }

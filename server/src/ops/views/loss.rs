@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
 use proto::view::{GroupLossView, JobLoss, LossView, Move};
-
-use super::alloc::node_name;
-use super::next::short;
-use crate::core::scheduler::{GroupLoss, Loss};
-use crate::core::state::State;
+use server_core::format::node_name;
+use server_core::health::shortage;
+use server_core::scheduler::{GroupLoss, Loss};
+use server_core::state::State;
 
 /// Shows what would become of the jobs of namespaces that `sees` accepts; the others are counted.
 #[must_use]
@@ -43,5 +42,5 @@ fn of_group(state: &State, group: &GroupLoss) -> GroupLossView {
         *counts.entry(names).or_default() += 1;
     }
     let moves = counts.into_iter().map(|((from, to), count)| Move { from, to, count }).collect();
-    GroupLossView { moves, waiting: group.without_place.clone().map(short) }
+    GroupLossView { moves, waiting: group.without_place.clone().map(shortage) }
 }

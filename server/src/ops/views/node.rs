@@ -3,9 +3,9 @@
 use proto::ids::NodeId;
 use proto::model::NeighbourState;
 use proto::view::{AllocView, DrainView, NodeList, NodeStatus, NodeView, SlotView};
+use server_core::state::{Drain, NodeRecord, State};
 
 use super::alloc::alloc;
-use crate::core::state::{Drain, NodeRecord, State};
 use crate::limits;
 
 /// Shows all nodes, by name.

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use proto::model::service::Address;
 use proto::model::{AllocState, Group, NodeIdentity, Service};
 use proto::view::ScrapeGroup;
-
-use crate::core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 /// The key of a service's `meta` by which it asks to be found: the path at which its metrics are.
 const PATH: &str = "metrics_path";

@@ -9,10 +9,9 @@ use proto::model::{
 };
 use proto::view::{Health, JobStatus};
 use serde_json::{Value, json};
+use server_core::state::{Kind, Plan, PlanStop, cluster_version};
 
 use super::*;
-use crate::core::level;
-use crate::core::state::{Kind, Plan, PlanStop};
 use crate::ops::testing::{World, batch, end, identity, job, running};
 
 fn status(world: &World, name: &str) -> JobStatus {
@@ -118,7 +117,7 @@ fn a_crash_loop_is_failing_also_while_the_next_try_runs_and_down_since_its_first
     let task = &shown.allocs[0].tasks[0];
     assert_eq!(task.last_end_text, "exit code 7 after 2.3s");
     assert_eq!(task.last_end.as_ref().map(|end| end.tail.as_str()), Some("boom\n"));
-    world.apply(crate::core::state::Kind::PutHealth { healthy: vec![id] });
+    world.apply(server_core::state::Kind::PutHealth { healthy: vec![id] });
     assert_eq!(brief(&world, "web"), (Health::Failing, [1, 1, 1]), "its lives were as long before");
     world.pass(1);
     assert_eq!(brief(&world, "web"), (Health::Healthy, [1, 1, 1]), "it has outlived them");
@@ -137,7 +136,7 @@ fn dies_after(world: &mut World, id: proto::ids::AllocId, seconds: u64, tries: u
 /// All that has run for a second is believed by rolling changes.
 fn believed(world: &mut World, id: proto::ids::AllocId) {
     world.pass(1);
-    world.apply(crate::core::state::Kind::PutHealth { healthy: vec![id] });
+    world.apply(server_core::state::Kind::PutHealth { healthy: vec![id] });
 }
 
 #[test]
@@ -390,7 +389,7 @@ fn a_lost_node_makes_its_work_pending_since_then() {
 #[test]
 fn data_on_one_node_is_used_awaited_or_kept_for_nobody() {
     let mut world = World::new(2);
-    world.apply(Kind::RaiseLevel(level::DATA_STAYS));
+    world.apply(Kind::RaiseLevel(cluster_version::DATA_STAYS));
     let mut db = job("db", 2);
     for group in db.groups.values_mut() {
         group.volumes.insert("data".into(), Volume::of(VolumeSource::Docker("db_data".into())));
@@ -415,7 +414,7 @@ fn data_on_one_node_is_used_awaited_or_kept_for_nobody() {
 #[test]
 fn what_runs_and_has_metrics_is_a_target_of_prometheus() {
     let mut world = World::new(2);
-    world.apply(Kind::RaiseLevel(level::CHECKS));
+    world.apply(Kind::RaiseLevel(cluster_version::CHECKS));
     let mut web = job("web", 2);
     let meta = [("metrics_path".to_owned(), "/metrics".to_owned()), ("team".to_owned(), "a".to_owned())];
     let service = Service { port: Some("http".into()), meta: meta.into(), ..Service::of("web") };

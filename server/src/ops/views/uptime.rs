@@ -2,32 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::HealthInterval;
 use proto::time::Timestamp;
 use proto::view::UptimeView;
-
-use super::health::judge;
-use super::tally::tally;
-use crate::core::state::{JobRecord, State};
-use crate::core::uptime::{healthy_part, with};
-use crate::limits::HEALTH_WHY_CHARS;
+use server_core::health::health_interval;
+use server_core::state::uptime::{healthy_part, with};
+use server_core::state::{JobRecord, State};
 
 /// The times that are looked back on.
 const SPANS: [(&str, u64); 4] = [("1h", 1), ("1d", 24), ("7d", 7 * 24), ("90d", 90 * 24)];
 
-/// Returns how a job is, and since when as far as that shows.
-#[must_use]
-pub fn present(state: &State, record: &JobRecord, now: Timestamp) -> HealthInterval {
-    let verdict = judge(state, record, &tally(state, record), now);
-    let since = verdict.down_since.filter(|_| verdict.health.is_down()).unwrap_or(now).min(now);
-    let why = verdict.in_short.chars().take(HEALTH_WHY_CHARS).collect();
-    HealthInterval { health: verdict.health, since, why, times: 1, breaks_ms: 0 }
-}
-
 /// Shows for how long a job was healthy. What has changed since it was last noted is in it.
 #[must_use]
 pub fn uptime(state: &State, record: &JobRecord, now: Timestamp) -> UptimeView {
-    let present = present(state, record, now);
+    let present = health_interval(state, record, now);
     let (health, why) = (present.health, present.why.clone());
     let mut intervals = with(&record.health, present);
     if let Some(last) = intervals.last_mut() {

@@ -3,15 +3,14 @@
 use jobspec::jobfile::explain;
 use proto::ids::{JobVersion, NodeId};
 use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
+use server_core::format::{behind, node_name};
+use server_core::health::shortage;
+use server_core::job_diff::{CHANGES_IN_HISTORY, Difference, differences};
+use server_core::scheduler::{DryRun, GroupDryRun, Placed, Scored};
+use server_core::state::passwords::hidden;
+use server_core::state::{JobRecord, State, VersionRecord};
 
-use super::alloc::node_name;
-use super::next::short;
-use super::words::behind;
-use crate::core::job_diff::{Difference, differences};
-use crate::core::passwords::hidden;
-use crate::core::scheduler::{Forecast, GroupForecast, Placed, Scored};
-use crate::core::state::{JobRecord, State, VersionRecord};
-use crate::limits::{CHANGES_IN_HISTORY, CHANGES_IN_PLAN, VALUE_CHARS};
+use crate::limits::{CHANGES_IN_PLAN, VALUE_CHARS};
 
 /// Shows the versions of a job that are kept, the newest first.
 #[must_use]
@@ -48,10 +47,10 @@ pub fn export(record: &JobRecord, version: &VersionRecord) -> Export {
 
 /// Shows what submitting a job would change.
 #[must_use]
-pub fn plan(state: &State, job: &proto::model::Job, forecast: &Forecast) -> Plan {
+pub fn plan(state: &State, job: &proto::model::Job, forecast: &DryRun) -> Plan {
     let record = state.jobs.get(&job.key);
     let changes = record.map_or(Vec::new(), |record| differences(&record.current().job, job));
-    let group = |(name, group): (&String, &GroupForecast)| (name.clone(), group_plan(state, group));
+    let group = |(name, group): (&String, &GroupDryRun)| (name.clone(), group_plan(state, group));
     Plan {
         namespace: job.key.namespace.clone(),
         name: job.key.name.clone(),
@@ -67,7 +66,7 @@ pub fn plan(state: &State, job: &proto::model::Job, forecast: &Forecast) -> Plan
     }
 }
 
-fn group_plan(state: &State, group: &GroupForecast) -> GroupPlan {
+fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
     let place = |(node, count): (&NodeId, &u32)| (node_name(state, *node).into_owned(), *count);
     GroupPlan {
         wanted: group.wanted,
@@ -76,7 +75,7 @@ fn group_plan(state: &State, group: &GroupForecast) -> GroupPlan {
         replaced: group.replaced,
         stopped: group.stopped,
         placed: group.placed.iter().map(place).collect(),
-        waiting: group.waiting.clone().map(short),
+        waiting: group.waiting.clone().map(shortage),
         choices: group.choices.iter().map(|one| choice(state, one)).collect(),
     }
 }

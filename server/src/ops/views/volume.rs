@@ -1,9 +1,8 @@
 //! Data that is on one node alone, as people and scripts read it.
 
 use proto::view::{VolumeList, VolumeView};
-
-use super::alloc::node_name;
-use crate::core::state::{JobRecord, State};
+use server_core::format::node_name;
+use server_core::state::{JobRecord, State};
 
 /// Shows where the data of all slots is, by job and slot.
 #[must_use]

@@ -12,14 +12,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::applier::{Applier, LoadError};
 use super::batcher::{self, Proposal};
-use super::compaction;
 use super::config::{Bootstrap, Config, openraft_config};
 use super::elections::Elections;
 use super::error::{ProposeError, StartError};
 use super::hearing::Hearing;
 use super::leadership::{self, Leadership};
 use super::log::Log;
-use super::log_store;
 use super::log_store::writer::Writer;
 use super::machine::Machine;
 use super::network::Network;
@@ -28,9 +26,9 @@ use super::reads::{self, Reader};
 use super::resumed::Resumed;
 use super::route::Own;
 use super::service::Service;
-use super::snapshot_file;
 use super::snapshots::Snapshots;
 use super::types::{Batch, Peer, Raft};
+use super::{compaction, log_store, snapshot_file};
 use crate::limits;
 
 /// How long `snapshot_now` waits before it asks openraft again, which ignores a request while it writes a snapshot.
@@ -138,8 +136,11 @@ impl<M: Machine> Handle<M> {
     ///
     /// See [`ProposeError`]; only [`ProposeError::Unknown`] leaves open whether the command takes effect.
     pub async fn propose(&self, command: Bytes) -> Result<M::Outcome, ProposeError> {
-        if command.len() > limits::COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: command.len(), max: limits::COMMAND_BYTES_MAX });
+        if command.len() > server_core::state::COMMAND_BYTES_MAX {
+            return Err(ProposeError::TooLarge {
+                bytes: command.len(),
+                max: server_core::state::COMMAND_BYTES_MAX,
+            });
         }
         if *self.shared.stopping.borrow() {
             return Err(ProposeError::Stopped);

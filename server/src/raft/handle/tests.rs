@@ -201,9 +201,9 @@ async fn a_bad_command_does_not_fail_its_neighbours() {
     assert_eq!(server.sum().total, 200);
     let syncs = server.handle.metrics().syncs - syncs_before;
     assert!(syncs < 150, "{syncs} syncs for 300 commands");
-    let huge = Bytes::from(vec![0; limits::COMMAND_BYTES_MAX + 1]);
+    let huge = Bytes::from(vec![0; server_core::state::COMMAND_BYTES_MAX + 1]);
     assert!(matches!(server.handle.propose(huge).await, Err(ProposeError::TooLarge { .. })));
-    let largest = Bytes::from(vec![0; limits::COMMAND_BYTES_MAX]);
+    let largest = Bytes::from(vec![0; server_core::state::COMMAND_BYTES_MAX]);
     assert_eq!(server.handle.propose(largest).await.unwrap(), Ok(200));
     server.handle.stop().await;
 }

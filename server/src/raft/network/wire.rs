@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use proto::wire::v1;
+use server_core::membership::election::Place;
 
-use crate::core::election::Place;
 use crate::raft::codec::{self, DecodeError};
 use crate::raft::machine::Machine;
 use crate::raft::types::{LogId, TypeConfig};
@@ -90,10 +90,11 @@ pub(crate) fn voted_from(response: &v1::RaftVoted) -> Result<VoteResponse<u64>, 
 
 #[cfg(test)]
 mod tests {
+    use openraft::{CommittedLeaderId, EntryPayload};
+
     use super::*;
     use crate::raft::testing::{Adder, add};
     use crate::raft::types::{Batch, Entry, Vote};
-    use openraft::{CommittedLeaderId, EntryPayload};
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(CommittedLeaderId::new(term, 5), index)

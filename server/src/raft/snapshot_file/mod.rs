@@ -16,7 +16,8 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use crate::core::blocks::{self, le_u32, read_exact};
+use server_core::blocks::{self, le_u32, read_exact};
+
 use crate::raft::durable;
 
 /// The format written, and the newest that is read.

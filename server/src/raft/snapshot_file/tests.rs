@@ -1,6 +1,7 @@
-use super::*;
-use crate::limits::SNAPSHOT_BLOCK_BYTES;
 use proptest::prelude::*;
+use server_core::blocks::SNAPSHOT_BLOCK_BYTES;
+
+use super::*;
 
 fn written(meta: &[u8], content: &[u8]) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();

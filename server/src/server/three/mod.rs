@@ -5,20 +5,19 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use pki::tls::{Keys, Trust};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::random_request_id;
 use proto::view::ServerList;
 use proto::wire::v1;
 use proto::wire::v1::control_client::ControlClient;
+use server_core::testing::job;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use pki::tls::{Keys, Trust};
-
 use super::*;
-use crate::core::testing::job;
 use crate::raft::Purpose;
 
 /// Agents find the leader.

@@ -1,10 +1,9 @@
 //! A snapshot of three servers becomes the state of three new ones.
 
 use futures::StreamExt as _;
+use server_core::state::{backup, write_snapshot};
 
 use super::*;
-use crate::core::archive;
-use crate::core::state::write_snapshot;
 
 async fn save(three: &Three, number: usize) -> Vec<u8> {
     let ask = three.request(v1::GetSnapshotRequest::default());
@@ -43,7 +42,7 @@ async fn three_new_servers_become_the_cluster_of_a_snapshot() {
         old.put(0, name).await;
     }
     let file = save(&old, 1).await;
-    let saved = archive::read(file.as_slice()).expect("it is whole");
+    let saved = backup::read(file.as_slice()).expect("it is whole");
     for number in 0..3 {
         old.stop(number).await;
     }

@@ -12,7 +12,7 @@ use proto::ids::{Incarnation, Revision};
 use proto::time::Timestamp;
 use serde::Serialize;
 use server::archives::{self, Unusable};
-use server::core::archive::{self, Archive, Meta};
+use server_core::state::backup::{self, Backup, Meta};
 
 use crate::args::Global;
 use crate::exit::{Exit, Failure};
@@ -102,22 +102,22 @@ impl View {
 ///
 /// # Errors
 /// [`Kind::Invalid`] with what is wrong with it; [`Kind::NotFound`] when there is none.
-fn read(path: &Path) -> Result<Archive, Error> {
+fn read(path: &Path) -> Result<Backup, Error> {
     archives::read(path).map_err(|Unusable { source, .. }| refusal(path, &source))
 }
 
-fn refusal(path: &Path, why: &archive::Error) -> Error {
+fn refusal(path: &Path, why: &backup::Error) -> Error {
     let file = path.display();
     match why {
-        archive::Error::Io(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
+        backup::Error::Io(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
             Error::new(Kind::NotFound, format!("there is no file {file}"))
         }
-        archive::Error::Io(cause) => Error::new(Kind::Refused, format!("cannot read {file}: {cause}")),
-        archive::Error::Damaged(_) | archive::Error::Content(_) => {
+        backup::Error::Io(cause) => Error::new(Kind::Refused, format!("cannot read {file}: {cause}")),
+        backup::Error::Damaged(_) | backup::Error::Content(_) => {
             Error::new(Kind::Invalid, format!("{file} cannot be used: {why}"))
                 .hint("copy it again from where it was written, or take an older one")
         }
-        archive::Error::Foreign | archive::Error::Newer { .. } => {
+        backup::Error::Foreign | backup::Error::Newer { .. } => {
             Error::new(Kind::Invalid, format!("{file} cannot be used: {why}"))
         }
     }

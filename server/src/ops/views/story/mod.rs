@@ -12,15 +12,11 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 use proto::view::{Health, Sentence, Story};
+use server_core::format::{behind, node_name, rough};
+use server_core::health::{NextAttempt, RescheduleInfo, failing_check, group_counts, job_health, live};
+use server_core::state::{Alloc, GroupState, JobRecord, Slot, State, stop_word};
 
-use super::alloc::node_name;
 use super::fence;
-use super::health::judge;
-use super::next::{Next, Prospect};
-use super::tally::{live, tally};
-use super::unwell::unwell;
-use super::words::{behind, rough};
-use crate::core::state::{Alloc, GroupState, JobRecord, Slot, State, stop_word};
 use crate::limits::{STORY_ALLOCS, STORY_PAST};
 
 pub use node::of_node;
@@ -29,8 +25,8 @@ pub use node::of_node;
 #[must_use]
 pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Story {
     let name = record.key.name.clone();
-    let tallies = tally(state, record);
-    let verdict = judge(state, record, &tallies, now);
+    let tallies = group_counts(state, record);
+    let verdict = job_health(state, record, &tallies, now);
     let word = serde_json::to_value(verdict.health).ok();
     let word = word.as_ref().and_then(|word| word.as_str()).unwrap_or_default();
     let nothing_wanted = verdict.health == Health::Healthy && tallies.values().all(|tally| tally.wanted == 0);
@@ -39,7 +35,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Story {
     let mut present = vec![version(record)];
     present.extend(record.groups.iter().filter_map(|(group, memory)| {
         let wait = memory.wait.as_ref()?;
-        let waits = Prospect::of(state, record, group)?.waiting()?;
+        let waits = RescheduleInfo::of(state, record, group)?.waiting()?;
         let verb = if waits.count == 1 { "has" } else { "have" };
         let text = format!("{} of {name}.{group} {verb} no place: {}", waits.count, waits.why);
         Some(Sentence::new(Some(wait.since), text))
@@ -101,7 +97,7 @@ fn in_short(alloc: &Alloc) -> String {
     };
     let between = alloc.tasks.iter().find_map(waits).filter(|_| alloc.is_active());
     between.unwrap_or_else(|| {
-        let is_unhealthy = unwell(alloc).is_some_and(|(_, checked)| checked.fails());
+        let is_unhealthy = failing_check(alloc).is_some_and(|(_, checked)| checked.fails());
         let word = if is_unhealthy {
             "unhealthy"
         } else if alloc.healthy {
@@ -294,7 +290,7 @@ fn how_it_is(alloc: &Alloc) -> Vec<Sentence> {
         said.push(Sentence::new(Some(at), format!("{name} has ended: {}", alloc.state.word())));
     } else if alloc.healthy {
         said.push(Sentence::new(alloc.running_since, format!("{name} is healthy")));
-    } else if let Some((task, checked)) = unwell(alloc) {
+    } else if let Some((task, checked)) = failing_check(alloc) {
         let how = if checked.fails() { "is unhealthy" } else { "does not pass its checks yet" };
         let text = format!("task {} of {name} {how}: {}", task.name, checked.why);
         said.push(Sentence::new(Some(checked.since), text));
@@ -342,7 +338,7 @@ fn next_of_job(state: &State, record: &JobRecord) -> Vec<Sentence> {
     }
     let mut next = Vec::new();
     for (group, memory) in &record.groups {
-        let Some(prospect) = Prospect::of(state, record, group) else { continue };
+        let Some(prospect) = RescheduleInfo::of(state, record, group) else { continue };
         next.extend(slots_to_come(name, group, memory, &prospect));
         let advice = prospect.waiting_advised().map(|waits| waits.advice).unwrap_or_default();
         let waits_only = memory.failed.is_empty() && memory.wait.is_some();
@@ -392,10 +388,10 @@ fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<Sentence> {
     }
     let memory = record.and_then(|record| record.group(&alloc.group));
     let advice = record.filter(|record| ends_by_itself(record, alloc)).map(|_| advice_on_batch());
-    let prospect = record.and_then(|record| Prospect::of(state, record, &alloc.group));
+    let prospect = record.and_then(|record| RescheduleInfo::of(state, record, &alloc.group));
     let slot = memory.and_then(|memory| memory.failed.get(&alloc.index));
     // What has begun waits for no other work: such a wait is of others of the group.
-    let is_held = prospect.as_ref().is_some_and(Prospect::is_held);
+    let is_held = prospect.as_ref().is_some_and(RescheduleInfo::is_held);
     if let Some((slot, prospect)) = slot.zip(prospect) {
         let next = slot_to_come(&alloc.job.name, &alloc.group, alloc.index, slot, &prospect);
         return std::iter::once(next).chain(advice).collect();
@@ -403,7 +399,8 @@ fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<Sentence> {
     if let Some(wait) =
         memory.filter(|_| present.is_none() && !is_held).and_then(|memory| memory.wait.as_ref())
     {
-        let advised = record.and_then(|record| Prospect::of(state, record, &alloc.group)?.waiting_advised());
+        let advised =
+            record.and_then(|record| RescheduleInfo::of(state, record, &alloc.group)?.waiting_advised());
         let told = advised.map_or_else(|| wait.why.clone(), |waits| waits.told());
         let text = format!("a replacement has no place: {told}");
         return vec![Sentence::new(Some(wait.since), text)];
@@ -412,8 +409,14 @@ fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<Sentence> {
 }
 
 /// What comes of every slot that failed: one sentence where it is the same for all.
-fn slots_to_come(job: &str, group: &str, memory: &GroupState, prospect: &Prospect<'_>) -> Vec<Sentence> {
-    let all: Vec<Next> = memory.failed.iter().map(|(index, slot)| prospect.next(*index, slot)).collect();
+fn slots_to_come(
+    job: &str,
+    group: &str,
+    memory: &GroupState,
+    prospect: &RescheduleInfo<'_>,
+) -> Vec<Sentence> {
+    let all: Vec<NextAttempt> =
+        memory.failed.iter().map(|(index, slot)| prospect.next(*index, slot)).collect();
     match all.as_slice() {
         [first, rest @ ..] if !rest.is_empty() && rest.iter().all(|one| one == first) => {
             let text = format!("{} of {job}.{group} are {}", all.len(), first.without_time());
@@ -426,7 +429,7 @@ fn slots_to_come(job: &str, group: &str, memory: &GroupState, prospect: &Prospec
     }
 }
 
-fn slot_to_come(job: &str, group: &str, index: u32, slot: &Slot, prospect: &Prospect<'_>) -> Sentence {
+fn slot_to_come(job: &str, group: &str, index: u32, slot: &Slot, prospect: &RescheduleInfo<'_>) -> Sentence {
     let next = prospect.next(index, slot);
     Sentence::new(next.at, format!("{job}.{group}.{index} is {}", next.without_time()))
 }

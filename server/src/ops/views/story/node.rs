@@ -3,11 +3,11 @@
 use proto::model::{Eligibility, Event, Liveness, NeighbourState};
 use proto::time::Timestamp;
 use proto::view::{Sentence, Story};
+use server_core::alerts::conditions::node_lost;
+use server_core::state::{Alloc, NodeRecord, State};
 
 use super::{in_short, past};
-use crate::core::state::{Alloc, NodeRecord, State};
 use crate::limits::STORY_ALLOCS;
-use crate::ops::views::node_trouble;
 
 /// Tells the story of a node.
 #[must_use]
@@ -16,7 +16,7 @@ pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Story {
     let here: Vec<&Alloc> = record.allocs.iter().filter_map(|id| state.allocs.get(*id)).collect();
     let mut live: Vec<&Alloc> = here.into_iter().filter(|alloc| !alloc.has_ended()).collect();
     live.sort_by_key(|alloc| (alloc.healthy, alloc.name()));
-    let trouble = node_trouble(state, record, now).map(|trouble| trouble.alert);
+    let trouble = node_lost(state, record, now).map(|trouble| trouble.alert);
     let headline = match (&trouble, record.liveness) {
         (Some(alert), _) => alert.summary.clone(),
         (None, Liveness::Down) => {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use proto::ids::{AllocId, JobKey};
 use proto::model::{AllocState, EndReason, TaskPhase, TaskStatus};
 use proto::view::{Sentence, Story};
+use server_core::state::Kind;
 
 use super::*;
-use crate::core::state::Kind;
 use crate::ops::testing::{START, World, batch, end, job, running};
 
 /// A story line by line, with the seconds since the world began.

@@ -1,0 +1,100 @@
+//! The leader's in-memory record of which subjects have a problem, and since when.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::JobKey;
+use proto::time::Timestamp;
+
+use super::conditions::{Condition, Finding, SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
+use crate::state::State;
+
+/// The latest evaluation of every subject that has a problem or an open alert. It is the input of [`super::routing::decide`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Observed {
+    /// Current problems, by subject.
+    pub firing: BTreeMap<String, Condition>,
+    /// Subjects that are starting or unreachable. Their alerts neither fire nor resolve.
+    pub unknown: BTreeSet<String>,
+    /// Subjects that have recovered and still have an open alert.
+    pub resolved: BTreeMap<String, Resolved>,
+    /// One-time notifications, such as a task start.
+    pub moments: Vec<Condition>,
+}
+
+/// The end of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resolved {
+    /// When the recovery was first observed.
+    pub since: Timestamp,
+    /// `stopped`, `complete` or `purged` if the end is final. Empty if the subject runs and could fail again.
+    pub how: &'static str,
+}
+
+impl Observed {
+    /// Returns the jobs whose status can change with time alone, without an event.
+    pub fn jobs_to_recheck(&self) -> impl Iterator<Item = JobKey> {
+        let subjects = self.firing.keys().chain(&self.unknown).chain(self.resolved.keys());
+        subjects.filter_map(|subject| job_of(subject))
+    }
+
+    /// Evaluates one job.
+    pub fn update_job(&mut self, state: &State, key: &JobKey, now: Timestamp) {
+        let record = state.jobs.get(key);
+        let status =
+            record.map_or(SubjectStatus::Resolved("purged"), |record| evaluate_job(state, record, now));
+        self.record(subject_of_job(key), status, now);
+    }
+
+    /// Evaluates all subjects other than jobs. `found` holds the findings that do not come from the state, such as unreachable servers.
+    pub fn update_cluster(&mut self, state: &State, mut found: Vec<Finding>, now: Timestamp) {
+        found.extend(evaluate_cluster(state, now));
+        let present: BTreeSet<&String> = found.iter().map(|(subject, _)| subject).collect();
+        let is_gone = |subject: &&String| job_of(subject).is_none() && !present.contains(subject);
+        let gone: Vec<String> = self.firing.keys().chain(&self.unknown).filter(is_gone).cloned().collect();
+        for subject in gone {
+            let node = subject.strip_prefix("node ").or_else(|| Some(subject.rsplit_once('@')?.1));
+            let is_purged = node.is_some_and(|name| state.nodes.named(name).next().is_none());
+            self.record(subject, SubjectStatus::Resolved(if is_purged { "purged" } else { "" }), now);
+        }
+        for (subject, status) in found {
+            self.record(subject, status, now);
+        }
+        // An alert that an earlier leader opened, and whose problem this leader has not seen, counts as resolved from now.
+        let open: BTreeSet<&String> = state.alerts.open.values().map(|alert| &alert.subject).collect();
+        for subject in &open {
+            if !self.firing.contains_key(*subject) && !self.unknown.contains(*subject) {
+                self.resolved.entry((*subject).clone()).or_insert(Resolved { since: now, how: "" });
+            }
+        }
+        self.resolved.retain(|subject, _| open.contains(subject));
+    }
+
+    fn record(&mut self, subject: String, status: SubjectStatus, now: Timestamp) {
+        let before = self.firing.remove(&subject);
+        let had_problem = self.unknown.remove(&subject) || before.is_some();
+        match status {
+            SubjectStatus::Firing(mut condition) => {
+                // Some conditions have no start time of their own, so keep the earliest observation.
+                let since = before.map_or(condition.alert.since, |before| before.alert.since);
+                condition.alert.since = condition.alert.since.min(since);
+                self.resolved.remove(&subject);
+                self.firing.insert(subject, *condition);
+            }
+            SubjectStatus::Unknown => {
+                self.resolved.remove(&subject);
+                self.unknown.insert(subject);
+            }
+            SubjectStatus::Resolved(how) => {
+                let known = self.resolved.get(&subject);
+                if had_problem || known.is_some_and(|known| known.how != how) {
+                    self.resolved.insert(subject, Resolved { since: now, how });
+                }
+            }
+        }
+    }
+}
+
+fn job_of(subject: &str) -> Option<JobKey> {
+    let (namespace, name) = subject.strip_prefix("job ")?.split_once('/')?;
+    Some(JobKey::new(namespace, name))
+}

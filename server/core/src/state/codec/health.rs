@@ -1,0 +1,63 @@
+//! Encodes the health history of jobs.
+
+use proto::ids::JobKey;
+use proto::model::{Health, HealthInterval};
+use proto::time::Timestamp;
+use proto::wire::{BadMessage, v1};
+
+use super::need;
+
+pub(super) fn note_to_wire(jobs: &[(JobKey, HealthInterval)]) -> v1::NoteHealth {
+    let job = |(key, interval): &(JobKey, HealthInterval)| v1::JobHealth {
+        namespace: key.namespace.clone(),
+        name: key.name.clone(),
+        interval: Some(to_wire(interval)),
+    };
+    v1::NoteHealth { jobs: jobs.iter().map(job).collect() }
+}
+
+pub(super) fn note_from_wire(note: v1::NoteHealth) -> Result<Vec<(JobKey, HealthInterval)>, BadMessage> {
+    let job = |job: v1::JobHealth| {
+        Ok((JobKey::new(job.namespace, job.name), from_wire(need(job.interval, "interval")?)?))
+    };
+    note.jobs.into_iter().map(job).collect()
+}
+
+pub(super) fn to_wire(interval: &HealthInterval) -> v1::HealthInterval {
+    use v1::health_interval::Health as Wire;
+    let health = match interval.health {
+        Health::Failing => Wire::Failing,
+        Health::Waiting => Wire::Waiting,
+        Health::Pending => Wire::Pending,
+        Health::Healthy => Wire::Healthy,
+        Health::Complete => Wire::Complete,
+        Health::Stopped => Wire::Stopped,
+    };
+    v1::HealthInterval {
+        health: health.into(),
+        since_ms: interval.since.0,
+        why: interval.why.clone(),
+        times: interval.times,
+        breaks_ms: interval.breaks_ms,
+    }
+}
+
+pub(super) fn from_wire(interval: v1::HealthInterval) -> Result<HealthInterval, BadMessage> {
+    use v1::health_interval::Health as Wire;
+    let health = match interval.health() {
+        Wire::Failing => Health::Failing,
+        Wire::Waiting => Health::Waiting,
+        Wire::Pending => Health::Pending,
+        Wire::Healthy => Health::Healthy,
+        Wire::Complete => Health::Complete,
+        Wire::Stopped => Health::Stopped,
+        Wire::Unspecified => return Err(BadMessage { field: "interval.health" }),
+    };
+    Ok(HealthInterval {
+        health,
+        since: Timestamp(interval.since_ms),
+        why: interval.why,
+        times: interval.times,
+        breaks_ms: interval.breaks_ms,
+    })
+}
