@@ -65,16 +65,6 @@ pub const ENTRY_COMMANDS_MAX: usize = 512;
 /// Entries proposed and not yet applied. Two keep the disk busy while the next batch gathers; three measured slower.
 pub const ENTRIES_IN_FLIGHT: usize = 2;
 
-/// The fewest commands for which an entry is proposed while another is in flight. Each entry costs every server a sync and a dozen switches between threads, so a
-/// few commands rather wait for the entry before them: 16 clients write a fifth more.
-pub const ENTRY_FULL_ENOUGH: usize = 64;
-
-/// How long fewer commands wait for the entry before them. One that takes longer waits for a link or a disk, not for a processor: the next goes beside it.
-pub const ENTRY_GATHERS_FOR: Duration = Duration::from_millis(10);
-
-/// Messages with entries on their way to one follower: one for each entry in flight. Who lags further gets the rest in one message, for one sync.
-pub const APPENDS_IN_FLIGHT: usize = ENTRIES_IN_FLIGHT;
-
 /// Commands waiting for the batcher. Four full entries: beyond that a caller is told to come back.
 pub const PROPOSALS_QUEUED: usize = 4 * ENTRY_COMMANDS_MAX;
 
@@ -95,10 +85,6 @@ pub const SLED_PART_BYTES: usize = 100 << 10;
 
 /// Log entries per sled tree. Purging drops whole trees; smaller trees cost more meta data, larger ones free late.
 pub const SLED_TREE_ENTRIES: u64 = 4096;
-
-/// Decoded log entries kept in memory, in bytes of their commands: what was appended a moment ago is applied and
-/// replicated from here without a read.
-pub const RECENT_ENTRIES_BYTES: usize = 4 << 20;
 
 /// The most bytes read from the log for one message to a follower, but one entry at least: it must arrive within a heartbeat, as an
 /// entry must.

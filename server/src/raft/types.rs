@@ -63,10 +63,6 @@ impl Batch {
         Batch { commands: commands.into(), appended: Arc::default() }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.commands.iter().map(Bytes::len).sum()
-    }
-
     pub(crate) fn mark_appended(&self) {
         self.appended.store(true, Ordering::Release);
     }

@@ -1,22 +1,19 @@
-//! Many commands, one entry.
+//! Group commit: combines queued commands into one log entry.
 //!
-//! openraft 0.9 syncs the log once per entry and one at a time. So one task gathers whatever is proposed while the disk
-//! is busy and proposes it as one entry; each command still gets an outcome of its own.
+//! openraft 0.9 syncs the log once per entry. Commands that arrive while earlier entries are in flight share the next
+//! entry, and each command still gets its own outcome.
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::error::ProposeError;
 use super::types::Batch;
-use crate::limits::{ENTRIES_IN_FLIGHT, ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_FULL_ENOUGH};
+use crate::limits::{ENTRIES_IN_FLIGHT, ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 
 /// A command and who waits for its outcome.
 pub(super) struct Proposal<O> {
@@ -54,57 +51,33 @@ impl Fate {
 }
 
 /// Proposes what comes through the queue until it is closed and empty. `submit` makes one entry and waits until it is
-/// applied. A few commands wait for the entry before them, for `gathers_for` at most.
+/// applied.
 pub(super) async fn run<O, F>(
     mut queue: mpsc::Receiver<Proposal<O>>,
-    gathers_for: Duration,
     submit: impl Fn(Batch) -> F + Clone + Send + 'static,
 ) where
     O: Send + 'static,
     F: Future<Output = Result<Vec<O>, ProposeError>> + Send,
 {
     let in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT));
-    let landed = Arc::new(Notify::new());
     let mut gathered = VecDeque::new();
     let mut received = Vec::new();
     loop {
         // First the permit, then the commands: what arrives while all entries are in flight shares the next one.
         let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
-        let room = ENTRY_COMMANDS_MAX - gathered.len();
-        if gathered.is_empty() && queue.recv_many(&mut received, room).await == 0 {
+        if gathered.is_empty() && queue.recv_many(&mut received, ENTRY_COMMANDS_MAX).await == 0 {
             return;
-        }
-        // Whoever is about to propose does, and shares the entry.
-        tokio::task::yield_now().await;
-        let mut long_enough = pin!(sleep(gathers_for));
-        loop {
-            while received.len() < room
-                && let Ok(proposal) = queue.try_recv()
-            {
-                received.push(proposal);
-            }
-            let is_alone = in_flight.available_permits() == ENTRIES_IN_FLIGHT - 1;
-            if is_alone || gathered.len() + received.len() >= ENTRY_FULL_ENOUGH {
-                break;
-            }
-            let left = room - received.len();
-            tokio::select! {
-                () = landed.notified() => {}
-                () = &mut long_enough => break,
-                more = queue.recv_many(&mut received, left) => if more == 0 { break },
-            }
         }
         gathered.extend(received.drain(..).filter(|proposal: &Proposal<O>| proposal.fate.settle(PROPOSED)));
         let (commands, replies) = next_entry(&mut gathered);
         if commands.is_empty() {
             continue;
         }
-        let (submit, landed) = (submit.clone(), landed.clone());
+        let submit = submit.clone();
         tokio::spawn(async move {
             let result = submit(Batch::new(commands)).await;
             answer(result, replies);
             drop(permit);
-            landed.notify_one();
         });
     }
 }

@@ -1,5 +1,6 @@
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 use super::*;
 use crate::limits::PROPOSALS_QUEUED;
@@ -33,13 +34,9 @@ impl Disk {
     }
 
     fn start(&self) -> mpsc::Sender<Proposal<usize>> {
-        self.start_gathering_for(Duration::MAX)
-    }
-
-    fn start_gathering_for(&self, time: Duration) -> mpsc::Sender<Proposal<usize>> {
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
         let disk = self.clone();
-        tokio::spawn(run(queue, time, move |batch| disk.clone().submit(batch)));
+        tokio::spawn(run(queue, move |batch| disk.clone().submit(batch)));
         proposals
     }
 
@@ -69,10 +66,8 @@ async fn what_arrives_while_the_disk_is_busy_shares_entries_within_their_bounds(
         let (proposal, _, outcome) = Proposal::new(command(*len));
         proposals.send(proposal).await.map_err(|_| ()).unwrap();
         outcomes.push(outcome);
-        match i {
-            0 => disk.wait_for_entries(1).await,
-            ENTRY_FULL_ENOUGH => disk.wait_for_entries(2).await,
-            _ => {}
+        if i < ENTRIES_IN_FLIGHT {
+            disk.wait_for_entries(i + 1).await;
         }
     }
     disk.gate.add_permits(1000);
@@ -107,50 +102,19 @@ async fn an_abandoned_command_never_enters_the_log_and_a_proposed_one_cannot_be_
     let disk = Disk::new(0);
     let proposals = disk.start();
     let mut fates = Vec::new();
-    for len in 1..=2 {
+    for len in 1..=ENTRIES_IN_FLIGHT + 1 {
         let (proposal, fate, outcome) = Proposal::new(command(len));
         proposals.send(proposal).await.map_err(|_| ()).unwrap();
-        disk.wait_for_entries(1).await;
+        disk.wait_for_entries(len.min(ENTRIES_IN_FLIGHT)).await;
         fates.push((fate, outcome));
     }
     assert!(!fates[0].0.abandon());
-    assert!(fates[1].0.abandon());
+    assert!(fates[ENTRIES_IN_FLIGHT].0.abandon());
     disk.gate.add_permits(1000);
     drop(proposals);
     let abandoned = fates.pop().unwrap().1.await;
     assert!(abandoned.is_err(), "nobody answers it");
-    assert_eq!(*disk.entries.lock().unwrap(), [[1]]);
-}
-
-#[tokio::test]
-async fn a_few_commands_wait_for_the_entry_before_them_and_many_do_not() {
-    let disk = Disk::new(0);
-    let proposals = disk.start();
-    let mut outcomes = Vec::new();
-    for number in 0..=ENTRY_FULL_ENOUGH {
-        let (proposal, _, outcome) = Proposal::new(command(number));
-        proposals.send(proposal).await.map_err(|_| ()).unwrap();
-        outcomes.push(outcome);
-        disk.wait_for_entries(1).await;
-        for _ in 0..10 {
-            tokio::task::yield_now().await;
-        }
-        let expected = if number == ENTRY_FULL_ENOUGH { 2 } else { 1 };
-        assert_eq!(disk.entries.lock().unwrap().len(), expected, "after command {number}");
-    }
-    disk.gate.add_permits(1);
-    assert_eq!(outcomes.remove(0).await.unwrap().unwrap(), 0);
-}
-
-#[tokio::test]
-async fn a_lone_command_does_not_wait_long_for_the_entry_before_it() {
-    let disk = Disk::new(0);
-    let proposals = disk.start_gathering_for(Duration::from_millis(1));
-    for number in 1..=ENTRIES_IN_FLIGHT {
-        let (proposal, ..) = Proposal::new(command(number));
-        proposals.send(proposal).await.map_err(|_| ()).unwrap();
-        disk.wait_for_entries(number).await;
-    }
+    assert_eq!(*disk.entries.lock().unwrap(), [[1], [2]]);
 }
 
 #[tokio::test]
@@ -163,6 +127,6 @@ async fn only_abandoned_commands_do_not_stop_the_batcher() {
     let (alive, _, outcome) = Proposal::new(command(2));
     proposals.send(alive).await.map_err(|_| ()).unwrap();
     let submit = disk.clone();
-    tokio::spawn(run(queue, Duration::MAX, move |batch| submit.clone().submit(batch)));
+    tokio::spawn(run(queue, move |batch| submit.clone().submit(batch)));
     assert_eq!(outcome.await.unwrap().unwrap(), 2);
 }

@@ -272,7 +272,7 @@ async fn start<M: Machine>(
     let links = Links::new(own.clone(), config.dial.clone());
     let hearing = Hearing::new();
     let log = Log::new(writer.clone());
-    let network = Network { links: links.clone(), log: log.clone() };
+    let network = Network(links.clone());
     let raft = match core(&config, openraft, log.clone(), applier, network).await {
         Ok(raft) => raft,
         Err(error) => {
@@ -286,9 +286,7 @@ async fn start<M: Machine>(
     let (died, fatal) = watch::channel(None);
     let (stopping, stop) = watch::channel(false);
     let submitter = raft.clone();
-    tokio::spawn(batcher::run(queue, limits::ENTRY_GATHERS_FOR, move |batch| {
-        submit(submitter.clone(), batch)
-    }));
+    tokio::spawn(batcher::run(queue, move |batch| submit(submitter.clone(), batch)));
     tokio::spawn(leadership::follow(raft.clone(), hearing.clone(), leads));
     let resumed = Resumed::of(&raft, log.clone(), server_id).await;
     tokio::spawn(reads::run(raft.clone(), resumed, reading));
@@ -338,7 +336,7 @@ async fn core<M: Machine>(
     openraft: Arc<openraft::Config>,
     log: Log<M>,
     applier: Applier<M>,
-    network: Network<M>,
+    network: Network,
 ) -> Result<Raft<M>, StartError> {
     let raft = Raft::new(config.server_id, openraft, network, log, applier).await;
     let raft = raft.map_err(|error| StartError::Core(error.into()))?;

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::appends::Appends;
 use super::dial::{BadAddress, Dial, Purpose};
+use super::in_flight::InFlight;
 use crate::limits::RAFT_MESSAGE_BYTES;
 use crate::raft::route::Own;
 use crate::raft::types::Peer;
@@ -37,7 +37,7 @@ pub(crate) struct Link {
     pub(crate) peer: Peer,
     pub(crate) log: RaftClient<Channel>,
     pub(crate) snapshots: RaftClient<Channel>,
-    pub(super) appends: Appends,
+    pub(super) in_flight: InFlight,
     /// When the last message was sent that this server took from us as its leader.
     followed_at: Arc<Mutex<Option<Instant>>>,
     /// What was last refused, so that it is told once and not five times a second.
@@ -67,7 +67,7 @@ impl Links {
             peer: peer.clone(),
             log: client(Purpose::Log)?,
             snapshots: client(Purpose::Snapshots)?,
-            appends: Appends::default(),
+            in_flight: InFlight::default(),
             followed_at: Arc::default(),
             refusal: Arc::default(),
         };

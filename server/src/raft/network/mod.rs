@@ -3,10 +3,9 @@
 //! What is on its way to a follower fits into one heartbeat on a usual link ([`crate::limits::REPLICATION_BYTES_MAX`]), and goes on where
 //! it does not. A server that cannot be reached is tried again after pauses that grow, each server for itself.
 
-/// Entries on their way.
-mod appends;
 /// How a server connects to another one.
 pub mod dial;
+mod in_flight;
 /// All connections of one server.
 pub(crate) mod links;
 /// Sending a snapshot.
@@ -32,7 +31,6 @@ use self::dial::BadAddress;
 use self::links::{Link, Links};
 use super::applier::any;
 use super::codec::DecodeError;
-use super::log::Log;
 use super::machine::Machine;
 use super::types::{Peer, TypeConfig, Vote};
 use crate::limits::{PEER_PAUSE_MAX, PEER_PAUSE_MIN};
@@ -42,56 +40,37 @@ use crate::limits::{PEER_PAUSE_MAX, PEER_PAUSE_MIN};
 const FOUNDING_TERM: u64 = 1;
 
 /// Makes connections.
-pub(crate) struct Network<M: Machine> {
-    pub(crate) links: Links,
-    pub(crate) log: Log<M>,
-}
+pub(crate) struct Network(pub(crate) Links);
 
 /// The way to one server, or why there is none.
-pub(crate) struct Connection<M: Machine> {
-    link: Result<Link, BadAddress>,
-    log: Log<M>,
-    /// When the server last took entries that came this way. Replication has a way of its own, and so has who asks whether we lead.
-    took_entries_at: Option<Instant>,
-}
+pub(crate) struct Connection(Result<Link, BadAddress>);
 
 type RpcError = RPCError<u64, Peer, RaftError<u64>>;
 
-impl<M: Machine> Connection<M> {
+impl Connection {
     fn link(&mut self) -> Result<&mut Link, Unreachable> {
-        self.link.as_mut().map_err(|error| Unreachable::new(error))
-    }
-
-    /// Whether a message without entries may be left out. After every entry openraft says by itself how far the log is committed; the next
-    /// entry or the next heartbeat says it as well, and nobody asks a follower for what is new.
-    fn says_little(&self, heartbeat: Duration) -> bool {
-        self.took_entries_at.is_some_and(|at| at.elapsed() < heartbeat / 4)
+        self.0.as_mut().map_err(|error| Unreachable::new(error))
     }
 }
 
-impl<M: Machine> RaftNetworkFactory<TypeConfig<M>> for Network<M> {
-    type Network = Connection<M>;
+impl<M: Machine> RaftNetworkFactory<TypeConfig<M>> for Network {
+    type Network = Connection;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection<M> {
-        Connection { link: self.links.to(target, peer), log: self.log.clone(), took_entries_at: None }
+    async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
+        Connection(self.0.to(target, peer))
     }
 }
 
-impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection<M> {
+impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig<M>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let has_entries = !request.entries.is_empty();
-        if !has_entries && self.says_little(option.hard_ttl()) {
-            return Ok(AppendEntriesResponse::Success);
-        }
-        let log = self.log.clone();
         let link = self.link()?;
         let sent_at = Instant::now();
         let answered = match request.entries.last().map(|entry| entry.log_id) {
-            Some(last) => link.appends.clone().send(link, &log, &request, last, option.hard_ttl()).await,
+            Some(last) => link.in_flight.send(link, &request, last).await,
             // Without entries it asks whether we lead at this moment, which no earlier answer tells.
             None => match link.log.append(wire::append(link.route(), &request)).await {
                 Ok(response) => wire::appended_from(response.get_ref()).map_err(Failed::from),
@@ -102,9 +81,6 @@ impl<M: Machine> RaftNetwork<TypeConfig<M>> for Connection<M> {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             link.follows(sent_at);
         }
-        let took =
-            matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_));
-        self.took_entries_at = (has_entries && took).then(Instant::now);
         Ok(response)
     }
 

@@ -104,3 +104,29 @@ async fn a_cluster_grows_and_shrinks() {
     trio.start(2).await;
     trio.all_have(8).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entry_proposed_during_a_slow_append_survives_the_leader() {
+    let mut trio = Trio::formed().await;
+    let leader = trio.leader().await;
+    let end_of_log = |trio: &Trio| trio.servers[&leader].handle.metrics().last_log;
+    let replicated = |trio: &Trio| {
+        trio.servers[&leader].handle.members().iter().all(|status| status.matched == end_of_log(trio))
+    };
+    trio.wait_for("the log is replicated", replicated).await;
+    for other in trio.others(leader) {
+        trio.lines.line(leader, other).log_rate.store(300 << 10, SeqCst);
+    }
+    let mut large = add(1).to_vec();
+    large.resize(200 << 10, 0);
+    let (handle, end) = (&trio.servers[&leader].handle, end_of_log(&trio));
+    let small = async {
+        trio.wait_for("the large entry is in the log", |trio| end_of_log(trio) > end).await;
+        handle.propose(add(2)).await
+    };
+    let (large, small) = tokio::join!(handle.propose(large.into()), small);
+    assert_eq!((large.unwrap().unwrap(), small.unwrap().unwrap()), (1, 3));
+    trio.set_cut_off(leader, true);
+    trio.kill(leader);
+    trio.all_have(3).await;
+}

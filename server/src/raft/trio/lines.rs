@@ -29,8 +29,6 @@ pub(super) struct Line {
     pub(super) holds_answers: AtomicBool,
     /// Bytes of the log that go over it in a second; 0 for any.
     pub(super) log_rate: AtomicU64,
-    /// Connections for the log that were made over it.
-    pub(super) log_connections: AtomicU64,
     /// Bytes of snapshots that went over it.
     pub(super) snapshot_bytes: AtomicU64,
     /// The connection for snapshots breaks, once, when that many have gone.
@@ -43,7 +41,6 @@ impl Default for Line {
             is_cut: AtomicBool::default(),
             holds_answers: AtomicBool::default(),
             log_rate: AtomicU64::default(),
-            log_connections: AtomicU64::default(),
             snapshot_bytes: AtomicU64::default(),
             breaks_at: AtomicU64::new(u64::MAX),
         }
@@ -102,7 +99,6 @@ impl Dial for Dialer {
             async move {
                 line.check()?;
                 let stream = TcpStream::connect(addr_of).await?;
-                line.log_connections.fetch_add(u64::from(purpose == Purpose::Log), SeqCst);
                 Ok::<_, io::Error>(TokioIo::new(Tapped {
                     stream,
                     line,

@@ -8,8 +8,6 @@ mod learning;
 mod lines;
 /// Certificates in the place of trust.
 mod mutual;
-/// What is sent before the last is answered.
-mod pipelining;
 /// What a reader is told.
 mod reading;
 /// Who would stand where another one is elected.

@@ -1,23 +1,18 @@
-//! openraft's log storage over the writer thread.
+//! openraft's log storage, implemented on top of the writer thread.
 //!
-//! What was appended a moment ago is kept decoded, because it is applied and replicated next. Everything else is read
-//! through the writer's queue, and so always after what was written before.
-
-/// What was appended a moment ago.
-mod recent;
+//! Reads go through the writer's queue, so they see every earlier write.
 
 use std::error::Error as StdError;
 use std::fmt::Debug;
 use std::io;
+use std::marker::PhantomData;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
-use tokio::sync::watch;
 use tokio::time::sleep;
 
-use self::recent::Recent;
 use super::applier::any;
 use super::codec;
 use super::log_store::writer::{Failure, Job, Writer};
@@ -25,55 +20,55 @@ use super::machine::Machine;
 use super::types::{Entry, LogId, StorageError, TypeConfig, Vote};
 use crate::limits::{COMMITTED_SAVED_WITHIN, REPLICATION_BYTES_MAX};
 
-/// The log of one server; clones share it.
-pub(crate) struct Log<M: Machine> {
+/// The log of one server. Clones share it.
+pub(crate) struct Log<M> {
     writer: Writer,
-    recent: Arc<Mutex<Recent<M>>>,
-    /// The entry that came to the disk last, since the start.
-    synced: watch::Sender<Option<LogId>>,
+    bounds: Arc<Mutex<Bounds>>,
+    types: PhantomData<TypeConfig<M>>,
 }
 
-impl<M: Machine> Clone for Log<M> {
+impl<M> Clone for Log<M> {
     fn clone(&self) -> Self {
-        Log { writer: self.writer.clone(), recent: self.recent.clone(), synced: self.synced.clone() }
+        Log { writer: self.writer.clone(), bounds: self.bounds.clone(), types: PhantomData }
+    }
+}
+
+#[derive(Default)]
+struct Bounds {
+    /// The index of the last purged entry.
+    purged: Option<u64>,
+    /// The last entry appended since the start, unless it was truncated or purged.
+    appended: Option<LogId>,
+}
+
+impl Bounds {
+    fn purge_through(&mut self, index: Option<u64>) {
+        self.purged = self.purged.max(index);
+        self.appended = self.appended.filter(|last| Some(last.index) > index);
     }
 }
 
 impl<M: Machine> Log<M> {
     pub(crate) fn new(writer: Writer) -> Self {
-        Log { writer, recent: Arc::default(), synced: watch::Sender::new(None) }
+        Log { writer, bounds: Arc::default(), types: PhantomData }
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent<M>> {
-        // A panic while it was held cannot leave it half changed in a way that matters: entries are only dropped.
-        self.recent.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn bounds(&self) -> MutexGuard<'_, Bounds> {
+        self.bounds.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The end of the log, what is not committed or not synced yet included. From memory unless nothing was appended lately.
+    /// The end of the log, including entries that are not synced yet. It normally comes from memory, so that a pre-vote
+    /// does not wait for a slow disk.
     pub(crate) async fn last(&self) -> Result<Option<LogId>, StorageError> {
-        if let Some(last) = self.recent().last() {
+        if let Some(last) = self.bounds().appended {
             return Ok(Some(last));
         }
         Ok(self.clone().get_log_state().await?.last_log_id)
     }
 
-    /// Changes whenever more entries are on the disk.
-    pub(crate) fn synced(&self) -> watch::Receiver<Option<LogId>> {
-        self.synced.subscribe()
-    }
-
-    /// What who leads by this vote may send after `previous` before openraft asks for it, of `room` bytes at most. From memory alone.
-    pub(crate) fn ahead(&self, vote: &Vote, previous: LogId, room: usize) -> Vec<Entry<M>> {
-        let Some(synced) = *self.synced.borrow() else { return Vec::new() };
-        self.recent().ahead(vote, previous, synced, room)
-    }
-
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry<M>>, StorageError> {
         if range.is_empty() {
             return Ok(Vec::new());
-        }
-        if let Some(entries) = self.recent().get(&range, max_bytes) {
-            return Ok(entries);
         }
         let records = self.writer.read(range, max_bytes).await.map_err(|error| read_error(&error))?;
         let mut entries = Vec::with_capacity(records.len());
@@ -104,7 +99,7 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
         let state = self.writer.state().await.map_err(|error| read_error(&error))?;
         let purged = state.purged.map(|(_, mark)| codec::decode_mark(&mark)).transpose();
         let last_purged_log_id = purged.map_err(|error| read_error(&error))?.flatten();
-        self.recent().purge_through(last_purged_log_id.map(|id| id.index));
+        self.bounds().purge_through(last_purged_log_id.map(|id| id.index));
         let last_log_id = match state.last {
             Some(last) => self.read(last..last + 1, usize::MAX).await?.pop().map(|entry| entry.log_id),
             None => last_purged_log_id,
@@ -154,7 +149,7 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
         let mut records = Vec::new();
         let mut first_index = None;
         // What a snapshot already holds need not be logged again.
-        let purged = self.recent().purged;
+        let purged = self.bounds().purged;
         let entries =
             entries.into_iter().filter(|entry| Some(entry.log_id.index) > purged).collect::<Vec<_>>();
         for entry in &entries {
@@ -168,13 +163,8 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
-        let (synced, last) = (self.synced.clone(), entries.last().map(|entry| entry.log_id));
-        // First: who is told that they are synced looks for them here.
-        self.recent().append(entries);
+        self.bounds().appended = entries.last().map(|entry| entry.log_id);
         let done = Box::new(move |result: Result<(), Failure>| {
-            if result.is_ok() {
-                synced.send_replace(last);
-            }
             callback.log_io_completed(result.map_err(|error| io::Error::other(any(&error).to_string())));
         });
         let sent = self.writer.send(Job::Append { first_index, records, done }).await;
@@ -183,14 +173,14 @@ impl<M: Machine> RaftLogStorage<TypeConfig<M>> for Log<M> {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let index = log_id.index;
-        self.recent().clear();
+        self.bounds().appended = None;
         let truncated = self.writer.complete(|done| Job::TruncateFrom { index, done }).await;
         truncated.map_err(|error| write_error(&error))
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let (index, last_purged) = (log_id.index, codec::encode_mark(Some(log_id)));
-        self.recent().purge_through(Some(index));
+        self.bounds().purge_through(Some(index));
         let purged = self.writer.complete(|done| Job::PurgeThrough { index, last_purged, done }).await;
         purged.map_err(|error| write_error(&error))
     }
