@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use server_core::state::COMMAND_BYTES_MAX;
 
-/// Batches of facts kept for followers that read slower than facts arise; who falls further behind reads the state's log.
-pub const FACT_BATCHES_KEPT: usize = 1024;
 /// Jobs of one scheduling decision: more would make the first of them wait for the last, fewer would leave the log's syncs unused.
 pub const JOBS_PER_DECISION: usize = 256;
 /// Bytes of a plan in one command, with room for the command around it.
@@ -56,124 +54,8 @@ pub const EXEC_START_WITHIN: Duration = Duration::from_secs(5);
 /// Chunks of output between an agent's connection and its reader: enough to keep both busy; a slow reader slows the agent down.
 pub const LOG_CHUNKS_QUEUED: usize = 16;
 
-/// The most bytes of commands in one log entry; the same bound as one command, for the same reason.
-pub const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX;
-
-/// The most commands in one log entry. More would not make the disk faster and would delay the first of them.
-pub const ENTRY_COMMANDS_MAX: usize = 512;
-
-/// Entries proposed and not yet applied. Two keep the disk busy while the next batch gathers; three measured slower.
-pub const ENTRIES_IN_FLIGHT: usize = 2;
-
-/// Commands waiting for the batcher. Four full entries: beyond that a caller is told to come back.
-pub const PROPOSALS_QUEUED: usize = 4 * ENTRY_COMMANDS_MAX;
-
-/// The largest record the log store accepts: an entry with room for its framing and for a membership of many servers.
-pub const RECORD_BYTES_MAX: usize = 4 << 20;
-
-/// Jobs waiting for the thread that owns the log store. The consensus core waits for each append, so a handful is
-/// usual; the bound only has to be larger than a burst of reads by replication.
-pub const STORE_JOBS_QUEUED: usize = 256;
-
-/// The size at which a segment of the segmented log is closed. Small enough that purging frees space promptly and a
-/// torn tail is found by reading one file, large enough that creating files costs nothing.
-pub const SEGMENT_BYTES: u64 = 8 << 20;
-
-/// The largest value stored under one sled key. Seventeen of them (a consolidated leaf) stay below the 2 MiB above
-/// which sled would write a blob file, which it never syncs.
-pub const SLED_PART_BYTES: usize = 100 << 10;
-
-/// Log entries per sled tree. Purging drops whole trees; smaller trees cost more meta data, larger ones free late.
-pub const SLED_TREE_ENTRIES: u64 = 4096;
-
-/// The most bytes read from the log for one message to a follower, but one entry at least: it must arrive within a heartbeat, as an
-/// entry must.
-pub const REPLICATION_BYTES_MAX: usize = ENTRY_BYTES_MAX;
-
-/// The most entries in one message to a follower: lone writes are small, and a follower syncs once per message.
-pub const REPLICATION_ENTRIES_MAX: u64 = 512;
-
-/// How long the log may hold what its store does not know to be committed, while nothing else is written. A server that is killed
-/// before that asks the others, or commits it anew.
-pub const COMMITTED_SAVED_WITHIN: Duration = Duration::from_millis(100);
-
-/// How long a message with entries may be on its way: 256 KiB need as long on a link of 200 kbit/s.
-pub const PEER_APPEND_WITHIN: Duration = Duration::from_secs(10);
-
-/// The largest message between servers: one record with room for what is around it.
-pub const RAFT_MESSAGE_BYTES: usize = RECORD_BYTES_MAX + (64 << 10);
-
-/// How long it may take to connect to another server: a round trip around the world, and again for a lost packet.
-pub const PEER_CONNECT_WITHIN: Duration = Duration::from_secs(1);
-
-/// Between two signs of life on a connection to another server. One that is dead is given up after this and the next, and made anew.
-pub const PEER_PING: Duration = Duration::from_secs(1);
-
-/// How long another server may take to answer a sign of life.
-pub const PEER_PONG: Duration = Duration::from_secs(2);
-
-/// The first pause before a server that could not be reached is tried again; it doubles.
-pub const PEER_PAUSE_MIN: Duration = Duration::from_millis(50);
-
-/// The longest such pause: shorter than the silence after which who comes back would stand for election.
-pub const PEER_PAUSE_MAX: Duration = Duration::from_millis(400);
-
-/// Bytes of a snapshot in one message: half a second on a link of 4 Mbit/s.
-pub const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
-
-/// Chunks read ahead of the connection: one on its way, one ready.
-pub const SNAPSHOT_CHUNKS_QUEUED: usize = 2;
-
-/// How long a follower may take for one chunk, or to answer an announcement: a slow disk does, a dead one does not.
-pub const SNAPSHOT_CHUNK_WITHIN: Duration = Duration::from_secs(10);
-
-/// How long a follower may take to check and load a snapshot that it has received whole: some hundred MiB on a slow disk.
-pub const SNAPSHOT_INSTALL_WITHIN: Duration = Duration::from_secs(300);
-
-/// How often a snapshot is tried without one more byte arriving; openraft begins anew after that.
-pub const SNAPSHOT_TRIES: u32 = 5;
-
-/// The pause between two such tries.
-pub const SNAPSHOT_PAUSE: Duration = Duration::from_millis(200);
-
-/// How long a leader that stops waits for its successor: two tries to be elected, beside a lease that has to run out.
-pub const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
-
-/// How often a server that is asked to take over stands for election.
-pub const TAKE_OVER_TRIES: u32 = 4;
-
-/// Readers that wait for the leader to be confirmed: one round answers all.
-pub const READERS_QUEUED: usize = 4096;
-
-/// How long a reader waits until a majority has confirmed the leader: longer, and no leader is to be expected soon.
-pub const READ_INDEX_WITHIN: Duration = Duration::from_secs(2);
-
-/// The pause before a leader that was not confirmed asks again.
-pub const READ_INDEX_PAUSE: Duration = Duration::from_millis(50);
-
 /// How often a majority confirms the leader for fences, at most: one round serves all agents, and takes so much from each fence.
 pub const FENCE_ROUND: Duration = Duration::from_millis(200);
-
-/// How long a change of the membership may take: two entries that a majority of the new servers has to have, too.
-pub const MEMBERSHIP_WITHIN: Duration = Duration::from_secs(10);
-
-/// Servers that are greeted: those that were named and those that came by themselves; a cluster has five.
-pub const PEERS_KNOWN: usize = 32;
-
-/// Between two rounds of greetings: a person who starts the third server sees a cluster within a second or two.
-pub const GREET_EVERY: Duration = Duration::from_millis(300);
-
-/// How long another server may take to say who it is.
-pub const GREET_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long what another server said counts: three rounds, one of which may have waited for somebody who is silent.
-pub const GREETING_LASTS: Duration = Duration::from_secs(4);
-
-/// How long a leader may take to add a server: two changes of the membership.
-pub const JOIN_WITHIN: Duration = Duration::from_secs(25);
-
-/// Entries that a server which learns may be behind when it is let vote: what a busy cluster writes within a second.
-pub const LEARNED_WITHIN: u64 = 1000;
 
 /// How long answers of a server that led may still be on their way when another leads: a round trip around the world.
 pub const LAST_ANSWERS_WITHIN: Duration = Duration::from_millis(200);
@@ -181,40 +63,8 @@ pub const LAST_ANSWERS_WITHIN: Duration = Duration::from_millis(200);
 /// How long a request waits for a server to lead: an election after a death takes about a second.
 pub const LEADER_WITHIN: Duration = Duration::from_secs(2);
 
-/// The oldest wire version between servers that is understood, and the oldest that understands ours.
-pub const PEER_WIRE_OLDEST: u32 = 1;
-
-/// Snapshots kept on disk: the newest, and the one before it in case the newest turns out to be damaged.
-pub const SNAPSHOTS_KEPT: usize = 2;
-
-/// Log growth that is always allowed between two snapshots; with a larger state its size takes the place of this
-/// number, so that snapshots never write more than the log itself.
-pub const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 20;
-
-/// The shortest time between two snapshots taken because the log grew.
-pub const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(30);
-
-/// How long a proposal may wait before its caller is told that nobody answered.
-pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Bytes of a message about a certificate: four CAs and a sealed one take 8 KiB.
-pub const ENROL_MESSAGE_BYTES: usize = 64 << 10;
-/// How long a server waits before it looks again at a CA or a certificate that it could not make.
-pub const ENROL_AGAIN: Duration = Duration::from_secs(1);
-/// How often at most a server looks whether the state says something new about members: one that is thrown out is gone within that.
-pub const ENROL_LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How often a leader that can more than the state says looks whether all servers can.
-pub const LEVEL_EVERY: Duration = Duration::from_secs(5);
-/// The same before the first reign of a cluster: what people submit then may wait for it.
-pub const LEVEL_FIRST: Duration = Duration::from_millis(50);
 /// How long a job waits until all servers know what it says: a cluster that has just begun needs a moment.
 pub const LEVEL_WAIT: Duration = Duration::from_secs(3);
-/// How often a leader looks whether the CA is to be sealed with a new key: it opens what is sealed, which costs microseconds.
-pub const SEAL_EVERY: Duration = Duration::from_secs(1);
-/// How often a leader looks which servers answer: a small part of the shortest time after which one is removed.
-pub const CLEAN_EVERY: Duration = Duration::from_secs(10);
-/// How often a server whose address has changed says so, until the leader has taken it.
-pub const MOVE_EVERY: Duration = Duration::from_secs(2);
 /// For how much longer than a certificate holds a member that was thrown out is remembered: a server that had not heard of it may have renewed one
 /// more, and its clock may be ahead.
 pub const DENIED_MARGIN: Duration = Duration::from_secs(24 * 3600);
@@ -260,10 +110,6 @@ pub const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 pub const HTTP2_HEAD_BYTES: u32 = 16 << 10;
 /// Requests beside each other on one HTTP/2 connection: a CLI needs one or two, an agent a few.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
-/// How often a leader looks whether it has room: as long writes are refused that another one could take.
-pub const ROOM_EVERY: Duration = Duration::from_secs(1);
-/// Bytes of free disk that a snapshot wants beside twice the size of the last one: the first one has no last.
-pub const SNAPSHOT_ROOM_BYTES: u64 = 64 << 20;
 /// Keys that a plan names: each carries both values, and a document must pass in one message of 8 MiB.
 pub const CHANGES_IN_PLAN: usize = 200;
 /// Characters of one value in a plan: a script of a hundred lines says nothing there.

@@ -149,7 +149,7 @@ fn server_and_client_never_see_each_other() {
 /// Third parties that belong to one place, so that leaving them is a contained change.
 const KEPT_IN: &[(&str, &[&str])] = &[
     ("openraft", &["server/src/raft"]),
-    ("sled", &["server/src/raft/log_store"]),
+    ("sled", &["server/src/raft/storage"]),
     ("axum", &["server/src/api", "server/src/server"]),
     ("rustls", &["proto/pki/src"]),
     ("rcgen", &["proto/pki/src"]),

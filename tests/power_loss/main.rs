@@ -15,7 +15,7 @@ use std::process::Command;
 use recorder::image::{Disk, Mode};
 use recorder::script::{Model, Op, Random, note, record, script};
 use recorder::trace::{self, Event};
-use server::raft::log_store::{Backend, LogStore, Options, open};
+use server::raft::storage::{Backend, LogStore, Options, open};
 
 /// Images per back-end and mode; together more than 700 with those of the beginning. `POWER_LOSS_IMAGES` and `POWER_LOSS_SEED` make a longer run.
 const IMAGES: u64 = 150;

@@ -2,7 +2,7 @@
 //! at after every command. Nothing here waits, and the same seed is the same story.
 //!
 //! There is one log; each server applies it at its own pace, and one of them leads at a time, whatever others believe. openraft is
-//! not part of this: `server/src/raft/trio` has it.
+//! not part of this: `server/src/raft/tests/cluster` has it.
 //!
 //! `MJ_SIM_SEEDS=5000` runs more of them, `MJ_SIM_SEED=17` runs one and tells it.
 

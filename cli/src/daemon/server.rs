@@ -16,7 +16,7 @@ pub use server::leader::{Overrides, Scheduled};
 /// Heartbeats and elections.
 pub use server::raft::Timings;
 /// What keeps the replicated log.
-pub use server::raft::log_store::Backend;
+pub use server::raft::storage::Backend;
 
 /// What a server is given.
 #[derive(Debug)]

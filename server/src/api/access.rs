@@ -18,7 +18,7 @@ use super::http::Failure;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::{Context, forward};
-use crate::enrolment::Enrolment;
+use crate::membership::certificates::Certificates;
 use crate::ops::{Caller, Capabilities, Capability};
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
@@ -195,7 +195,7 @@ fn is_of_operator(context: &Context, token: Option<&OperatorToken>, shown: &[u8]
     if token.is_some_and(|token| hash.ct_eq(&token.hash).into()) {
         return true;
     }
-    let follows = |keys: &Enrolment| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
+    let follows = |keys: &Certificates| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
     let of_this_server = || context.token.is(shown) || context.enrolment.as_ref().is_some_and(follows);
     token.is_none_or(|token| token.first) && of_this_server()
 }

@@ -41,9 +41,9 @@ use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
 use crate::agents::Hub;
 use crate::channels::Vault;
 use crate::cluster::Cluster;
-use crate::enrolment::Enrolment;
-use crate::forming::Forming;
 use crate::limits;
+use crate::membership::Membership;
+use crate::membership::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::ops::Capability;
 use crate::ops::logs::Sources;
@@ -60,13 +60,13 @@ pub struct Context {
     /// What every request but `/health` must bring.
     pub token: Arc<Token>,
     /// The cluster's keys, and so the token that follows from them; none: this server has no key.
-    pub enrolment: Option<Enrolment>,
+    pub enrolment: Option<Certificates>,
     /// Who is taken for a member; none: there is no TLS, and nobody is.
     pub members: Option<Credentials>,
     /// The way to the server that leads.
     pub forward: Forward,
     /// How other servers are met; none: this one is alone.
-    pub forming: Option<Forming>,
+    pub forming: Option<Membership>,
     /// What keeps the secrets of channels.
     pub vault: Vault,
     /// Names that this server is reached by, beside addresses and `localhost`: what it advertises, its host name.

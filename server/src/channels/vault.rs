@@ -8,7 +8,7 @@ use pki::proof::{Secret, mac};
 use pki::seal;
 use server_core::state::State;
 
-use crate::enrolment::Enrolment;
+use crate::membership::certificates::Certificates;
 
 /// What secrets of channels are sealed for.
 const PURPOSE: &str = "minijob alert secrets";
@@ -19,7 +19,7 @@ pub type Secrets = BTreeMap<String, String>;
 /// Seals and opens. Clones are the same.
 #[derive(Clone)]
 pub struct Vault {
-    enrolment: Option<Enrolment>,
+    enrolment: Option<Certificates>,
     /// Of what only this server has: a cluster without a key has no other.
     alone: Secret,
 }
@@ -27,7 +27,7 @@ pub struct Vault {
 impl Vault {
     /// Makes one for this server, of its own token and of the secret that a cluster with a key shares.
     #[must_use]
-    pub fn new(enrolment: Option<Enrolment>, token: &str) -> Self {
+    pub fn new(enrolment: Option<Certificates>, token: &str) -> Self {
         Self { enrolment, alone: mac(token.as_bytes(), PURPOSE.as_bytes()) }
     }
 

@@ -19,8 +19,8 @@ pub use clock::Clock;
 
 use server_core::state::{Command, Kind, Outcome, State, encode_command};
 
+use crate::fsm::{Facts, StateMachine, View};
 use crate::identity::Member;
-use crate::machine::{Facts, StateMachine, View};
 use crate::raft::{self, Leadership, ProposeError};
 
 /// The replicated state and this server's place in it. Clones are the same cluster and cost nothing.
@@ -187,9 +187,9 @@ impl Cluster {
     }
 
     /// Takes no more writes and lets another server lead, if there is one; [`Cluster::stop`] must follow. A lone server goes on until then.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         if !self.shared.raft.leads_alone() {
-            self.shared.raft.hand_over().await;
+            self.shared.raft.transfer_leadership().await;
         }
     }
 

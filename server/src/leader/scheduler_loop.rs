@@ -16,8 +16,8 @@ use server_core::state::{Kind, Outcome, Plan, State};
 use super::timer;
 use crate::agents::LeaseBook;
 use crate::cluster::Cluster;
+use crate::fsm::DirtyJobs;
 use crate::limits::{JOBS_PER_DECISION, PLAN_BYTES_MAX};
-use crate::machine::Board;
 use crate::raft::ProposeError;
 
 /// After a proposal that found no room in the queue.
@@ -127,7 +127,7 @@ impl Scheduler {
         }
     }
 
-    fn board(&self) -> &Board {
+    fn board(&self) -> &DirtyJobs {
         self.cluster.view().board()
     }
 }

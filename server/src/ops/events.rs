@@ -18,8 +18,8 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::{Caller, Capability, find, views};
 use crate::cluster::Cluster;
+use crate::fsm::Facts;
 use crate::limits;
-use crate::machine::Facts;
 
 /// Which facts.
 #[derive(Clone, Debug, Default)]

@@ -12,8 +12,8 @@ use server_core::state::{Denied, Kind, State};
 use super::jobs::written;
 use super::{Caller, Capability, servers};
 use crate::cluster::Cluster;
-use crate::forming::Forming;
 use crate::limits::DENIED_MARGIN;
+use crate::membership::Membership;
 use crate::raft::MemberStatus;
 
 /// The word for the role of who was thrown out by an id that nobody had.
@@ -40,7 +40,7 @@ pub fn list_members(cluster: &Cluster, caller: &Caller) -> Result<MemberList, Er
 /// could decide nothing; and those of [`Cluster::write`].
 pub async fn deny_member(
     cluster: &Cluster,
-    forming: Option<&Forming>,
+    forming: Option<&Membership>,
     caller: &Caller,
     request: RequestId,
     which: &str,

@@ -8,7 +8,7 @@ use server_core::state::{Kind, OperatorToken};
 use super::jobs::written;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::forming::Forming;
+use crate::membership::Membership;
 
 /// Says which keys the servers have, each asked at this moment, and which of them the cluster's CA is sealed with.
 ///
@@ -16,7 +16,7 @@ use crate::forming::Forming;
 /// Forbidden; refused for a server without a key.
 pub async fn key_status(
     cluster: &Cluster,
-    forming: Option<&Forming>,
+    forming: Option<&Membership>,
     caller: &Caller,
 ) -> Result<KeyStatus, Error> {
     caller.need(Capability::Read)?;

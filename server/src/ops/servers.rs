@@ -10,7 +10,7 @@ use server_core::membership::bootstrap::{Greeting, may_remove};
 
 use super::{Caller, Capability, version};
 use crate::cluster::Cluster;
-use crate::forming::Forming;
+use crate::membership::Membership;
 use crate::raft::{Member, MemberStatus};
 
 /// Lists the servers, each asked at this moment whether it is there; `name` and `address` are those of this one. Without `forming` it is alone.
@@ -19,7 +19,7 @@ use crate::raft::{Member, MemberStatus};
 /// Forbidden.
 pub async fn list_servers(
     cluster: &Cluster,
-    forming: Option<&Forming>,
+    forming: Option<&Membership>,
     caller: &Caller,
     name: &str,
     address: &str,
@@ -63,7 +63,7 @@ pub async fn list_servers(
 /// Forbidden; not found; refused when the servers that remain could decide nothing; `unavailable` when no majority confirms it.
 pub async fn remove_server(
     cluster: &Cluster,
-    forming: Option<&Forming>,
+    forming: Option<&Membership>,
     caller: &Caller,
     which: &str,
 ) -> Result<Written, Error> {
@@ -91,7 +91,7 @@ pub async fn remove_server(
 /// Removes one of these members, if those that remain can still decide.
 pub(super) async fn remove(
     cluster: &Cluster,
-    forming: Option<&Forming>,
+    forming: Option<&Membership>,
     members: &[MemberStatus],
     gone: &Member,
 ) -> Result<(), Error> {
@@ -110,7 +110,7 @@ pub(super) async fn remove(
 }
 
 /// Asks a server who it is; none: it does not answer, or another one does.
-async fn meet(forming: Option<&Forming>, own: ServerId, status: &MemberStatus) -> Option<Greeting> {
+async fn meet(forming: Option<&Membership>, own: ServerId, status: &MemberStatus) -> Option<Greeting> {
     let forming = forming.filter(|_| status.member.id != own.0)?;
     let greeting = forming.greet(&status.member.addr).await.ok()?;
     (greeting.server.id == status.member.id).then_some(greeting)

@@ -18,9 +18,8 @@ use tokio::time::timeout;
 use super::jobs::{await_level, written};
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::limits::{
-    RESTORE_PART_BYTES, RESTORE_PART_WITHIN, RESTORED_REIGN_WITHIN, SAVE_PARTS_QUEUED, SNAPSHOT_CHUNK_BYTES,
-};
+use crate::limits::{RESTORE_PART_BYTES, RESTORE_PART_WITHIN, RESTORED_REIGN_WITHIN, SAVE_PARTS_QUEUED};
+use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
 
 /// How often a part is proposed again when nobody knows whether it was applied: an election takes less.
 const TRIES: u32 = 10;

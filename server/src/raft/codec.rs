@@ -8,7 +8,7 @@ use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::machine::Machine;
+use super::fsm::Fsm;
 use super::types::{Batch, Entry, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Vote};
 
 /// The version of every message here, and the newest that is read.
@@ -125,7 +125,7 @@ struct MarkMessage {
     id: Option<LogIdMessage>,
 }
 
-pub(crate) fn encode_entry<M: Machine>(entry: &Entry<M>) -> Bytes {
+pub(crate) fn encode_entry<M: Fsm>(entry: &Entry<M>) -> Bytes {
     let payload = match &entry.payload {
         EntryPayload::Blank => PayloadMessage::Blank(true),
         EntryPayload::Normal(batch) => {
@@ -137,7 +137,7 @@ pub(crate) fn encode_entry<M: Machine>(entry: &Entry<M>) -> Bytes {
     message.encode_to_vec().into()
 }
 
-pub(crate) fn decode_entry<M: Machine>(record: Bytes) -> Result<Entry<M>, DecodeError> {
+pub(crate) fn decode_entry<M: Fsm>(record: Bytes) -> Result<Entry<M>, DecodeError> {
     let message = EntryMessage::decode(record)?;
     check(message.version)?;
     let payload = match message.payload.ok_or(DecodeError::Missing("payload"))? {
@@ -265,7 +265,7 @@ mod tests {
         LogId::new(CommittedLeaderId::new(term, leader), index)
     }
 
-    fn check_round_trip(payload: EntryPayload<super::super::types::TypeConfig<Adder>>) {
+    fn check_round_trip(payload: EntryPayload<crate::raft::types::TypeConfig<Adder>>) {
         let entry = Entry::<Adder> { log_id: id(3, u64::MAX, 9), payload };
         assert_eq!(decode_entry::<Adder>(encode_entry(&entry)).unwrap(), entry);
     }

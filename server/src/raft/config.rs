@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
-use super::compaction;
 use super::error::StartError;
-use super::log_store;
-use super::network::dial::{Dial, Plain};
-use super::route::ClusterId;
-use crate::limits;
+use super::snapshot::compaction;
+use super::storage;
+use super::transport::dial::{Dial, Plain};
+use super::transport::route::ClusterId;
+
+/// The most entries in one message to a follower.
+const REPLICATION_ENTRIES_MAX: u64 = 512;
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Settings of a server's share of the replicated log.
 #[derive(Clone, Debug)]
@@ -25,7 +29,7 @@ pub struct Config {
     /// What people call it.
     pub name: String,
     /// The log store.
-    pub store: log_store::Options,
+    pub store: storage::Options,
     /// Elections and heartbeats.
     pub timings: Timings,
     /// When a snapshot is taken.
@@ -92,10 +96,10 @@ impl Config {
             server_id,
             addr: addr.into(),
             name: name.into(),
-            store: log_store::Options::new(None),
+            store: storage::Options::new(None),
             timings: Timings::default(),
             snapshots: compaction::Policy::default(),
-            propose_timeout: limits::PROPOSE_TIMEOUT,
+            propose_timeout: PROPOSE_TIMEOUT,
             bootstrap: Bootstrap::default(),
             cluster: ClusterId::default(),
             dial: Arc::new(Plain),
@@ -113,7 +117,7 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         enable_elect: false,
         election_timeout_min: millis(config.timings.vote_within()),
         election_timeout_max: millis(config.timings.lease()),
-        max_payload_entries: limits::REPLICATION_ENTRIES_MAX,
+        max_payload_entries: REPLICATION_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
         // `compaction` says what is purged.
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::log_store;
+use super::storage;
 
 /// Why a server could not start. Nothing runs then, and the data directory may be opened again.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log store could not be opened.
     #[error("cannot open the log")]
-    Store(#[source] log_store::Error),
+    Store(#[source] storage::Error),
     /// The snapshots and the log do not give the state.
     #[error("cannot load the state")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),

@@ -1,14 +1,17 @@
 //! Who belongs to the cluster, and how that is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, ForwardToLeader, InitializeError, RaftError};
 use tokio::time::timeout;
 
-use super::machine::Machine;
+use super::fsm::Fsm;
 use super::types::{Peer, Raft};
-use crate::limits::MEMBERSHIP_WITHIN;
+
+/// Time to commit the two entries of a membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that is to belong to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +60,7 @@ pub enum MembershipError {
 type Changed<R> = Result<R, RaftError<u64, ClientWriteError<u64, Peer>>>;
 
 /// The first membership of a cluster.
-pub(super) async fn bootstrap<M: Machine>(raft: &Raft<M>, members: &[Member]) -> Result<(), MembershipError> {
+pub(super) async fn bootstrap<M: Fsm>(raft: &Raft<M>, members: &[Member]) -> Result<(), MembershipError> {
     let first: BTreeMap<u64, Peer> = members.iter().map(|member| (member.id, peer(member))).collect();
     if first.len() != members.len() {
         return Err(MembershipError::Refused("two members have one id".into()));
@@ -80,11 +83,11 @@ pub(super) async fn bootstrap<M: Machine>(raft: &Raft<M>, members: &[Member]) ->
     }
 }
 
-pub(super) async fn add_learner<M: Machine>(raft: &Raft<M>, member: &Member) -> Result<(), MembershipError> {
+pub(super) async fn add_learner<M: Fsm>(raft: &Raft<M>, member: &Member) -> Result<(), MembershipError> {
     settle(raft.add_learner(member.id, peer(member), false)).await
 }
 
-pub(super) async fn move_to<M: Machine>(raft: &Raft<M>, member: &Member) -> Result<(), MembershipError> {
+pub(super) async fn move_to<M: Fsm>(raft: &Raft<M>, member: &Member) -> Result<(), MembershipError> {
     let there = {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow();
@@ -100,12 +103,12 @@ pub(super) async fn move_to<M: Machine>(raft: &Raft<M>, member: &Member) -> Resu
     }
 }
 
-pub(super) async fn promote<M: Machine>(raft: &Raft<M>, ids: &[u64]) -> Result<(), MembershipError> {
+pub(super) async fn promote<M: Fsm>(raft: &Raft<M>, ids: &[u64]) -> Result<(), MembershipError> {
     let ids: BTreeSet<u64> = ids.iter().copied().collect();
     settle(raft.change_membership(ChangeMembers::AddVoterIds(ids), true)).await
 }
 
-pub(super) async fn remove<M: Machine>(raft: &Raft<M>, id: u64) -> Result<(), MembershipError> {
+pub(super) async fn remove<M: Fsm>(raft: &Raft<M>, id: u64) -> Result<(), MembershipError> {
     let (votes, knows) = {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow();
@@ -120,7 +123,7 @@ pub(super) async fn remove<M: Machine>(raft: &Raft<M>, id: u64) -> Result<(), Me
     }
 }
 
-pub(super) fn status<M: Machine>(raft: &Raft<M>) -> Vec<MemberStatus> {
+pub(super) fn status<M: Fsm>(raft: &Raft<M>) -> Vec<MemberStatus> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
     let membership = metrics.membership_config.membership();
@@ -140,7 +143,7 @@ fn peer(member: &Member) -> Peer {
 }
 
 async fn settle<R>(change: impl Future<Output = Changed<R>>) -> Result<(), MembershipError> {
-    match timeout(MEMBERSHIP_WITHIN, change).await {
+    match timeout(CHANGE_TIMEOUT, change).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
             leader_node,

@@ -3,14 +3,23 @@
 //! A leader may have been deposed and not know it, so a majority confirms it first. One round answers all readers that were there when it
 //! began; those that come meanwhile share the next.
 
+use std::time::Duration;
+
 use openraft::error::{CheckIsLeaderError, ForwardToLeader, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::machine::Machine;
+use super::fsm::Fsm;
 use super::resumed::Resumed;
 use super::types::Raft;
-use crate::limits::{READ_INDEX_PAUSE, READ_INDEX_WITHIN, READERS_QUEUED};
+
+/// Readers that can wait for a quorum check. One check serves all of them.
+pub(super) const READERS_QUEUED: usize = 4096;
+
+/// How long a reader waits for a quorum to confirm the leader.
+pub(super) const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
+
+const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why a read may not go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,11 +42,7 @@ pub enum ReadError {
 pub(super) type Reader = oneshot::Sender<Result<u64, ReadError>>;
 
 /// Answers readers until nobody can come any more.
-pub(super) async fn run<M: Machine>(
-    raft: Raft<M>,
-    resumed: Option<Resumed>,
-    mut queue: mpsc::Receiver<Reader>,
-) {
+pub(super) async fn run<M: Fsm>(raft: Raft<M>, resumed: Option<Resumed>, mut queue: mpsc::Receiver<Reader>) {
     let mut readers = Vec::new();
     while queue.recv_many(&mut readers, READERS_QUEUED).await > 0 {
         let confirmed = confirm(&raft, resumed).await;
@@ -47,8 +52,8 @@ pub(super) async fn run<M: Machine>(
 }
 
 /// Waits until a majority has confirmed that we lead and all that was committed before is applied; returns the index of that.
-async fn confirm<M: Machine>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result<u64, ReadError> {
-    let deadline = Instant::now() + READ_INDEX_WITHIN;
+async fn confirm<M: Fsm>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result<u64, ReadError> {
+    let deadline = Instant::now() + READ_INDEX_TIMEOUT;
     loop {
         let Ok(confirmed) = timeout_at(deadline, raft.ensure_linearizable()).await else {
             return Err(ReadError::Unconfirmed);
@@ -68,9 +73,9 @@ async fn confirm<M: Machine>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result
             Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {}
             Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
         }
-        if Instant::now() + READ_INDEX_PAUSE >= deadline {
+        if Instant::now() + READ_INDEX_RETRY_DELAY >= deadline {
             return Err(ReadError::Unconfirmed);
         }
-        sleep(READ_INDEX_PAUSE).await;
+        sleep(READ_INDEX_RETRY_DELAY).await;
     }
 }

@@ -7,9 +7,9 @@ use openraft::storage::RaftLogStorage;
 use openraft::{RaftMetrics, Vote};
 use tokio::time::{Instant, timeout_at};
 
-use super::log::Log;
-use super::machine::Machine;
+use super::fsm::Fsm;
 use super::reads::ReadError;
+use super::storage::log::Log;
 use super::types::{Peer, Raft};
 
 /// What such a leader has found.
@@ -23,7 +23,7 @@ pub(super) struct Resumed {
 
 impl Resumed {
     /// Looks at a server that has just started; none: it does not lead on.
-    pub(super) async fn of<M: Machine>(raft: &Raft<M>, mut log: Log<M>, own: u64) -> Option<Self> {
+    pub(super) async fn of<M: Fsm>(raft: &Raft<M>, mut log: Log<M>, own: u64) -> Option<Self> {
         let vote = raft.with_raft_state(|state| *state.vote_ref()).await.ok()?;
         let leads_on = vote.is_committed() && vote.leader_id().voted_for() == Some(own);
         let end = if leads_on { log.get_log_state().await.ok()?.last_log_id? } else { return None };
@@ -39,7 +39,7 @@ impl Resumed {
     ///
     /// # Errors
     /// When that takes too long, or the server stops.
-    pub(super) async fn over<M: Machine>(&self, raft: &Raft<M>, until: Instant) -> Result<(), ReadError> {
+    pub(super) async fn over<M: Fsm>(&self, raft: &Raft<M>, until: Instant) -> Result<(), ReadError> {
         let mut metrics = raft.metrics();
         match timeout_at(until, metrics.wait_for(|now| self.is_over(now))).await {
             Ok(Ok(_)) => Ok(()),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::machine::{Frozen, Machine, RestoreError};
+use super::fsm::{Fsm, FsmSnapshot, RestoreError};
 
 /// What the machine knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) fn add(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-impl Machine for Adder {
+impl Fsm for Adder {
     type Outcome = Result<u64, String>;
 
     fn apply(&mut self, index: u64, command: &[u8]) -> Self::Outcome {
@@ -48,7 +48,7 @@ impl Machine for Adder {
         *self.published.lock().unwrap() = self.sum;
     }
 
-    fn freeze(&self) -> Box<dyn Frozen> {
+    fn snapshot(&self) -> Box<dyn FsmSnapshot> {
         Box::new(Heavy(self.sum, self.ballast))
     }
 
@@ -62,7 +62,7 @@ impl Machine for Adder {
     }
 }
 
-impl Frozen for Sum {
+impl FsmSnapshot for Sum {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         [self.total, self.commands, self.index]
             .iter()
@@ -70,7 +70,7 @@ impl Frozen for Sum {
     }
 }
 
-impl Frozen for Heavy {
+impl FsmSnapshot for Heavy {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.0.write(out)?;
         io::copy(&mut io::repeat(7).take(self.1 as u64), out).map(drop)

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::machine::Machine;
+use super::fsm::Fsm;
 
 /// openraft's view of a machine. The outcomes of a batch travel back through openraft's own response, so the machine
 /// is a parameter here: a side channel would have to guess which outcomes are still waited for.
 pub(crate) struct TypeConfig<M>(PhantomData<fn() -> M>);
 
-impl<M: Machine> RaftTypeConfig for TypeConfig<M> {
+impl<M: Fsm> RaftTypeConfig for TypeConfig<M> {
     type D = Batch;
     type R = Outcomes<M::Outcome>;
     type NodeId = u64;

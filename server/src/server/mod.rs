@@ -18,11 +18,11 @@ use tonic::service::interceptor::InterceptedService;
 use crate::agents::{Hub, LeaseBook};
 use crate::channels::Vault;
 use crate::cluster::Cluster;
-use crate::enrolment::{self, Enrolment};
-use crate::forming::{self, Forming};
 use crate::identity::{self, Identity};
 use crate::leader::alerts::{Alerting, tell_that_nobody_leads};
 use crate::leader::{self, Duties, Overrides, Scheduled};
+use crate::membership::certificates::{self, Certificates};
+use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
 use crate::raft::{self, Backend, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
 use crate::{api, peers};
@@ -96,10 +96,10 @@ pub enum StartError {
     NoKey,
     /// What the server has agreed to cannot be read.
     #[error("cannot tell which cluster this server belongs to")]
-    Forming(#[source] forming::Unreadable),
+    Membership(#[source] membership::Unreadable),
     /// The certificates in the data directory cannot be used, or none can be made.
     #[error("cannot use this server's certificates")]
-    Enrolment(#[source] enrolment::Error),
+    Certificates(#[source] certificates::Error),
     /// The token in the data directory is none.
     #[error(
         "the file `token` in the data directory holds no token: put one there, or remove it to have a new one made"
@@ -113,7 +113,7 @@ pub struct Handle {
     hub: Hub,
     addr: SocketAddr,
     identity: Identity,
-    enrolment: Option<Enrolment>,
+    enrolment: Option<Certificates>,
     stop: CancellationToken,
     tasks: TaskTracker,
     fatal: watch::Receiver<Option<String>>,
@@ -134,13 +134,14 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let identity = Identity::open_with(&data_dir, shared).map_err(StartError::Identity)?;
     let token = api::Token::parse(&identity.token).map_err(StartError::Token)?;
     let reached_at = advertise.unwrap_or_else(|| addr.to_string());
-    let waits = is_one_of_several || forming::has_promised(&data_dir).map_err(StartError::Forming)?;
+    let waits =
+        is_one_of_several || membership::has_bootstrap_intent(&data_dir).map_err(StartError::Membership)?;
     let own = Server { id: identity.member.server.0, addr: reached_at.clone(), name: name.clone() };
     let keys = key.into_iter().chain(old_key).collect();
-    let enrolment = enrolment(keys, &data_dir, &own, addr).map_err(StartError::Enrolment)?;
+    let enrolment = enrolment(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
     let (ways, cluster_id) = (Ways::of(enrolment.as_ref()), ClusterId::default());
     let log = raft::Config {
-        store: raft::log_store::Options::new(backend),
+        store: raft::storage::Options::new(backend),
         timings,
         bootstrap: if waits { Bootstrap::Wait } else { Bootstrap::Alone },
         cluster: cluster_id.clone(),
@@ -148,8 +149,8 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         ..raft::Config::new(&data_dir, identity.member.server.0, &reached_at, &name)
     };
     let cluster = Cluster::start(log, identity.member).await.map_err(StartError::Raft)?;
-    found_alone(enrolment.as_ref(), waits).map_err(StartError::Enrolment)?;
-    let forming = forming::Config {
+    found_alone(enrolment.as_ref(), waits).map_err(StartError::Certificates)?;
+    let forming = membership::Config {
         data_dir,
         own,
         join,
@@ -158,7 +159,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         enrolment: enrolment.clone(),
         cluster: cluster_id,
     };
-    let forming = Forming::new(forming, cluster.clone()).map_err(StartError::Forming)?;
+    let forming = Membership::new(forming, cluster.clone()).map_err(StartError::Membership)?;
     let leases = LeaseBook::default();
     let hub = Hub::new(cluster.clone(), leases.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -186,7 +187,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         address: reached_at.as_str().into(),
         metrics,
     };
-    let tls = enrolment.as_ref().map(Enrolment::acceptor);
+    let tls = enrolment.as_ref().map(Certificates::acceptor);
     tasks.spawn(api::serve(listener, api::router(context, services), tls, stop.clone()));
     let (died, fatal) = watch::channel(None);
     tasks.spawn(stop.clone().run_until_cancelled_owned(watch_for_failure(cluster.clone(), died)));
@@ -198,8 +199,8 @@ fn keep_company(
     (tasks, stop): (&TaskTracker, &CancellationToken),
     cluster: &Cluster,
     hub: &Hub,
-    forming: &Forming,
-    enrolment: Option<Enrolment>,
+    forming: &Membership,
+    enrolment: Option<Certificates>,
 ) {
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(forming.clone().run()));
@@ -214,7 +215,7 @@ fn needs_key(is_one_of_several: bool, key: Option<&ClusterKey>) -> Result<(), St
 }
 
 /// Makes the CA of a server that waits for no others: it is reached with a certificate from the first moment on.
-fn found_alone(enrolment: Option<&Enrolment>, waits: bool) -> Result<(), enrolment::Error> {
+fn found_alone(enrolment: Option<&Certificates>, waits: bool) -> Result<(), certificates::Error> {
     match enrolment.filter(|one| !waits && !one.credentials().is_enrolled()) {
         Some(enrolment) => enrolment.found("", now()),
         None => Ok(()),
@@ -236,14 +237,14 @@ fn enrolment(
     data_dir: &Path,
     own: &Server,
     listens: SocketAddr,
-) -> Result<Option<Enrolment>, enrolment::Error> {
-    let config = (!keys.is_empty()).then(|| enrolment::Config {
+) -> Result<Option<Certificates>, certificates::Error> {
+    let config = (!keys.is_empty()).then(|| certificates::Config {
         data_dir: data_dir.to_owned(),
         own: Member { role: Role::Server, name: own.name.clone(), id: own.id },
         hosts: hosts(&own.addr, listens),
         keys,
     });
-    config.map(|config| Enrolment::open(config, now())).transpose()
+    config.map(|config| Certificates::open(config, now())).transpose()
 }
 
 fn bound(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, SocketAddr)> {
@@ -253,7 +254,7 @@ fn bound(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, Soc
 }
 
 /// What other parts answer on the port. Without certificates there are no other servers, and nobody enrols.
-fn services(hub: &Hub, forming: &Forming, enrolment: Option<&Enrolment>, cluster: &Cluster) -> Routes {
+fn services(hub: &Hub, forming: &Membership, enrolment: Option<&Certificates>, cluster: &Cluster) -> Routes {
     let services = Routes::new(hub.service());
     let Some(enrolment) = enrolment else { return services };
     let raft = InterceptedService::new(cluster.raft().service(), peers::only(Role::Server));
@@ -270,7 +271,7 @@ struct Ways {
 
 impl Ways {
     /// Without certificates there are no others.
-    fn of(enrolment: Option<&Enrolment>) -> Self {
+    fn of(enrolment: Option<&Certificates>) -> Self {
         match enrolment {
             Some(enrolment) => Self {
                 members: Arc::new(Secured::new(enrolment.credentials().clone())),
@@ -313,7 +314,7 @@ impl Handle {
     /// Returns what this server shows and believes; none: it has no key, and speaks without TLS.
     #[must_use]
     pub fn credentials(&self) -> Option<&Credentials> {
-        self.enrolment.as_ref().map(Enrolment::credentials)
+        self.enrolment.as_ref().map(Certificates::credentials)
     }
 
     /// Goes by these keys of the cluster from now on, the newest first; nothing for a server that was started without one.
@@ -347,7 +348,7 @@ impl Handle {
         // Agents first: they look for another server while this one still answers.
         self.hub.close();
         // The port stays open until another server leads: it asks for this one's vote.
-        self.cluster.hand_over().await;
+        self.cluster.transfer_leadership().await;
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;

@@ -11,9 +11,9 @@ use std::path::Path;
 use bytes::Bytes;
 use fuzz::{join, parts, seed};
 use libfuzzer_sys::fuzz_target;
-use server::raft::log_store::frame::{Frame, Kind, Place, decode, encode, was_durable};
-use server::raft::log_store::{Backend, Error, Options, open};
-use server::raft::snapshot_file;
+use server::raft::storage::frame::{Frame, Kind, Place, decode, encode, was_durable};
+use server::raft::storage::{Backend, Error, Options, open};
+use server::raft::snapshot::file as snapshot_file;
 
 const KINDS: [Kind; 6] = [Kind::Head, Kind::Entry, Kind::Vote, Kind::Committed, Kind::Truncate, Kind::Purge];
 

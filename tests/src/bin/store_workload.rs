@@ -12,8 +12,8 @@ use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 
 use script::{Op, Random, note, record};
-use server::raft::log_store::writer::{Done, Job, Writer};
-use server::raft::log_store::{Backend, Options, open};
+use server::raft::storage::writer::{Done, Job, Writer};
+use server::raft::storage::{Backend, Options, open};
 
 /// Ops sent and not yet acknowledged, at most; some share a sync.
 const WINDOW: u64 = 6;

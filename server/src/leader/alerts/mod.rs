@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use super::Scheduled;
 use crate::channels::{Secrets, Vault};
 use crate::cluster::Cluster;
-use crate::forming::Forming;
+use crate::membership::Membership;
 
 pub use leaderless::run as tell_that_nobody_leads;
 
@@ -38,7 +38,7 @@ pub struct Alerting {
     /// What opens secrets of channels.
     pub vault: Vault,
     /// The other servers; none: there are none.
-    pub forming: Option<Forming>,
+    pub forming: Option<Membership>,
     /// What people call this server.
     pub name: Arc<str>,
     /// Counts up when there are messages to hand over.
@@ -48,7 +48,7 @@ pub struct Alerting {
 impl Alerting {
     /// Brings it together.
     #[must_use]
-    pub fn new(cluster: Cluster, vault: Vault, forming: Option<Forming>, name: &str) -> Self {
+    pub fn new(cluster: Cluster, vault: Vault, forming: Option<Membership>, name: &str) -> Self {
         Self { cluster, vault, forming, name: name.into(), posted: channel::Sender::new(0) }
     }
 

@@ -18,8 +18,8 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Alerting, Said, Scheduled, life, survey};
+use crate::fsm::Facts;
 use crate::limits::JOBS_JUDGED_AT_ONCE;
-use crate::machine::Facts;
 use crate::ops::views::nobody_is_told;
 
 /// What fails together is told together: so long after a failure nothing else fails any more, mostly.

@@ -9,11 +9,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
+use server_core::state::COMMAND_BYTES_MAX;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::error::ProposeError;
 use super::types::Batch;
-use crate::limits::{ENTRIES_IN_FLIGHT, ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
+
+/// The most command bytes in one log entry.
+pub(super) const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX;
+
+/// The most commands in one log entry.
+const ENTRY_COMMANDS_MAX: usize = 512;
+
+/// Entries that are proposed but not yet applied. With two, the leader writes one while the other replicates.
+const ENTRIES_IN_FLIGHT: usize = 2;
+
+/// Capacity of the proposal queue.
+pub(super) const PROPOSALS_QUEUED: usize = 4 * ENTRY_COMMANDS_MAX;
 
 /// A command and who waits for its outcome.
 pub(super) struct Proposal<O> {

@@ -3,7 +3,6 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use super::*;
-use crate::limits::PROPOSALS_QUEUED;
 
 /// A log that is held back by the test and answers each command with its length.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! The door: propose, lead, stop, measure.
+//! Public handle of the Raft node: proposals, leadership, shutdown and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,26 +10,27 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::applier::{Applier, LoadError};
-use super::batcher::{self, Proposal};
-use super::config::{Bootstrap, Config, openraft_config};
-use super::elections::Elections;
-use super::error::{ProposeError, StartError};
-use super::hearing::Hearing;
-use super::leadership::{self, Leadership};
-use super::log::Log;
-use super::log_store::writer::Writer;
-use super::machine::Machine;
-use super::network::Network;
-use super::network::links::Links;
-use super::reads::{self, Reader};
-use super::resumed::Resumed;
-use super::route::Own;
-use super::service::Service;
-use super::snapshots::Snapshots;
-use super::types::{Batch, Peer, Raft};
-use super::{compaction, log_store, snapshot_file};
-use crate::limits;
+use super::{compaction, snapshot_file, storage};
+use crate::raft::batcher::PROPOSALS_QUEUED;
+use crate::raft::batcher::{self, Proposal};
+use crate::raft::config::{Bootstrap, Config, openraft_config};
+use crate::raft::election::Elections;
+use crate::raft::election::leader_contact::LeaderContact;
+use crate::raft::election::leadership::{self, Leadership};
+use crate::raft::error::{ProposeError, StartError};
+use crate::raft::fsm::Fsm;
+use crate::raft::fsm::applier::{Applier, LoadError};
+use crate::raft::reads::READERS_QUEUED;
+use crate::raft::reads::{self, Reader};
+use crate::raft::resumed::Resumed;
+use crate::raft::snapshot::Snapshots;
+use crate::raft::storage::log::Log;
+use crate::raft::storage::writer::Writer;
+use crate::raft::transport::Network;
+use crate::raft::transport::links::Links;
+use crate::raft::transport::route::Own;
+use crate::raft::transport::service::Service;
+use crate::raft::types::{Batch, Peer, Raft};
 
 /// How long `snapshot_now` waits before it asks openraft again, which ignores a request while it writes a snapshot.
 const SNAPSHOT_ASK_AGAIN: Duration = Duration::from_millis(500);
@@ -60,17 +61,17 @@ pub struct Metrics {
 
 /// A server's share of the replicated log. Clones are the same server; it stops with [`Handle::stop`], or at once and
 /// without a last sync when the last clone is dropped.
-pub struct Handle<M: Machine> {
+pub struct Handle<M: Fsm> {
     shared: Arc<Shared<M>>,
 }
 
-impl<M: Machine> Clone for Handle<M> {
+impl<M: Fsm> Clone for Handle<M> {
     fn clone(&self) -> Self {
         Handle { shared: self.shared.clone() }
     }
 }
 
-struct Shared<M: Machine> {
+struct Shared<M: Fsm> {
     raft: Raft<M>,
     writer: Writer,
     proposals: mpsc::Sender<Proposal<M::Outcome>>,
@@ -88,7 +89,7 @@ struct Shared<M: Machine> {
     runtime: Option<Runtime>,
 }
 
-impl<M: Machine> Drop for Shared<M> {
+impl<M: Fsm> Drop for Shared<M> {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -96,7 +97,7 @@ impl<M: Machine> Drop for Shared<M> {
     }
 }
 
-impl<M: Machine> Handle<M> {
+impl<M: Fsm> Handle<M> {
     /// Opens log and snapshots, applies everything known to be committed to `machine`, and takes part in elections.
     /// The first start of a data directory makes what [`Config::bootstrap`] says. When this returns, the machine is as it
     /// was; whether this server leads comes later, through [`Handle::leadership`]. Other servers reach it only through
@@ -184,7 +185,7 @@ impl<M: Machine> Handle<M> {
     #[cfg(test)]
     pub(crate) fn lose_followers(&self, silent_for: Duration) {
         let vote = self.shared.raft.server_metrics().borrow().vote;
-        self.shared.elections.hearing().lose(vote, silent_for);
+        self.shared.elections.contact().lose(vote, silent_for);
     }
 
     /// Becomes `Some`, with the reason, when the consensus core or the log store has died; the process must then end.
@@ -237,19 +238,19 @@ impl<M: Machine> Handle<M> {
     }
 
     /// Takes no more proposals and lets another server lead, if this one does and there are others; takes at most
-    /// [`limits::HAND_OVER_WITHIN`]. [`Handle::stop`] must follow, and [`Handle::service`] be reachable until this returns. A second call
+    /// `TRANSFER_TIMEOUT`. [`Handle::stop`] must follow, and [`Handle::service`] be reachable until this returns. A second call
     /// does nothing.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         if !self.shared.stopping.send_replace(true) {
-            self.shared.elections.hand_over(None).await;
+            self.shared.elections.transfer_leadership(None).await;
         }
     }
 
     /// Stops: no more proposals, another server leads if this one does and there are others (at most
-    /// [`limits::HAND_OVER_WITHIN`]), a last sync, the store closed. Returns when the data directory may be opened again; a
+    /// `TRANSFER_TIMEOUT`), a last sync, the store closed. Returns when the data directory may be opened again; a
     /// second call waits for the same. [`Handle::service`] must be reachable until then: the successor asks for this server's vote.
     pub async fn stop(&self) {
-        self.hand_over().await;
+        self.transfer_leadership().await;
         if let Err(error) = self.shared.raft.shutdown().await {
             tracing::warn!(%error, "the consensus core did not stop in order");
         }
@@ -258,7 +259,7 @@ impl<M: Machine> Handle<M> {
 }
 
 /// The part of the start that runs on the core's own threads.
-async fn start<M: Machine>(
+async fn start<M: Fsm>(
     config: Config,
     openraft: Arc<openraft::Config>,
     machine: M,
@@ -270,7 +271,7 @@ async fn start<M: Machine>(
     let (writer, applier, snapshots) = opened.map_err(|panic| StartError::Core(panic.into()))??;
     let own = Own { id: server_id, cluster: config.cluster.clone() };
     let links = Links::new(own.clone(), config.dial.clone());
-    let hearing = Hearing::new();
+    let contact = LeaderContact::new();
     let log = Log::new(writer.clone());
     let network = Network(links.clone());
     let raft = match core(&config, openraft, log.clone(), applier, network).await {
@@ -280,19 +281,19 @@ async fn start<M: Machine>(
             return Err(error);
         }
     };
-    let (proposals, queue) = mpsc::channel(limits::PROPOSALS_QUEUED);
-    let (readers, reading) = mpsc::channel(limits::READERS_QUEUED);
+    let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
+    let (readers, reading) = mpsc::channel(READERS_QUEUED);
     let (leads, leadership) = watch::channel(Leadership::default());
     let (died, fatal) = watch::channel(None);
     let (stopping, stop) = watch::channel(false);
     let submitter = raft.clone();
     tokio::spawn(batcher::run(queue, move |batch| submit(submitter.clone(), batch)));
-    tokio::spawn(leadership::follow(raft.clone(), hearing.clone(), leads));
+    tokio::spawn(leadership::follow(raft.clone(), contact.clone(), leads));
     let resumed = Resumed::of(&raft, log.clone(), server_id).await;
     tokio::spawn(reads::run(raft.clone(), resumed, reading));
-    let elections = Elections::new(server_id, raft.clone(), log, links, hearing.clone(), config.timings);
+    let elections = Elections::new(server_id, raft.clone(), log, links, contact.clone(), config.timings);
     tokio::spawn(elections.clone().run());
-    let service = Service::new(own, raft.clone(), hearing, elections.clone(), snapshots.clone());
+    let service = Service::new(own, raft.clone(), contact, elections.clone(), snapshots.clone());
     tokio::spawn(compaction::run(raft.clone(), writer.clone(), snapshots, policy));
     tokio::spawn(watch_for_death(raft.clone(), writer.clone(), stop, died));
     tracing::info!(server = format_args!("{server_id:x}"), name = config.name, "the replicated log is open");
@@ -316,9 +317,9 @@ async fn start<M: Machine>(
 type Opened<M> = (Writer, Applier<M>, Arc<Snapshots>);
 
 /// Opens what is on disk; blocks.
-fn open<M: Machine>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
+fn open<M: Fsm>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
     let dir = config.data_dir.join("raft");
-    let store = log_store::open(&dir, config.store).map_err(StartError::Store)?;
+    let store = storage::open(&dir, config.store).map_err(StartError::Store)?;
     let purged = store.state().purged.map(|(index, _)| index);
     let opened: Result<_, snapshot_file::Error> = Snapshots::open(&dir.join("snapshots"));
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;
@@ -331,7 +332,7 @@ fn open<M: Machine>(config: &Config, machine: M) -> Result<Opened<M>, StartError
 }
 
 /// Starts openraft, which replays the log, and makes a fresh server the only member if that is wanted.
-async fn core<M: Machine>(
+async fn core<M: Fsm>(
     config: &Config,
     openraft: Arc<openraft::Config>,
     log: Log<M>,
@@ -366,7 +367,7 @@ async fn core<M: Machine>(
 }
 
 /// Proposes one entry and waits until it is applied.
-async fn submit<M: Machine>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcome>, ProposeError> {
+async fn submit<M: Fsm>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcome>, ProposeError> {
     let appended = batch.appended.clone();
     // A refusal after the entry went into the log is none: a later leader may have it and commit it.
     let in_log = || appended.load(std::sync::atomic::Ordering::Acquire);
@@ -381,7 +382,7 @@ async fn submit<M: Machine>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcom
 }
 
 /// Tells when the core or the store has died, unless that was asked for.
-async fn watch_for_death<M: Machine>(
+async fn watch_for_death<M: Fsm>(
     raft: Raft<M>,
     writer: Writer,
     stop: watch::Receiver<bool>,
@@ -404,7 +405,7 @@ async fn watch_for_death<M: Machine>(
     let store_died = async {
         loop {
             if let Some(failure) = &*store.borrow_and_update() {
-                break super::applier::any(failure).to_string();
+                break crate::raft::fsm::applier::any(failure).to_string();
             }
             if store.changed().await.is_err() {
                 break "the log store is gone".to_owned();

@@ -1,4 +1,4 @@
-//! The part of the door that makes one cluster of several servers.
+//! The methods of the handle that involve other servers: membership changes, leadership transfer and linearizable reads.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use proto::wire::v1::raft_server::RaftServer;
 use tokio::sync::oneshot;
 
 use super::Handle;
-use crate::raft::machine::Machine;
+use crate::raft::fsm::Fsm;
 use crate::raft::members::{self, Member, MemberStatus, MembershipError};
 use crate::raft::reads::ReadError;
-use crate::raft::service::Service;
+use crate::raft::transport::service::Service;
 
-impl<M: Machine> Handle<M> {
+impl<M: Fsm> Handle<M> {
     /// Returns what other servers call, to be put on the port that [`crate::raft::Config::addr`] names. It asks for nobody's token: the
     /// port must let only servers reach it. It does not keep the log open.
     #[must_use]
@@ -83,16 +83,16 @@ impl<M: Machine> Handle<M> {
         metrics.state.is_leader() && members.all(|(id, _)| *id == metrics.id) && knows_all()
     }
 
-    /// Lets one of these servers lead, if this one does; takes at most [`crate::limits::HAND_OVER_WITHIN`], and whoever proposes meanwhile waits. It leads on if none of
+    /// Lets one of these servers lead, if this one does; takes at most `TRANSFER_TIMEOUT`, and whoever proposes meanwhile waits. It leads on if none of
     /// them takes over in time.
-    pub async fn pass_on_to(&self, heirs: &BTreeSet<u64>) {
+    pub async fn transfer_leadership_to(&self, targets: &BTreeSet<u64>) {
         self.shared.pausing.send_replace(true);
-        self.shared.elections.hand_over(Some(heirs)).await;
+        self.shared.elections.transfer_leadership(Some(targets)).await;
         self.shared.pausing.send_replace(false);
     }
 
     /// Waits until every write that was acknowledged anywhere before this call is applied here, and returns the index up to which the
-    /// machine was applied at least: what is read then is linearizable. Takes at most [`crate::limits::READ_INDEX_WITHIN`], twice that
+    /// machine was applied at least: what is read then is linearizable. Takes at most `READ_INDEX_TIMEOUT`, twice that
     /// when a round was on its way; all who wait share a round.
     ///
     /// # Errors

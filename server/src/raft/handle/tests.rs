@@ -3,7 +3,7 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::raft::config::Timings;
-use crate::raft::log_store::{Backend, Options};
+use crate::raft::storage::{Backend, Options};
 use crate::raft::testing::{Adder, Sum, add};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -221,7 +221,7 @@ async fn a_dropped_server_loses_nothing_acknowledged() {
     let server = loop {
         match Handle::start(config(dir.path(), Backend::Sled), Adder::default()).await {
             Ok(handle) => break handle,
-            Err(StartError::Store(log_store::Error::Locked { .. })) => {}
+            Err(StartError::Store(storage::Error::Locked { .. })) => {}
             Err(error) => panic!("{error:?}"),
         }
         assert!(Instant::now() < deadline, "a dropped server closes its store");
@@ -242,7 +242,7 @@ async fn a_data_directory_of_another_server_is_refused() {
     assert!(matches!(&error, StartError::OtherServer { members, .. } if *members == ["7"]), "{error}");
     let other = config(dir.path(), Backend::Sled);
     let error = Handle::start(other, Adder::default()).await.err().unwrap();
-    assert!(matches!(error, StartError::Store(log_store::Error::OtherBackend { .. })), "{error}");
+    assert!(matches!(error, StartError::Store(storage::Error::OtherBackend { .. })), "{error}");
     let server = start(config(dir.path(), Backend::Segments)).await;
     server.handle.stop().await;
 }

@@ -1,0 +1,216 @@
+//! openraft's log storage, implemented on top of the writer thread.
+//!
+//! Reads go through the writer's queue, so they see every earlier write.
+
+use std::error::Error as StdError;
+use std::fmt::Debug;
+use std::io;
+use std::marker::PhantomData;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
+use tokio::time::sleep;
+
+use crate::raft::batcher::ENTRY_BYTES_MAX;
+use crate::raft::codec;
+use crate::raft::fsm::Fsm;
+use crate::raft::fsm::applier::any;
+use crate::raft::storage::writer::{Failure, Job, Writer};
+use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+
+/// The most bytes in one message to a follower, so that it normally arrives within a heartbeat interval.
+const REPLICATION_BYTES_MAX: usize = ENTRY_BYTES_MAX;
+
+/// The longest delay before the commit index is written. After a crash the server learns it again from the cluster.
+const COMMITTED_SAVE_DELAY: Duration = Duration::from_millis(100);
+
+/// The log of one server. Clones share it.
+pub(crate) struct Log<M> {
+    writer: Writer,
+    bounds: Arc<Mutex<Bounds>>,
+    types: PhantomData<TypeConfig<M>>,
+}
+
+impl<M> Clone for Log<M> {
+    fn clone(&self) -> Self {
+        Log { writer: self.writer.clone(), bounds: self.bounds.clone(), types: PhantomData }
+    }
+}
+
+#[derive(Default)]
+struct Bounds {
+    /// The index of the last purged entry.
+    purged: Option<u64>,
+    /// The last entry appended since the start, unless it was truncated or purged.
+    appended: Option<LogId>,
+}
+
+impl Bounds {
+    fn purge_through(&mut self, index: Option<u64>) {
+        self.purged = self.purged.max(index);
+        self.appended = self.appended.filter(|last| Some(last.index) > index);
+    }
+}
+
+impl<M: Fsm> Log<M> {
+    pub(crate) fn new(writer: Writer) -> Self {
+        Log { writer, bounds: Arc::default(), types: PhantomData }
+    }
+
+    fn bounds(&self) -> MutexGuard<'_, Bounds> {
+        self.bounds.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// The end of the log, including entries that are not synced yet. It normally comes from memory, so that a pre-vote
+    /// does not wait for a slow disk.
+    pub(crate) async fn last(&self) -> Result<Option<LogId>, StorageError> {
+        if let Some(last) = self.bounds().appended {
+            return Ok(Some(last));
+        }
+        Ok(self.clone().get_log_state().await?.last_log_id)
+    }
+
+    async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry<M>>, StorageError> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let records = self.writer.read(range, max_bytes).await.map_err(|error| read_error(&error))?;
+        let mut entries = Vec::with_capacity(records.len());
+        for record in records {
+            entries.push(codec::decode_entry(record).map_err(|error| read_error(&error))?);
+        }
+        Ok(entries)
+    }
+}
+
+impl<M: Fsm> RaftLogReader<TypeConfig<M>> for Log<M> {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry<M>>, StorageError> {
+        self.read(half_open(&range), usize::MAX).await
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<M>>, StorageError> {
+        self.read(start..end, REPLICATION_BYTES_MAX).await
+    }
+}
+
+impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<M>>, StorageError> {
+        let state = self.writer.state().await.map_err(|error| read_error(&error))?;
+        let purged = state.purged.map(|(_, mark)| codec::decode_mark(&mark)).transpose();
+        let last_purged_log_id = purged.map_err(|error| read_error(&error))?.flatten();
+        self.bounds().purge_through(last_purged_log_id.map(|id| id.index));
+        let last_log_id = match state.last {
+            Some(last) => self.read(last..last + 1, usize::MAX).await?.pop().map(|entry| entry.log_id),
+            None => last_purged_log_id,
+        };
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+        let vote = codec::encode_vote(vote);
+        let saved = self.writer.complete(|done| Job::SaveVote { vote, done }).await;
+        saved.map_err(|error| StorageIOError::write_vote(any(&error)).into())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
+        let state = self.writer.state().await.map_err(|error| StorageIOError::read_vote(any(&error)))?;
+        let vote = state.vote.map(|vote| codec::decode_vote(&vote)).transpose();
+        vote.map_err(|error| StorageIOError::read_vote(any(&error)).into())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        if self.writer.note_committed(codec::encode_mark(committed)) {
+            let writer = self.writer.clone();
+            tokio::spawn(async move {
+                sleep(COMMITTED_SAVE_DELAY).await;
+                // A store that has ended says so to whoever appends.
+                writer.send(Job::SaveCommitted).await.ok();
+            });
+        }
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+        let state = self.writer.state().await.map_err(|error| read_error(&error))?;
+        let mark = state.committed.map(|mark| codec::decode_mark(&mark)).transpose();
+        mark.map(Option::flatten).map_err(|error| read_error(&error))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig<M>>) -> Result<(), StorageError>
+    where
+        I: IntoIterator<Item = Entry<M>> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut records = Vec::new();
+        let mut first_index = None;
+        // What a snapshot already holds need not be logged again.
+        let purged = self.bounds().purged;
+        let entries =
+            entries.into_iter().filter(|entry| Some(entry.log_id.index) > purged).collect::<Vec<_>>();
+        for entry in &entries {
+            first_index.get_or_insert(entry.log_id.index);
+            records.push(codec::encode_entry(entry));
+            if let EntryPayload::Normal(batch) = &entry.payload {
+                batch.mark_appended();
+            }
+        }
+        let Some(first_index) = first_index else {
+            callback.log_io_completed(Ok(()));
+            return Ok(());
+        };
+        self.bounds().appended = entries.last().map(|entry| entry.log_id);
+        let done = Box::new(move |result: Result<(), Failure>| {
+            callback.log_io_completed(result.map_err(|error| io::Error::other(any(&error).to_string())));
+        });
+        let sent = self.writer.send(Job::Append { first_index, records, done }).await;
+        sent.map_err(|error| write_error(&error))
+    }
+
+    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let index = log_id.index;
+        self.bounds().appended = None;
+        let truncated = self.writer.complete(|done| Job::TruncateFrom { index, done }).await;
+        truncated.map_err(|error| write_error(&error))
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let (index, last_purged) = (log_id.index, codec::encode_mark(Some(log_id)));
+        self.bounds().purge_through(Some(index));
+        let purged = self.writer.complete(|done| Job::PurgeThrough { index, last_purged, done }).await;
+        purged.map_err(|error| write_error(&error))
+    }
+}
+
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+fn read_error(error: &dyn StdError) -> StorageError {
+    StorageIOError::read_logs(any(error)).into()
+}
+
+fn write_error(error: &dyn StdError) -> StorageError {
+    StorageIOError::write_logs(any(error)).into()
+}

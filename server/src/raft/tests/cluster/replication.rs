@@ -1,0 +1,137 @@
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::*;
+
+/// Promise: a server that was away for so long that the log it needs is gone gets a snapshot, in pieces, and on from where the connection
+/// broke.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_is_far_behind_gets_a_snapshot_that_survives_a_broken_connection() {
+    const BALLAST: usize = 4 << 20;
+    let mut cluster = TestCluster::waiting().await;
+    for id in 1..=3 {
+        cluster.kill(id);
+    }
+    cluster.ballast = BALLAST;
+    for id in 1..=3 {
+        cluster.start(id).await;
+    }
+    cluster.servers[&1].handle.bootstrap(&cluster.members()).await.unwrap();
+    cluster.add(1).await;
+    cluster.all_have(1).await;
+    let leader = cluster.leader().await;
+    let away = cluster.others(leader)[0];
+    cluster.kill(away);
+    for _ in 0..2 {
+        for _ in 0..30 {
+            cluster.add(1).await;
+        }
+        cluster.servers[&leader].handle.snapshot_now().await.unwrap();
+    }
+    cluster
+        .wait_for("the log is purged", |cluster| cluster.servers[&leader].handle.metrics().purged > Some(20))
+        .await;
+    cluster.add(1).await;
+    let line = cluster.lines.line(leader, away);
+    line.breaks_at.store(3 << 20, SeqCst);
+    cluster.start(away).await;
+    cluster.all_have(62).await;
+    assert_eq!(line.breaks_at.load(SeqCst), u64::MAX, "the connection broke");
+    let sent = line.snapshot_bytes.load(SeqCst);
+    assert!(sent < BALLAST as u64 + (2 << 20), "{sent} bytes were sent: more than what was lost on the way");
+    cluster
+        .wait_for("it has the snapshot", |cluster| {
+            cluster.servers[&away].handle.metrics().snapshot > Some(20)
+        })
+        .await;
+    assert_eq!(cluster.leader().await, leader, "meanwhile the leader kept its followers");
+
+    // What it got is on its disk.
+    cluster.kill(away);
+    cluster.start(away).await;
+    cluster.add(1).await;
+    cluster.all_have(63).await;
+}
+
+/// Promise: a write that needs longer than a heartbeat on its way arrives, and nobody stands for election meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_write_goes_over_a_slow_link() {
+    let cluster = TestCluster::formed().await;
+    cluster.add(1).await;
+    cluster.all_have(1).await;
+    let leader = cluster.leader().await;
+    let term = cluster.servers[&leader].handle.metrics().term;
+    for other in cluster.others(leader) {
+        cluster.lines.line(leader, other).log_rate.store(300 << 10, SeqCst);
+    }
+    let mut large = add(2).to_vec();
+    large.resize(200 << 10, 0);
+    let handle = &cluster.servers[&leader].handle;
+    let large = || handle.propose(large.clone().into());
+    let (one, other) = tokio::join!(large(), large());
+    let mut totals = [one.unwrap().unwrap(), other.unwrap().unwrap()];
+    totals.sort_unstable();
+    assert_eq!(totals, [3, 5]);
+    cluster.all_have(5).await;
+    assert_eq!(cluster.servers[&leader].handle.metrics().term, term);
+}
+
+/// Promise: one server becomes three and two again, while it works.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_grows_and_shrinks() {
+    let mut cluster = TestCluster::waiting().await;
+    cluster.kill(1);
+    let listener = cluster.listen(1).await;
+    // A fresh directory, because the first start makes the cluster.
+    cluster.dirs.insert(1, tempfile::tempdir().unwrap());
+    cluster.start_with(1, listener, Bootstrap::Alone).await;
+    cluster.add(1).await;
+    let first = cluster.servers[&1].handle.clone();
+    for id in [2, 3] {
+        first.add_learner(&cluster.member(id)).await.unwrap();
+    }
+    cluster.all_have(1).await;
+    assert_eq!(first.members().iter().filter(|status| status.votes).count(), 1, "who learns does not vote");
+    first.promote(&[2, 3]).await.unwrap();
+    first.promote(&[2, 3]).await.unwrap();
+    cluster.add(2).await;
+    cluster.all_have(3).await;
+    assert!(first.members().iter().all(|status| status.votes));
+    assert!(first.members().iter().all(|status| status.member.id == 1 || status.matched.is_some()));
+
+    first.remove(3).await.unwrap();
+    first.remove(3).await.unwrap();
+    cluster.kill(3);
+    cluster.add(4).await;
+    assert_eq!(first.members().len(), 2);
+    cluster.all_have(7).await;
+    cluster.kill(2);
+    assert_eq!(first.propose(add(1)).await, Err(ProposeError::Unknown), "one of two is no majority");
+    cluster.start(2).await;
+    cluster.all_have(8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entry_proposed_during_a_slow_append_survives_the_leader() {
+    let mut cluster = TestCluster::formed().await;
+    let leader = cluster.leader().await;
+    let end_of_log = |cluster: &TestCluster| cluster.servers[&leader].handle.metrics().last_log;
+    let replicated = |cluster: &TestCluster| {
+        cluster.servers[&leader].handle.members().iter().all(|status| status.matched == end_of_log(cluster))
+    };
+    cluster.wait_for("the log is replicated", replicated).await;
+    for other in cluster.others(leader) {
+        cluster.lines.line(leader, other).log_rate.store(300 << 10, SeqCst);
+    }
+    let mut large = add(1).to_vec();
+    large.resize(200 << 10, 0);
+    let (handle, end) = (&cluster.servers[&leader].handle, end_of_log(&cluster));
+    let small = async {
+        cluster.wait_for("the large entry is in the log", |cluster| end_of_log(cluster) > end).await;
+        handle.propose(add(2)).await
+    };
+    let (large, small) = tokio::join!(handle.propose(large.into()), small);
+    assert_eq!((large.unwrap().unwrap(), small.unwrap().unwrap()), (1, 3));
+    cluster.set_cut_off(leader, true);
+    cluster.kill(leader);
+    cluster.all_have(3).await;
+}

@@ -1,0 +1,36 @@
+//! openraft's conformance suite for log stores and state machines.
+
+use std::sync::Arc;
+
+use openraft::testing::{StoreBuilder, Suite};
+
+use crate::raft::fsm::applier::Applier;
+use crate::raft::snapshot::Snapshots;
+use crate::raft::storage::log::Log;
+use crate::raft::storage::writer::Writer;
+use crate::raft::storage::{self, Backend, Options};
+use crate::raft::testing::Adder;
+use crate::raft::types::{StorageError, TypeConfig};
+
+struct Builder(Backend);
+
+impl StoreBuilder<TypeConfig<Adder>, Log<Adder>, Applier<Adder>, tempfile::TempDir> for Builder {
+    async fn build(&self) -> Result<(tempfile::TempDir, Log<Adder>, Applier<Adder>), StorageError> {
+        let dir = tempfile::tempdir().unwrap();
+        let store =
+            storage::open(dir.path(), Options { segment_bytes: 500, ..Options::new(self.0) }).unwrap();
+        let (snapshots, damaged) = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+        let applier = Applier::load(Adder::default(), Arc::new(snapshots), damaged, None, 1).unwrap();
+        Ok((dir, Log::new(Writer::start(store).unwrap()), applier))
+    }
+}
+
+#[test]
+fn sled_passes_the_suite() {
+    Suite::test_all(Builder(Backend::Sled)).unwrap();
+}
+
+#[test]
+fn segments_pass_the_suite() {
+    Suite::test_all(Builder(Backend::Segments)).unwrap();
+}

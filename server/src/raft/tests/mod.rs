@@ -1,0 +1,4 @@
+//! Tests of the Raft layer as a whole.
+
+mod cluster;
+mod conformance;
