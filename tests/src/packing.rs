@@ -25,8 +25,6 @@ pub struct Mix {
 
 /// At most an eighth of a machine each; cpu and memory have nothing to do with each other.
 pub const EASY: Mix = Mix { name: "easy sizes", size: easy, count: 1 };
-/// The same, ten of each.
-pub const EASY_TENS: Mix = Mix { name: "easy sizes, jobs of ten", size: easy, count: 10 };
 /// From a quarter to more than half of a machine of the one, and little of the other: two of a kind leave what only the other kind can use.
 pub const HARD: Mix = Mix { name: "hard sizes", size: hard, count: 1 };
 
@@ -108,10 +106,6 @@ impl Packing {
     /// When the state refuses what the scheduler decided.
     pub fn add(&mut self) -> Result<bool, String> {
         let size = (self.mix.size)(&mut self.dice);
-        self.add_size(size)
-    }
-
-    fn add_size(&mut self, size: Resources) -> Result<bool, String> {
         self.submitted += 1;
         let job = service(&format!("job-{}", self.submitted), self.mix.count, size);
         let key = job.key.clone();
@@ -171,34 +165,6 @@ impl Packing {
     #[must_use]
     pub fn ratio(&self) -> f64 {
         self.fleet.in_use() as f64 / self.bound().max(1) as f64
-    }
-
-    /// Returns on how few machines all of it fits when it is placed anew, one by one in the same order, divided by the least number that
-    /// has room for it: Borg's cell compaction.
-    ///
-    /// # Errors
-    /// See [`Self::add`].
-    pub fn compacted(&self) -> Result<f64, String> {
-        let (mut least, mut enough) = (self.bound(), self.machines);
-        while least < enough {
-            let middle = usize::midpoint(least, enough);
-            if self.fits_on(middle)? {
-                enough = middle;
-            } else {
-                least = middle + 1;
-            }
-        }
-        Ok(enough as f64 / self.bound().max(1) as f64)
-    }
-
-    fn fits_on(&self, machines: usize) -> Result<bool, String> {
-        let mut anew = Self::new(self.fleet.decider(), self.mix, machines, 0);
-        for (_, size) in &self.jobs {
-            if !anew.add_size(*size)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Places a job of so many with a spread over the racks, and returns by how many the rack with the most has more than the one with
@@ -268,13 +234,6 @@ impl Fleet {
         match self {
             Self::Shipped(kernel) => kernel.state.nodes.iter().filter(|(_, node)| node.taking > 0).count(),
             Self::Sampled(sampled) => sampled.in_use(),
-        }
-    }
-
-    fn decider(&self) -> Decider {
-        match self {
-            Self::Shipped(_) => Decider::Shipped,
-            Self::Sampled(sampled) => Decider::Sampling(sampled.most),
         }
     }
 }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use tests::cluster::{Cluster, pids};
-use tests::job;
-use tests::process::signal;
-use tests::receivers::webhook::{Got, Webhook};
+use support::cluster::{Cluster, pids};
+use support::job;
+use support::process::signal;
+use support::receivers::webhook::{Got, Webhook};
 
-use crate::Options;
 use crate::report::{self, Row};
+use crate::{Options, Result};
 
 /// One channel is given a pause after five messages: this many take two hundred in a row.
 const CHANNELS: usize = 40;
@@ -27,7 +27,7 @@ const JOBS_PER_FILE: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-pub(crate) fn run(options: &Options) -> Result<(), String> {
+pub(crate) fn run(options: &Options) -> Result<()> {
     let (cluster, hook) = (Cluster::start(1), Webhook::start());
     listen(&cluster, &hook)?;
     let mut latency = Row::new("task killed until the webhook receives the notification", "ms");

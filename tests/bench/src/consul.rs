@@ -2,17 +2,17 @@
 //!
 //! The baseline registers a passing service directly with Consul.
 
-use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use tests::cluster::{Cluster, pids};
-use tests::consul::Consul;
-use tests::process::signal;
+use support::cluster::Cluster;
+use support::consul::Consul;
+use support::process::signal;
 
-use crate::Options;
 use crate::report::{self, Row};
+use crate::task::Task;
+use crate::{Options, Result};
 
 /// Services that run on and change nothing.
 const STEADY: usize = 200;
@@ -23,31 +23,28 @@ const COUNTED: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-pub(crate) fn run(options: &Options) -> Result<(), String> {
+pub(crate) fn run(options: &Options) -> Result<()> {
     let consul = Consul::start();
     let mut cluster = Cluster::start(0);
     cluster.add_agent_with(&["--consul", &consul.addr()]);
     cluster.wait_for_nodes(1);
-    let stamps = cluster.dir().join("stamps");
-    std::fs::create_dir(&stamps).map_err(|error| error.to_string())?;
-    let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
-    std::fs::set_permissions(&stamps, open).map_err(|error| error.to_string())?;
+    let task = Task::create(cluster.dir())?;
     let mut found = Row::new("task start until its service passes", "ms");
     let mut gone = Row::new("task killed until its service stops passing", "ms");
     for round in 0..usize::from(options.rounds) {
-        let (name, stamp) = (format!("one-{round}"), stamps.join(round.to_string()));
+        let name = format!("one-{round}");
         let limit = direct(&consul, round)?;
-        cluster.submit(&service(&name, 1, &format!("date +%s%N > {}; exec sleep 1000", stamp.display())));
+        cluster.submit(&service(&name, 1, &task.script().to_string_lossy()));
         let at = until_count(&consul, &name, 1)?;
-        found.add_with(since_stamp(at, &stamp)?, limit);
-        let pid = *pids(&cluster.status(&name)?).first().ok_or("it does not run")?;
+        let start = task.starts(1, TIMEOUT)?[0];
+        found.add_with(at.duration_since(start.at).as_secs_f64() * 1e3, limit);
         let killed = Instant::now();
-        signal(pid, Signal::SIGKILL);
+        signal(start.pid, Signal::SIGKILL);
         until_count(&consul, &name, 0)?;
         gone.add(killed.elapsed().as_secs_f64() * 1e3);
         let stopped = cluster.run(&["stop", "--purge", &name]);
         if stopped.code != 0 {
-            return Err(stopped.stderr);
+            return Err(stopped.stderr.into());
         }
     }
     let steady = options.size(STEADY);
@@ -75,24 +72,18 @@ services: [{{checks: [{{script: ['true'], interval: 10s}}]}}]
 }
 
 /// Waits until so many of a service pass, and returns when that was.
-fn until_count(consul: &Consul, name: &str, count: usize) -> Result<SystemTime, String> {
+fn until_count(consul: &Consul, name: &str, count: usize) -> Result<Instant, String> {
     let begun = Instant::now();
     loop {
         let passing = consul.passing(name)?.len();
         if passing == count {
-            return Ok(SystemTime::now());
+            return Ok(Instant::now());
         }
         if begun.elapsed() > TIMEOUT {
             return Err(format!("{passing} of {name} pass, {count} should"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-}
-
-fn since_stamp(at: SystemTime, stamp: &Path) -> Result<f64, String> {
-    let text = std::fs::read_to_string(stamp).map_err(|error| error.to_string())?;
-    let nanos: u64 = text.trim().parse().map_err(|_| format!("invalid timestamp: {text}"))?;
-    Ok(at.duration_since(UNIX_EPOCH + Duration::from_nanos(nanos)).unwrap_or_default().as_secs_f64() * 1e3)
 }
 
 /// Registers a service with Consul itself, and returns how long it takes until it is found, in milliseconds.

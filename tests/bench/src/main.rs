@@ -3,7 +3,12 @@
 
 mod alerts;
 mod consul;
+mod containers;
+mod nomad;
 mod report;
+mod restart;
+mod task;
+mod wait;
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -11,9 +16,13 @@ use std::time::Instant;
 use clap::Parser;
 use clap::builder::{PossibleValue, PossibleValuesParser};
 
-type Benchmark = fn(&Options) -> Result<(), String>;
+type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
+type Benchmark = fn(&Options) -> Result<()>;
 
 const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
+    ("nomad", "Start times, failover times and memory use, compared with Nomad", nomad::run),
+    ("restart", "Time to restart a crashed task", restart::run),
+    ("containers", "Time to start containers, compared with Docker alone", containers::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),
     ("alerts", "Time from a crash to its notification", alerts::run),
 ];
@@ -25,6 +34,9 @@ struct Options {
     /// Benchmarks to run
     #[arg(default_value = "all", value_parser = benchmark_names())]
     benchmarks: Vec<String>,
+    /// Measure only these parts of the comparison with Nomad
+    #[arg(long, value_name = "PART,..", value_delimiter = ',', value_parser = nomad::scenario_names())]
+    only: Vec<String>,
     /// Repeat each short measurement this many times
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -50,8 +62,9 @@ fn benchmark_names() -> PossibleValuesParser {
     PossibleValuesParser::new(names.chain([PossibleValue::new("all")]))
 }
 
-fn main() -> ExitCode {
+fn main() -> Result<ExitCode> {
     let options = Options::parse();
+    wait::catch_signals()?;
     let mut code = ExitCode::SUCCESS;
     for (name, _, run) in BENCHMARKS {
         if !options.benchmarks.iter().any(|selected| selected == name || selected == "all") {
@@ -63,7 +76,10 @@ fn main() -> ExitCode {
             eprintln!("error: {error}");
             code = ExitCode::FAILURE;
         }
+        if wait::is_interrupted() {
+            return Ok(ExitCode::from(130));
+        }
         println!("\nFinished in {:.0} s.\n", start.elapsed().as_secs_f64());
     }
-    code
+    Ok(code)
 }

@@ -108,12 +108,6 @@ impl Engine {
         self.own.begin(ping)
     }
 
-    /// Returns its processes: all but those of containers, and of what holds its network.
-    #[must_use]
-    pub fn pids(&self) -> Vec<u32> {
-        self.own.pids()
-    }
-
     /// Sends a request, such as `POST /containers/create?name=x`, with a JSON body unless that is null, and returns the answer; null when it
     /// has none.
     ///

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::hold::Hold;
-use crate::process::{is_alive, mentioning, signal};
+use crate::process::{is_alive, signal};
 
 /// Until an engine answers: it looks at all containers first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
@@ -103,10 +103,6 @@ impl Own {
             std::thread::sleep(Duration::from_millis(5));
         }
         std::fs::remove_file(file).ok();
-    }
-
-    pub(super) fn pids(&self) -> Vec<u32> {
-        mentioning(&self.dir).into_iter().filter(|pid| *pid != self.hold.pid()).collect()
     }
 }
 
