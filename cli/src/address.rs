@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use proto::error::{Error, Kind};
 
-use crate::limits;
+/// Maximum length of a list of servers. No cluster has more.
+pub const MAX_SERVERS: usize = 32;
 
 /// The address of a server: `http://host:port`, `https://host:port`, or without saying which.
 #[derive(Clone, Debug, Eq)]
@@ -59,9 +60,8 @@ impl Address {
     /// [`Kind::Invalid`] names the part that is no address.
     pub fn list(text: &str) -> Result<Vec<Self>, Error> {
         let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-        if parts.is_empty() || parts.len() > limits::SERVERS {
-            let message =
-                format!("`{text}` names {} servers: expected 1 to {}", parts.len(), limits::SERVERS);
+        if parts.is_empty() || parts.len() > MAX_SERVERS {
+            let message = format!("`{text}` names {} servers: expected 1 to {}", parts.len(), MAX_SERVERS);
             return Err(Error::new(Kind::Invalid, message));
         }
         parts.into_iter().map(Self::read).collect()

@@ -1,7 +1,6 @@
 //! How a command ends: one table from what happened to what the shell sees.
 
 use std::io;
-use std::process::ExitCode;
 
 use proto::error::{Error, Kind};
 
@@ -44,21 +43,6 @@ impl Failure {
                 let message = format!("{self}: {cause}");
                 (Some(Error::new(Kind::Internal, message)), Exit::FAILED.0)
             }
-        }
-    }
-}
-
-/// Says on standard error what went wrong, and returns what the process ends with.
-#[must_use]
-pub fn finish(result: Result<Exit, Failure>, voice: crate::output::Voice) -> ExitCode {
-    match result {
-        Ok(exit) => ExitCode::from(exit.0),
-        Err(failure) => {
-            let (told, code) = failure.verdict();
-            if let Some(error) = told {
-                voice.error(&error);
-            }
-            ExitCode::from(code)
         }
     }
 }

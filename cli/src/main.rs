@@ -1,36 +1,39 @@
-//! `minijob`: the only program. Commands ask servers; `server`, `agent` and `dev` are the daemons.
+//! The `minijob` binary: the CLI, and the daemons `server`, `agent` and `dev`.
 
 mod address;
+mod api_client;
 mod args;
 mod commands;
-mod complete;
+mod completion;
 mod config;
-mod connect;
 mod daemon;
-mod devnote;
-mod engine;
 mod exit;
 mod files;
 mod follow;
-mod limits;
-mod merge;
+mod global;
+mod host;
+mod install;
 mod output;
-mod read;
 mod runtime;
-mod service;
-mod since;
-mod terminal;
-mod token;
-mod trust;
 mod usage;
 
 use std::process::ExitCode;
 
-// No runtime here: the keeper of `dev` and `agent` is forked before any thread exists, and `version` needs none.
+// No async runtime here: `dev` and `agent` fork the executor before any thread exists, and `version` needs no runtime.
 fn main() -> ExitCode {
-    complete::answer();
-    match args::parse() {
-        Ok(args) => commands::dispatch(args),
-        Err(code) => code,
+    completion::complete_if_requested();
+    let cli = match args::parse() {
+        Ok(cli) => cli,
+        Err(code) => return code,
+    };
+    match commands::dispatch(cli.command, &cli.global) {
+        Ok(exit) => ExitCode::from(exit.0),
+        Err(failure) => {
+            let (error, code) = failure.verdict();
+            if let Some(error) = error {
+                output::Stderr::new(&cli.global).error(&error);
+            }
+            ExitCode::from(code)
+        }
     }
 }

@@ -3,9 +3,11 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, Error};
+use clap::{Command, CommandFactory, Error, ValueEnum};
 
-use crate::args::{self, Args};
+use crate::commands::Cli;
+use crate::global::Color;
+use crate::output::quoted;
 
 /// Flags of `exec` that may stand between the allocation and the command, and take no value.
 const EXEC_FLAGS: [&str; 6] = ["-i", "-t", "-it", "-ti", "--interactive", "--tty"];
@@ -45,7 +47,7 @@ fn without_variables(error: Error, given: &[OsString]) -> Error {
     fn bare(command: Command) -> Command {
         command.mut_args(|arg| arg.env(None)).mut_subcommands(bare)
     }
-    match bare(Args::command()).color(args::colour_choice(given)).try_get_matches_from(given) {
+    match bare(Cli::command()).color(color_choice(given)).try_get_matches_from(given) {
         Err(again) if again.kind() == error.kind() => again,
         _ => error,
     }
@@ -87,7 +89,7 @@ fn number_wanted(error: &Error) -> Option<String> {
 
 /// Returns the same error without its cause, which says `invalid digit found in string`.
 fn unsourced(error: &Error) -> Error {
-    let mut new = Error::new(error.kind()).with_cmd(&Args::command());
+    let mut new = Error::new(error.kind()).with_cmd(&Cli::command());
     for (kind, value) in error.context() {
         new.insert(kind, value.clone());
     }
@@ -137,17 +139,22 @@ fn plain_word(words: &[&str], from: usize) -> Option<usize> {
     None
 }
 
-/// Returns words as they can be typed into a shell.
+/// Returns the color setting for usage errors and help.
 #[must_use]
-pub fn quoted(words: &[&str]) -> String {
-    let is_plain = |word: &str| {
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c))
-    };
-    let shown = |word: &&str| match is_plain(word) {
-        true => (*word).to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    };
-    words.iter().map(shown).collect::<Vec<_>>().join(" ")
+pub fn color_choice(given: &[OsString]) -> clap::ColorChoice {
+    match color_asked(given) {
+        Color::Auto => clap::ColorChoice::Auto,
+        Color::Always => clap::ColorChoice::Always,
+        Color::Never => clap::ColorChoice::Never,
+    }
+}
+
+/// Returns what `--color` says before the grammar is applied, because wrong usage is shown in colour too.
+fn color_asked(given: &[OsString]) -> Color {
+    let texts: Vec<&str> = given.iter().filter_map(|arg| arg.to_str()).collect();
+    let inline = texts.iter().find_map(|text| text.strip_prefix("--color="));
+    let apart = texts.windows(2).find(|pair| pair[0] == "--color").map(|pair| pair[1]);
+    inline.or(apart).and_then(|word| Color::from_str(word, false).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -156,8 +163,8 @@ mod tests {
 
     fn said(words: &[&str]) -> String {
         let given: Vec<OsString> = ["minijob"].iter().chain(words).map(OsString::from).collect();
-        let Err(error) = crate::args::read(&given) else { panic!("{words:?} is right") };
-        error.to_string()
+        let Err(error) = Cli::command().try_get_matches_from(&given) else { panic!("{words:?} is valid") };
+        explained(error, &given).to_string()
     }
 
     #[test]

@@ -6,9 +6,9 @@ use client::discovery::registrator::{self, Change, Kind as What};
 use proto::error::{Error, Kind};
 use serde::Serialize;
 
-use crate::args::Global;
 use crate::config::agent::{Flags, load};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
 use crate::{config, runtime};
 

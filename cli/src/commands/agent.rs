@@ -9,12 +9,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::address::Address;
-use crate::args::Global;
+use crate::api_client::token;
 use crate::config::agent::{Config, Flags, load};
-use crate::daemon::{self, Signals, logging, signals::Asked};
+use crate::daemon::signals::Asked;
+use crate::daemon::{self, Signals, logging};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
-use crate::{config, runtime, token};
+use crate::{config, runtime};
 
 use super::server::listen;
 
@@ -107,7 +109,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         let stopped = tokio::select! {
             stopped = agent.running.stop() => stopped,
-            never = daemon::patience::ask_for_time() => match never {},
+            never = daemon::sd_notify::extend_timeout() => match never {},
             () = signals.next() => return Ok(Exit::INTERRUPTED),
         };
         ended.and(stopped)?;

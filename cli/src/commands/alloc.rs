@@ -7,11 +7,11 @@ use proto::view::AllocView;
 use serde_json::Value;
 
 use super::status;
-use crate::args::Global;
-use crate::connect::Servers;
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, ago};
-use crate::{read, runtime};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:

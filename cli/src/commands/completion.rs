@@ -4,10 +4,12 @@ use clap::ValueEnum;
 use clap_complete::env::EnvCompleter;
 use proto::error::{Error, Kind};
 
-use crate::args::Global;
-use crate::complete::ASKED_BY;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
+
+/// The environment variable through which a shell requests completions. Its value is the name of the shell.
+pub const COMPLETE_ENV: &str = "MINIJOB_COMPLETE";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,7 +58,7 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
         Shell::Fish => &clap_complete::env::Fish,
     };
     let mut text = Vec::new();
-    let written = shell.write_registration(ASKED_BY, "minijob", "minijob", "minijob", &mut text);
+    let written = shell.write_registration(COMPLETE_ENV, "minijob", "minijob", "minijob", &mut text);
     written.map_err(|cause| Error::new(Kind::Internal, format!("there is no script: {cause}")))?;
     Ok(text)
 }
@@ -69,7 +71,7 @@ mod tests {
     fn every_shell_learns_whom_to_ask() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(script(shell).expect("there is one")).expect("text");
-            assert!(script.contains(ASKED_BY) && script.contains("minijob"), "{shell:?}: {script}");
+            assert!(script.contains(COMPLETE_ENV) && script.contains("minijob"), "{shell:?}: {script}");
         }
     }
 }

@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use crate::address::Address;
-use crate::args::Global;
-use crate::config::contexts::{self, Context, Contexts, Credential};
+use crate::config::contexts::{self, Contexts};
 use crate::exit::{Exit, Failure};
+use crate::global::{Context, Credential, Global};
 use crate::output::{Out, Table};
 
 const EXAMPLES: &str = "\

@@ -9,12 +9,11 @@ use client::drivers::docker;
 use proto::error::{Error, Kind};
 
 use super::up;
-use crate::args::Global;
-use crate::daemon;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::install::{self, Systemd};
 use crate::output::Out;
-use crate::runtime;
-use crate::service::{self, Systemd};
+use crate::{daemon, runtime};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,7 +44,7 @@ pub struct Args {
 /// [`Kind::Refused`] without systemd, without a yes, and when something cannot be stopped or removed; [`Kind::Forbidden`] for
 /// who is not root.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    if !service::is_booted() {
+    if !install::is_booted() {
         let message = "systemd does not run this machine, so there are no services to remove";
         let hint = "stop `minijob server` and `minijob agent` where they were started";
         return Err(Error::new(Kind::Refused, message).hint(hint).into());
@@ -57,7 +56,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (server, agent) = up::configs(global)?;
     let agent_data = agent.data_dir.value;
     let doomed = if args.purge {
-        service::data_dirs(&[server.data_dir.value, agent_data.clone()])
+        install::data_dirs(&[server.data_dir.value, agent_data.clone()])
     } else {
         Vec::new()
     };
@@ -65,15 +64,15 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let systemd = Systemd { program: "systemctl" };
     let mut told = Vec::new();
-    stop(systemd, service::AGENT, &mut told)?;
+    stop(systemd, install::AGENT, &mut told)?;
     if args.keep_tasks {
         told.push("tasks run on; the next agent on this machine finds them".to_owned());
     } else if agent_data.join("allocs").is_dir() {
         end_tasks(&agent_data, &agent.docker.value)?;
         told.push("tasks of this node have ended".to_owned());
     }
-    stop(systemd, service::SERVER, &mut told)?;
-    let removed = service::remove_units(Path::new("/"))
+    stop(systemd, install::SERVER, &mut told)?;
+    let removed = install::remove_units(Path::new("/"))
         .map_err(|cause| Error::new(Kind::Refused, format!("cannot remove a unit: {cause}")))?;
     if !removed.is_empty() {
         systemd.order(&["daemon-reload"])?;

@@ -8,13 +8,13 @@ use proto::time::now;
 use proto::view::EventList;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{self, Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{self, Client, RETRY_DELAY, Servers};
+use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
-use crate::output::{Out, Tone, Voice, behind, relative};
-use crate::read::understood;
-use crate::since::Since;
-use crate::{limits, runtime};
+use crate::global::Global;
+use crate::output::{Out, Stderr, Tone, behind, relative};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -81,7 +81,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     runtime::small(async {
         let servers = Servers::new(global)?;
         if args.follow {
-            return follow(&servers, request, Voice::new(global), |event| show(&mut out, event)).await;
+            return follow(&servers, request, Stderr::new(global), |event| show(&mut out, event)).await;
         }
         let mut whole =
             EventList { items: Vec::new(), next: None, revision: Revision(0), warnings: Vec::new() };
@@ -106,7 +106,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 pub async fn follow(
     servers: &Servers,
     mut request: v1::EventsRequest,
-    voice: Voice,
+    stderr: Stderr,
     mut take: impl FnMut(&Event) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut last = None;
@@ -131,14 +131,14 @@ pub async fn follow(
             Err(failure) => return Err(failure),
         };
         if !away {
-            voice.notice(&format!("{}; connecting again", error.message));
+            stderr.notice(&format!("{}; connecting again", error.message));
         }
         away = true;
         if let Some((revision, _)) = last {
             // A change may have more events than were sent: it is asked for again, and what was shown is left out.
             (request.after, request.limit) = (revision.0.saturating_sub(1), 0);
         }
-        tokio::time::sleep(limits::ROUND * 2).await;
+        tokio::time::sleep(RETRY_DELAY * 2).await;
     }
 }
 
@@ -152,7 +152,7 @@ async fn once(
         async move { client.events(request).await }
     };
     let mut lists = servers.ask(call).await?;
-    while let Some(list) = lists.message().await.map_err(|status| connect::refusal(&status))? {
+    while let Some(list) = lists.message().await.map_err(|status| api_client::refusal(&status))? {
         take(understood::<EventList>(list)?.view)?;
     }
     Ok(())

@@ -13,12 +13,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::args::Global;
-use crate::connect::{self, Client, Servers};
+use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::limits::{EXEC_INPUT_BYTES, EXEC_QUEUE};
+use crate::global::Global;
+use crate::output::terminal::{self, Raw};
 use crate::runtime;
-use crate::terminal::{self, Raw};
+
+/// Bytes of standard input per message. Servers accept no more.
+const INPUT_CHUNK_BYTES: usize = 64 << 10;
+/// Capacity of the message queues. A full queue blocks its sender.
+const QUEUE_MESSAGES: usize = 4;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -109,7 +113,7 @@ type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>
 async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output), Error> {
     let call = |mut client: Client| {
         let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
-        let (input, queue) = mpsc::channel(EXEC_QUEUE);
+        let (input, queue) = mpsc::channel(QUEUE_MESSAGES);
         async move {
             // An empty queue has room.
             let _ = input.try_send(first);
@@ -124,7 +128,7 @@ async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output)
 }
 
 fn not_known(status: &Status) -> Status {
-    let error = connect::refusal(status);
+    let error = api_client::refusal(status);
     // A kind for which nobody tries again by himself.
     Error::new(Kind::Internal, error.message)
         .hint("whether the command began is not known; if it did, it was hung up")
@@ -138,7 +142,7 @@ fn cannot_raw(error: io::Error) -> Error {
 /// Passes standard input on, on a thread of its own: a read of a terminal cannot be called off, and the process ends without it.
 fn read_stdin(input: Input) -> Result<(), Error> {
     let read = move || {
-        let mut buffer = vec![0; EXEC_INPUT_BYTES];
+        let mut buffer = vec![0; INPUT_CHUNK_BYTES];
         loop {
             let kind = match io::stdin().lock().read(&mut buffer) {
                 Ok(count @ 1..) => exec_input::Kind::Stdin(Bytes::copy_from_slice(&buffer[..count])),
@@ -230,7 +234,7 @@ type Pieces = mpsc::Sender<(bool, Bytes)>;
 
 /// Writes on a thread of its own: a reader of ours that stands still (a pager) must not keep the connection from being served.
 fn writer() -> Result<(Pieces, oneshot::Receiver<io::Result<()>>), Error> {
-    let (pieces, mut queue) = mpsc::channel::<(bool, Bytes)>(EXEC_QUEUE);
+    let (pieces, mut queue) = mpsc::channel::<(bool, Bytes)>(QUEUE_MESSAGES);
     let (done, written) = oneshot::channel();
     let write = move || {
         let mut result = Ok(());
@@ -252,7 +256,7 @@ fn writer() -> Result<(Pieces, oneshot::Receiver<io::Result<()>>), Error> {
 }
 
 fn broke(status: &Status) -> Error {
-    let error = connect::refusal(status);
+    let error = api_client::refusal(status);
     match status.code() {
         Code::Unavailable | Code::Unknown => {
             error.hint("the command is hung up; run it again when the servers are there")

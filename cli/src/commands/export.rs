@@ -4,11 +4,11 @@ use jobspec::jobfile;
 use proto::view::Export;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
-use crate::read::understood;
 use crate::runtime;
 
 const EXAMPLES: &str = "\

@@ -9,13 +9,13 @@ use proto::wire::v1;
 use serde::Serialize;
 
 use super::target::{self, Target};
-use crate::args::Global;
-use crate::connect::{self, Client, Servers};
+use crate::api_client::{self, Client, RETRY_DELAY, Servers};
+use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
-use crate::merge::{Merger, Source};
-use crate::output::{Out, Voice};
-use crate::since::Since;
-use crate::{limits, runtime};
+use crate::global::Global;
+use crate::output::merge::{Merger, Source};
+use crate::output::{Out, Stderr};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -103,11 +103,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         let merged = sources > 1 && (args.task.is_none() || matches!(found, Target::Job(_)));
         let merger = Merger::new(job, merged, out.paint);
-        let read = stream(&servers, request, merger, &mut out, Voice::new(global)).await?;
+        let read = stream(&servers, request, merger, &mut out, Stderr::new(global)).await?;
         Ok((read, found))
     })?;
     if read == Read::Nothing && !args.follow {
-        Voice::new(global).notice(&silence(args, &found));
+        Stderr::new(global).notice(&silence(args, &found));
     }
     Ok(match read {
         Read::All | Read::Nothing => Exit::DONE,
@@ -172,23 +172,23 @@ pub async fn stream(
     mut request: v1::LogsRequest,
     mut merger: Merger,
     out: &mut Out,
-    voice: Voice,
+    stderr: Stderr,
 ) -> Result<Read, Failure> {
     let (mut away, mut read) = (false, Read::Nothing);
     loop {
         let mut place = Place { merger: &mut merger, out, read: &mut read, away: &mut away };
-        let error = match once(servers, &request, &mut place, voice).await {
+        let error = match once(servers, &request, &mut place, stderr).await {
             Ok(()) => return Ok(read),
             Err(Failure::Refused(error)) if request.follow && is_passing(&error) => error,
             Err(failure) => return Err(failure),
         };
         if !away {
-            voice.notice(&format!("{}; connecting again", error.message));
+            stderr.notice(&format!("{}; connecting again", error.message));
             // What was shown must not come twice; what is printed while nobody is connected is in the files.
             (request.tail, request.last_ms) = (Some(0), None);
         }
         away = true;
-        tokio::time::sleep(limits::ROUND * 2).await;
+        tokio::time::sleep(RETRY_DELAY * 2).await;
     }
 }
 
@@ -209,7 +209,7 @@ async fn once(
     servers: &Servers,
     request: &v1::LogsRequest,
     place: &mut Place<'_>,
-    voice: Voice,
+    stderr: Stderr,
 ) -> Result<(), Failure> {
     let call = |mut client: Client| {
         let request = request.clone();
@@ -217,14 +217,14 @@ async fn once(
     };
     let mut chunks = servers.ask(call).await?;
     if std::mem::take(place.away) {
-        voice.notice("connected again; `minijob logs --tail N` shows what was printed meanwhile");
+        stderr.notice("connected again; `minijob logs --tail N` shows what was printed meanwhile");
     }
-    while let Some(chunk) = chunks.message().await.map_err(|status| connect::refusal(&status))? {
+    while let Some(chunk) = chunks.message().await.map_err(|status| api_client::refusal(&status))? {
         if *place.read == Read::Nothing {
             *place.read = Read::All;
         }
         if !chunk.notice.is_empty() {
-            voice.notice(&chunk.notice);
+            stderr.notice(&chunk.notice);
             if chunk.missing {
                 *place.read = Read::NotAll;
             }

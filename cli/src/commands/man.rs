@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 use proto::error::{Error, Kind};
 
-use crate::args::{self, Global};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{self, Out};
 
 const EXAMPLES: &str = "\
@@ -33,8 +33,8 @@ struct Page {
 ///
 /// # Errors
 /// [`Kind::Refused`] when the directory cannot be written; [`Failure::Output`].
-pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let pages = pages().map_err(Failure::Output)?;
+pub fn main(args: &Args, global: &Global, program: Command) -> Result<Exit, Failure> {
+    let pages = pages(program).map_err(Failure::Output)?;
     let mut out = Out::new(global);
     let Some(dir) = &args.dir else {
         if let Some(first) = pages.first() {
@@ -55,9 +55,9 @@ fn write(dir: &Path, pages: &[Page]) -> std::io::Result<()> {
 }
 
 /// Makes the page of the program and those of its commands: `minijob.1`, `minijob-run.1`.
-fn pages() -> std::io::Result<Vec<Page>> {
+fn pages(program: Command) -> std::io::Result<Vec<Page>> {
     // `help` shows what these pages hold.
-    let mut program = args::Args::command().disable_help_subcommand(true);
+    let mut program = program.disable_help_subcommand(true);
     // What is shared by all commands becomes known to each of them.
     program.build();
     let mut pages = Vec::new();
@@ -74,16 +74,19 @@ fn add(command: &Command, name: &str, pages: &mut Vec<Page>) -> std::io::Result<
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+    use crate::commands::Cli;
 
     #[test]
     fn every_command_has_a_page_with_its_flags() {
-        let pages = pages().expect("memory takes everything");
+        let pages = pages(Cli::command()).expect("memory takes everything");
         let page = |file: &str| {
             let page = pages.iter().find(|page| page.file == file).unwrap_or_else(|| panic!("no {file}"));
             String::from_utf8(page.text.clone()).expect("text")
         };
-        for command in args::Args::command().get_subcommands() {
+        for command in Cli::command().get_subcommands() {
             page(&format!("minijob-{}.1", command.get_name()));
         }
         assert!(page("minijob-run.1").contains("\\-\\-detach"));

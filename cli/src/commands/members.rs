@@ -2,11 +2,11 @@
 
 use proto::view::ServerView;
 
-use crate::args::Global;
-use crate::connect::Servers;
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::{read, runtime};
+use crate::runtime;
 
 /// What can be asked beside running a server.
 #[derive(Debug, clap::Subcommand)]

@@ -1,113 +1,196 @@
-//! One file per command: its arguments, the call, how the answer is shown.
+//! The commands. Each has a module with its arguments (`Args`) and its entry point (`main`).
+//!
+//! To add one, write its module, then declare it, add a variant to [`Command`] and add an arm to [`dispatch`], all in this file.
 
-pub mod adopt; // containers of others in Consul
-pub mod agent; // the agent daemon
-pub mod alert; // who is told of what goes wrong
-pub mod alloc; // one allocation
-pub mod completion; // what lets a shell complete commands
-pub mod context; // the clusters of a person
-pub mod convert; // other tools' files as job files
-pub mod dev; // server and agent in one process
-pub mod down; // removes the system services
-pub mod events; // what happened
-pub mod exec; // a command beside a task
-pub mod export; // a version as a job file
-pub mod history; // the versions of a job
-pub mod logs; // what tasks print
-pub mod man; // the manual
-pub mod members; // the servers of the cluster
-pub mod node; // machines
-pub mod operator; // the cluster as a whole
-pub mod plan; // what submitting would change
-pub mod restart; // a job or an allocation begins again
-pub mod revert; // back to an earlier version
-pub mod run; // submit and follow
-pub mod scale; // change a count
-pub mod schema; // the schema of job files, for editors
-pub mod server; // the server daemon
-pub mod service; // what a running task adds to its services
-pub mod signal; // a signal to a task
-pub mod start; // start a stopped job
-pub mod status; // all jobs, one job, one allocation
-pub mod stop; // stop a job
-pub mod supervise; // the agent without servers
-pub mod up; // system services of this machine
-pub mod uptime; // for how long jobs were healthy
-pub mod validate; // check files
-pub mod version; // the program's version
-pub mod volume; // data that is on one node
-pub mod why; // the story of a job
+mod adopt;
+mod agent;
+mod alert;
+mod alloc;
+pub mod completion;
+mod context;
+mod convert;
+mod dev;
+mod down;
+mod events;
+mod exec;
+mod export;
+mod history;
+mod logs;
+mod man;
+mod members;
+mod node;
+mod operator;
+mod plan;
+mod restart;
+mod revert;
+mod run;
+mod scale;
+mod schema;
+mod server;
+mod service;
+mod signal;
+mod start;
+mod status;
+mod stop;
+mod supervise;
+mod up;
+mod uptime;
+mod validate;
+mod version;
+mod volume;
+mod why;
 
-mod written; // the answer to a write
+// Shared by several commands.
+mod placement;
+mod since;
+mod target;
+mod written;
 
-mod target; // a job or an allocation, by the text that names it
+use clap::{CommandFactory as _, Parser, Subcommand};
 
-use std::process::ExitCode;
-
-use crate::args::{Args, Command, Global};
 use crate::config::contexts;
-use crate::exit::{self, Exit, Failure};
-use crate::output::Voice;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
 
-/// Does what was asked for. Each command builds the runtime that it needs, because the keeper must be forked before one exists.
-#[must_use]
-pub fn dispatch(args: Args) -> ExitCode {
-    let voice = Voice::new(&args.global);
-    exit::finish(settled(args), voice)
+const AFTER_HELP: &str = "\
+Begin with:
+  minijob dev hello.yml            try it out: server and agent in one process
+  minijob run hello.yml            submit a job and follow it until it is healthy
+  minijob status                   what runs, the unhealthy first
+  minijob logs -f hello            what it prints
+
+Exit codes: 0 done, 1 it failed, 2 wrong usage or invalid file, 3 not found, 4 no server reachable, 5 not permitted, 130 Ctrl-C.";
+
+/// The parsed command line.
+#[derive(Debug, Parser)]
+#[command(
+    name = "minijob",
+    version,
+    about = "Puts work on the right machines, keeps it running, and tells when it does not"
+)]
+#[command(after_help = AFTER_HELP, propagate_version = false)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
 }
 
-/// Fills in what the chosen context says, for commands that ask servers; the others work without any cluster.
-fn settled(args: Args) -> Result<Exit, Failure> {
-    let asks_servers = match args.command {
-        Command::Run(_) | Command::Status(_) | Command::Logs(_) | Command::Stop(_) | Command::Events(_) => {
-            true
-        }
-        Command::Start(_) | Command::Restart(_) | Command::Scale(_) | Command::Plan(_) => true,
-        Command::History(_) | Command::Revert(_) | Command::Export(_) | Command::Why(_) => true,
-        Command::Uptime(_) | Command::Alert(_) => true,
-        Command::Alloc(_) | Command::Node(_) | Command::Volume(_) => true,
-        Command::Operator(_) => true,
-        Command::Server(server::Args { what: Some(members::What::Members), .. }) => true,
-        Command::Exec(_) | Command::Signal(_) | Command::Service(_) => true,
-        Command::Dev(_) | Command::Validate(_) | Command::Server(_) | Command::Agent(_) => false,
-        Command::Convert(_) | Command::Adopt(_) => false,
-        Command::Supervise(_) | Command::Up(_) | Command::Down(_) | Command::Context(_) => false,
-        Command::Completion(_) | Command::Man(_) | Command::Schema(_) | Command::Version(_) => false,
-    };
-    let global = if asks_servers { contexts::settle(&args.global)? } else { args.global };
-    chosen(args.command, &global)
+/// The commands, in the order in which a new user meets them.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Tries it out: server and agent in one process; Ctrl-C stops everything it started
+    Dev(dev::Args),
+    /// Submits job files and follows them until they are healthy or have failed
+    Run(run::Args),
+    /// Checks job files without a server
+    Validate(validate::Args),
+    /// Prints other tools' files as job files
+    Convert(convert::Args),
+    /// Prints the JSON Schema of job files, by which editors check them
+    Schema(schema::Args),
+    /// Shows all jobs, the unhealthy first; or one job, or one allocation
+    Status(status::Args),
+    /// Shows what tasks print
+    Logs(logs::Args),
+    /// Runs a command beside a running task
+    Exec(exec::Args),
+    /// Sends a signal to a running task
+    Signal(signal::Args),
+    /// Says what a running task adds to its services: tags, and texts by name
+    Service(service::Args),
+    /// Stops a job
+    Stop(stop::Args),
+    /// Starts a stopped job again, as it was
+    Start(start::Args),
+    /// Restarts a job, one allocation after the other, or one allocation
+    Restart(restart::Args),
+    /// Changes how many allocations a group wants
+    Scale(scale::Args),
+    /// Shows what submitting job files would change, and where their work would go
+    Plan(plan::Args),
+    /// Shows the versions of a job: when, by whom, what changed
+    History(history::Args),
+    /// Makes an earlier version of a job a new one
+    Revert(revert::Args),
+    /// Prints a version of a job as a job file
+    Export(export::Args),
+    /// Shows what happened
+    Events(events::Args),
+    /// Runs jobs on this machine or in this container without servers
+    Supervise(supervise::Args),
+    /// Tells why a job, an allocation or a node is as it is
+    Why(why::Args),
+    /// Shows for how long jobs were healthy
+    Uptime(uptime::Args),
+    /// Says who is told when something goes wrong, and shows what they were told
+    Alert(alert::Args),
+    /// Shows one allocation
+    Alloc(alloc::Args),
+    /// Shows nodes, and says whether they take work
+    Node(node::Args),
+    /// Says where data is that is on one node alone, or gives it up
+    Volume(volume::Args),
+    /// Shows and changes what all servers go by
+    Operator(operator::Args),
+    /// Runs a server; `server members` shows those of the cluster
+    Server(server::Args),
+    /// Runs an agent, which runs tasks on this machine
+    Agent(agent::Args),
+    /// Shows what an agent would change in Consul that announces containers as Registrator does
+    Adopt(adopt::Args),
+    /// Installs and starts server and agent as system services of this machine
+    Up(up::Args),
+    /// Stops and removes the system services that `up` installed
+    Down(down::Args),
+    /// Shows the clusters that you work with, and chooses one
+    Context(context::Args),
+    /// Prints what lets a shell complete commands
+    Completion(completion::Args),
+    /// Prints the manual, or writes a page for every command
+    Man(man::Args),
+    /// Shows the version of this program
+    Version(version::Args),
 }
 
-fn chosen(command: Command, global: &Global) -> Result<Exit, Failure> {
+/// Runs a command. Each command builds its own runtime, because the executor must be forked before any thread exists.
+///
+/// # Errors
+/// The command's failure, or an invalid `contexts.yml` if the command sends requests to a cluster.
+pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
+    // Only commands that send requests read the contexts. The others must work even if that file is invalid.
+    let in_context = || contexts::settle(global);
     match command {
         Command::Dev(args) => dev::main(&args, global),
-        Command::Run(args) => run::main(&args, global),
+        Command::Run(args) => run::main(&args, &in_context()?),
         Command::Validate(args) => validate::main(&args, global),
         Command::Convert(args) => convert::main(&args, global),
         Command::Schema(args) => schema::main(&args, global),
-        Command::Status(args) => status::main(&args, global),
-        Command::Logs(args) => logs::main(&args, global),
-        Command::Exec(args) => exec::main(&args, global),
-        Command::Signal(args) => signal::main(&args, global),
-        Command::Service(args) => service::main(&args, global),
-        Command::Stop(args) => stop::main(&args, global),
-        Command::Start(args) => start::main(&args, global),
-        Command::Restart(args) => restart::main(&args, global),
-        Command::Scale(args) => scale::main(&args, global),
-        Command::Plan(args) => plan::main(&args, global),
-        Command::History(args) => history::main(&args, global),
-        Command::Revert(args) => revert::main(&args, global),
-        Command::Export(args) => export::main(&args, global),
-        Command::Events(args) => events::main(&args, global),
+        Command::Status(args) => status::main(&args, &in_context()?),
+        Command::Logs(args) => logs::main(&args, &in_context()?),
+        Command::Exec(args) => exec::main(&args, &in_context()?),
+        Command::Signal(args) => signal::main(&args, &in_context()?),
+        Command::Service(args) => service::main(&args, &in_context()?),
+        Command::Stop(args) => stop::main(&args, &in_context()?),
+        Command::Start(args) => start::main(&args, &in_context()?),
+        Command::Restart(args) => restart::main(&args, &in_context()?),
+        Command::Scale(args) => scale::main(&args, &in_context()?),
+        Command::Plan(args) => plan::main(&args, &in_context()?),
+        Command::History(args) => history::main(&args, &in_context()?),
+        Command::Revert(args) => revert::main(&args, &in_context()?),
+        Command::Export(args) => export::main(&args, &in_context()?),
+        Command::Events(args) => events::main(&args, &in_context()?),
         Command::Supervise(args) => supervise::main(&args, global),
-        Command::Why(args) => why::main(&args, global),
-        Command::Uptime(args) => uptime::main(&args, global),
-        Command::Alert(args) => alert::main(&args, global),
-        Command::Alloc(args) => alloc::main(&args, global),
-        Command::Node(args) => node::main(&args, global),
-        Command::Volume(args) => volume::main(&args, global),
-        Command::Operator(args) => operator::main(&args, global),
-        Command::Server(server::Args { what: Some(members::What::Members), .. }) => members::main(global),
+        Command::Why(args) => why::main(&args, &in_context()?),
+        Command::Uptime(args) => uptime::main(&args, &in_context()?),
+        Command::Alert(args) => alert::main(&args, &in_context()?),
+        Command::Alloc(args) => alloc::main(&args, &in_context()?),
+        Command::Node(args) => node::main(&args, &in_context()?),
+        Command::Volume(args) => volume::main(&args, &in_context()?),
+        Command::Operator(args) => operator::main(&args, &in_context()?),
+        Command::Server(server::Args { what: Some(members::What::Members), .. }) => {
+            members::main(&in_context()?)
+        }
         Command::Server(args) => server::main(&args, global),
         Command::Agent(args) => agent::main(&args, global),
         Command::Adopt(args) => adopt::main(&args, global),
@@ -115,7 +198,7 @@ fn chosen(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Down(args) => down::main(&args, global),
         Command::Context(args) => context::main(&args, global),
         Command::Completion(args) => completion::main(&args, global),
-        Command::Man(args) => man::main(&args, global),
+        Command::Man(args) => man::main(&args, global, Cli::command()),
         Command::Version(args) => version::main(&args, global),
     }
 }

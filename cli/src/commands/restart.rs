@@ -7,9 +7,9 @@ use proto::wire::v1;
 
 use super::target::{self, Target};
 use super::written;
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 use crate::runtime;
 

@@ -1,7 +1,7 @@
 //! `minijob schema`: the JSON Schema of job files.
 
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 
 const EXAMPLES: &str = "\

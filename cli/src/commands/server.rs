@@ -8,13 +8,13 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::address::Address;
-use crate::args::Global;
-use crate::config;
 use crate::config::server::{Config, Flags, load};
-use crate::daemon::{self, Signals, logging, signals::Asked};
+use crate::daemon::signals::Asked;
+use crate::daemon::{self, Signals, logging};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
+use crate::{config, runtime};
 
 const EXAMPLES: &str = "\
 Examples:

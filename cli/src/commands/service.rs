@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use proto::error::Error;
-use proto::ids::random_request_id;
 use proto::model::Addition;
 use proto::view::ServiceView;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use super::written;
+use crate::api_client::read::{Document, understood};
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
-use crate::read::{Document, understood};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -72,7 +71,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let Addition { tags, meta } = addition;
     let request = v1::SetServiceRequest {
-        request_id: Bytes::copy_from_slice(&random_request_id().0.to_be_bytes()),
+        request_id: written::request_id(),
         namespace: namespace.to_owned(),
         alloc: alloc.to_owned(),
         service: service.clone().unwrap_or_default(),

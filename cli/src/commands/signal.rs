@@ -1,14 +1,14 @@
 //! `minijob signal`: a signal to a running task.
 
-use bytes::Bytes;
 use proto::error::{Error, Kind};
-use proto::ids::{AllocId, random_request_id};
+use proto::ids::AllocId;
 use proto::view::Signalled;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use super::written;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 use crate::runtime;
 
@@ -45,7 +45,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, alloc) = global.qualify(&args.alloc);
     let mut out = Out::new(global);
     let request = v1::SignalRequest {
-        request_id: Bytes::copy_from_slice(&random_request_id().0.to_be_bytes()),
+        request_id: written::request_id(),
         namespace: namespace.to_owned(),
         alloc: alloc.to_owned(),
         task: args.task.clone().unwrap_or_default(),

@@ -1,14 +1,14 @@
 //! `minijob stop`: servers order a job's allocations to end.
 
-use bytes::Bytes;
 use proto::error::{Error, Kind};
-use proto::ids::{JobKey, JobVersion, Revision, random_request_id};
+use proto::ids::{JobKey, JobVersion, Revision};
 use proto::view::Written;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use super::written;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 use crate::runtime;
 
@@ -62,7 +62,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// See [`Servers::ask`].
 pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -> Result<Written, Error> {
     let request = v1::StopJobRequest {
-        request_id: Bytes::copy_from_slice(&random_request_id().0.to_be_bytes()),
+        request_id: written::request_id(),
         namespace: namespace.to_owned(),
         name: name.to_owned(),
         purge,

@@ -4,9 +4,9 @@ use proto::error::{Error, Kind};
 use proto::ids::SHOWN_LEN;
 use proto::view::{AllocView, JobStatus};
 
-use crate::args::Global;
-use crate::connect::Servers;
-use crate::read::{self, Document};
+use crate::api_client::Servers;
+use crate::api_client::read::{self, Document};
+use crate::global::Global;
 
 /// What a text names.
 pub enum Target {

@@ -7,11 +7,11 @@ use proto::time::{Timestamp, now};
 use proto::view::{UptimeList, UptimeView};
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, health, relative, span};
-use crate::read::understood;
 use crate::runtime;
 
 const EXAMPLES: &str = "\

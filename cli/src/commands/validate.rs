@@ -7,10 +7,10 @@ use jobspec::yaml::Diagnostic;
 use proto::model::Job;
 use serde::Serialize;
 
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, Checked, Wrong};
-use crate::output::{Out, Voice, count};
+use crate::global::Global;
+use crate::output::{Out, Stderr, count};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,7 +82,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
         }
     }
-    files::tell_notes(&checked, Voice::new(global));
+    files::tell_notes(&checked, Stderr::new(global));
     match files::refusal(&checked) {
         Some(error) => Err(error.into()),
         None => Ok(Exit::DONE),

@@ -2,8 +2,8 @@
 
 use proto::view::Version;
 
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 
 /// What `version` is asked.

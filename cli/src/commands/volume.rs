@@ -5,11 +5,11 @@ use proto::view::{VolumeList, Written};
 use proto::wire::v1;
 
 use super::written;
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::read::understood;
 use crate::runtime;
 
 const EXAMPLES: &str = "\

@@ -4,12 +4,11 @@ use proto::time::{Timestamp, now};
 use proto::view::{Sentence, Story};
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::limits::TAIL_OF_TRY;
-use crate::output::{Out, Tone, ago, last_lines, relative, until};
-use crate::read::understood;
+use crate::global::Global;
+use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, relative, until};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -68,7 +67,7 @@ fn tell(out: &mut Out, sentence: &Sentence, now: Timestamp) -> Result<(), Failur
     // What was said in the past is told from then: the next try that it speaks of is long over.
     let moment = sentence.at.map_or(now, |at| at.min(now));
     out.line(&format!("  {when:>10}  {}", relative(&sentence.text, moment)))?;
-    for line in last_lines(&sentence.tail, TAIL_OF_TRY) {
+    for line in last_lines(&sentence.tail, ATTEMPT_TAIL_LINES) {
         out.line(&format!("              | {line}"))?;
     }
     Ok(())

@@ -6,7 +6,7 @@ use proto::ids::{JobKey, JobVersion, Revision, random_request_id};
 use proto::view::Written;
 use proto::wire::v1;
 
-use super::run::placed;
+use super::placement::placed;
 use crate::exit::{Exit, Failure};
 use crate::output::Out;
 

@@ -12,7 +12,7 @@ use proto::units::show_duration;
 use super::entry;
 use super::table::{Key, Table, acted};
 use super::values::{parsed, switch, texts};
-use crate::daemon::host_name;
+use crate::host::host_name;
 
 /// How often all containers are looked at unless somebody says otherwise.
 const RESYNC: Duration = Duration::from_secs(60);

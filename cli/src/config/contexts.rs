@@ -11,52 +11,13 @@ use proto::error::{Error, Kind};
 use super::entry;
 use super::table::{Key, Table, acted};
 use super::values;
-use crate::address::Address;
-use crate::args::Global;
+use crate::global::{Context, Credential, Global};
 
 /// The key that names the context which holds when none is named.
 const CURRENT: &str = "current";
 
 const KEYS: &[Key] =
     &[acted("address"), acted("token"), acted("token_file"), acted("namespace"), acted("ca")];
-
-/// One cluster, as a person works with it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Context {
-    /// Its name.
-    pub name: String,
-    /// Its servers, tried in turn.
-    pub addresses: Vec<Address>,
-    /// What lets the person in.
-    pub token: Credential,
-    /// The CA by which its servers are believed; none: they speak without TLS.
-    pub ca: Option<PathBuf>,
-    /// The namespace of commands that name none.
-    pub namespace: Option<String>,
-}
-
-/// Where a context's token is.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub enum Credential {
-    /// Nowhere; one may be found on this machine.
-    #[default]
-    None,
-    /// In the contexts file itself.
-    Given(String),
-    /// In a file of its own.
-    File(PathBuf),
-}
-
-impl std::fmt::Debug for Credential {
-    /// Leaves out the secret.
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::None => out.write_str("None"),
-            Self::Given(_) => out.write_str("Given(..)"),
-            Self::File(path) => write!(out, "File({})", path.display()),
-        }
-    }
-}
 
 /// All contexts of a person.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

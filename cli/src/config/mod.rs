@@ -2,11 +2,14 @@
 
 pub mod agent; // agent.yml
 pub mod contexts; // ~/.config/minijob/contexts.yml
+pub mod docker_socket;
+pub mod logging;
 pub mod server; // server.yml
 
 mod adopt; // `adopt` of agent.yml
 mod entry; // a key with its value and where it came from; what differs between two readings
 mod file; // finding and reading a file
+mod flags;
 pub mod networks; // `networks` of agent.yml
 mod origin; // where a value came from
 mod registries; // `registries` of agent.yml
@@ -21,9 +24,10 @@ pub use adopt::Adopt;
 #[cfg(test)]
 pub use entry::print;
 pub use entry::{changes, log_changes, log_refused, show};
-pub use origin::{Given, Origin, Setting};
+pub use flags::parse_flags;
+pub use origin::{Given, Origin};
 pub use registries::address as consul_address;
-pub use values::{Amounts, engine_socket};
+pub use values::Amounts;
 
 use std::path::PathBuf;
 

@@ -7,16 +7,17 @@ use std::time::Duration;
 use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
+use server::leader::Scheduled;
+use server::raft::storage::Backend;
 use server_core::state::backup::schedule::Schedule;
 
 use super::entry::{self, Entry};
+use super::logging;
 use super::origin::{Given, Setting};
 use super::table::{Key, Table, acted, later, later_unless};
 use super::values::{self, Span};
 use crate::address::{self, Address};
-use crate::args;
-use crate::daemon::server::{Backend, Scheduled};
-use crate::daemon::{self, logging};
+use crate::host;
 
 const KEYS: &[Key] = &[
     acted("name"),
@@ -55,7 +56,7 @@ const LIMITS: &[Key] = &[
 #[group(skip)]
 pub struct Flags {
     /// Its name [default: the name of this machine]
-    #[arg(long, env = "MINIJOB_NAME", value_parser = args::machine, hide_env_values = true)]
+    #[arg(long, env = "MINIJOB_NAME", value_parser = values::machine_name, hide_env_values = true)]
     pub name: Option<String>,
     /// Where it keeps its data [default: /var/lib/minijob/server; not as root ~/.local/share/minijob/server]
     #[arg(long, env = "MINIJOB_DATA_DIR", value_name = "DIR", hide_env_values = true)]
@@ -183,12 +184,12 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
     let json = Some(flags.logging.log_json);
     let join = flags.join.as_deref().map(Address::list).transpose()?;
     let config = Config {
-        name: given.choose("name", flags.name.clone(), file.name, daemon::host_name()),
+        name: given.choose("name", flags.name.clone(), file.name, host::host_name()),
         data_dir: given.choose(
             "data_dir",
             flags.data_dir.clone(),
             file.data_dir,
-            daemon::default_data_dir("server"),
+            host::default_data_dir("server"),
         ),
         listen: given.choose("listen", flags.listen, file.listen, LISTEN),
         advertise: given.choose("advertise", flags.advertise.clone().map(Some), file.advertise, None),

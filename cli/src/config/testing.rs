@@ -1,33 +1,31 @@
-//! Configurations for tests: a file's text and flags, as a person would give both; and that the document about them is right.
+//! Test helpers that load a configuration from a file's text and flags, and tests that `docs/config.md` is correct.
 
-use clap::Parser as _;
+use clap::Args;
 use proto::error::Error;
 
+use super::flags::{grammar, parse_flags};
+use super::origin::Given;
 use super::{agent, server};
-use crate::args::{Args, Command};
+use crate::global::Global;
 
-fn args(daemon: &str, text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, Args) {
+fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Global, Given) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), text).expect("written");
     let path = file.path().display().to_string();
-    let line = ["minijob", daemon, "--config", &path].into_iter().chain(flags.iter().copied());
-    let line: Vec<std::ffi::OsString> = line.map(Into::into).collect();
-    let _ = Args::try_parse_from(&line).expect("valid flags");
-    (file, crate::args::read(&line).expect("valid flags"))
+    let (flags, global, given) = parse_flags(&[&["--config", &path], flags].concat()).expect("valid flags");
+    (file, flags, global, given)
 }
 
 /// Reads a server's configuration.
 pub(super) fn server(text: &str, flags: &[&str]) -> Result<server::Config, Error> {
-    let (_file, args) = args("server", text, flags);
-    let Command::Server(command) = args.command else { panic!("another command") };
-    server::load(&command.flags)
+    let (_file, flags, _, given) = parse(text, flags);
+    server::load(&server::Flags { given, ..flags })
 }
 
 /// Reads an agent's configuration.
 pub(super) fn agent(text: &str, flags: &[&str]) -> Result<agent::Config, Error> {
-    let (_file, args) = args("agent", text, flags);
-    let Command::Agent(command) = args.command else { panic!("another command") };
-    agent::load(&command.flags, &args.global)
+    let (_file, flags, global, given) = parse(text, flags);
+    agent::load(&agent::Flags { given, ..flags }, &global)
 }
 
 /// Checks that a file's text is valid for a daemon.
@@ -59,16 +57,14 @@ fn every_file_in_the_document_is_valid() {
 
 #[test]
 fn the_document_has_every_key_with_its_flag_and_variable_and_whether_sighup_takes_it_over() {
-    let grammar = <Args as clap::CommandFactory>::command();
     let entries = [
-        ("server", server("", &[]).expect("valid").entries()),
-        ("agent", agent("", &[]).expect("valid").entries()),
+        ("server", grammar::<server::Flags>(), server("", &[]).expect("valid").entries()),
+        ("agent", grammar::<agent::Flags>(), agent("", &[]).expect("valid").entries()),
     ];
-    for (daemon, entries) in entries {
+    for (daemon, command, entries) in entries {
         let title = format!("## The {daemon}");
         let section =
             DOCUMENT.split(&title).nth(1).and_then(|rest| rest.split("\n## ").next()).expect("a section");
-        let command = grammar.find_subcommand(daemon).expect("there is one");
         for entry in entries {
             let begin = format!("| `{}` |", entry.key);
             let line = section.lines().find(|line| line.starts_with(&begin));

@@ -10,10 +10,12 @@ use jobspec::validate::META_ENTRIES;
 use jobspec::yaml::{Node, Reader, Value, pairs};
 use proto::names;
 use proto::units;
+use server::raft::storage::Backend;
 
-use crate::address::{self, Address};
-use crate::daemon::server::Backend;
-use crate::limits;
+use crate::address::{self, Address, MAX_SERVERS};
+
+/// Minimum image retention, so that an hourly job does not pull its image on every run.
+const MIN_KEEP_IMAGES: Duration = Duration::from_secs(3600);
 
 /// CPU and memory, each where it was said.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +48,7 @@ pub(super) fn parsed<T>(
 
 /// Reads the name of a server or a node.
 pub(super) fn machine(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
-    parsed(reader, node, "name", crate::args::machine)
+    parsed(reader, node, "name", machine_name)
 }
 
 /// Reads an IP address and a port.
@@ -93,8 +95,8 @@ pub(super) fn servers(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option
         let read = parsed(reader, item, key, |text| Address::list(text).map_err(|error| error.message));
         addresses.extend(read?);
     }
-    if addresses.is_empty() || addresses.len() > limits::SERVERS {
-        return reader.expected(node, key, &format!("1 to {} servers", limits::SERVERS), "");
+    if addresses.is_empty() || addresses.len() > MAX_SERVERS {
+        return reader.expected(node, key, &format!("1 to {} servers", MAX_SERVERS), "");
     }
     Some(addresses)
 }
@@ -178,9 +180,8 @@ pub(super) fn engine(reader: &mut Reader<'_>, node: &Node) -> Option<docker::Con
     let usual = docker::Config::default();
     let socket = table.get(reader, "socket", |reader, node| parsed(reader, node, "socket", engine_socket));
     let auth_file = table.get(reader, "auth_file", |reader, node| path(reader, node, "auth_file"));
-    let keep = table.get(reader, "keep_images", |reader, node| {
-        reader.duration(node, "keep_images", limits::KEEP_IMAGES_LEAST)
-    });
+    let keep = table
+        .get(reader, "keep_images", |reader, node| reader.duration(node, "keep_images", MIN_KEEP_IMAGES));
     Some(docker::Config {
         socket: socket.map_or(usual.socket, |socket| socket.value),
         auth_file: auth_file.map(|file| file.value),
@@ -247,6 +248,18 @@ pub fn volume(text: &str) -> Result<(String, PathBuf), String> {
         return Err(names::advice(names::RULE, name));
     }
     Ok((name.to_owned(), absolute(path)?))
+}
+
+/// Reads the name of a server or a node.
+///
+/// # Errors
+/// The rule, for a text that breaks it.
+pub fn machine_name(text: &str) -> Result<String, String> {
+    if proto::names::is_machine_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err(proto::names::advice(proto::names::MACHINE_RULE, text))
+    }
 }
 
 #[cfg(test)]

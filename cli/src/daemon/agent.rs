@@ -23,8 +23,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Running;
+use crate::config::agent::Rules;
 use crate::config::{Adopt, Amounts};
-use crate::service;
+use crate::install;
 
 /// How long the keeper may stay away before the agent ends. A keeper whose guard lives is back within milliseconds, on a busy
 /// machine within a second or two; one that stays away can only be made by a new agent process, and until then no task starts,
@@ -69,29 +70,6 @@ pub struct Options {
     pub http: Option<TcpListener>,
     /// A developer's own: tasks run as who started it, and are ended, and waited for, when it ends; else they run on.
     pub personal: bool,
-}
-
-/// What may change while an agent runs.
-#[derive(Clone, Debug, Default)]
-pub struct Rules {
-    /// Facts about the machine that people gave.
-    pub meta: BTreeMap<String, String>,
-    /// What the machine fails together with; none: with nothing but itself.
-    pub failure_domain: Option<String>,
-    /// What the machine has, where the kernel is not asked.
-    pub capacity: Amounts,
-    /// What of it is kept for the machine itself.
-    pub reserve: Amounts,
-    /// Host volumes by name.
-    pub volumes: BTreeMap<String, PathBuf>,
-    /// Below which jobs may use any directory.
-    pub allow_paths: Vec<PathBuf>,
-    /// Whether tasks may run as root.
-    pub allow_root: bool,
-    /// Whom tasks run as that name nobody; none: whoever runs the agent.
-    pub default_user: Option<String>,
-    /// How long its node's work may take to move to others before it ends; none: its tasks run on.
-    pub drain_on_shutdown: Option<Duration>,
 }
 
 impl Rules {
@@ -313,7 +291,7 @@ async fn part(agent: &client::agent::Handle, personal: bool, was_drained: bool) 
     // Without its manager there is nothing left to end.
     if personal {
         agent.stop_tasks().await.ok();
-    } else if tokio::task::spawn_blocking(service::goes_down).await.unwrap_or(false) {
+    } else if tokio::task::spawn_blocking(install::goes_down).await.unwrap_or(false) {
         tracing::info!("the machine goes down: tasks are stopped first, and start again when it is back");
         agent.halt().await.ok();
     } else if !was_drained {

@@ -4,28 +4,18 @@ pub mod agent; // assembles the agent
 mod journal; // what the journal is told beside their words
 pub mod keeper; // what must exist before any thread
 pub mod logging; // what daemons say, on standard error
-pub mod patience; // time to end in order
+pub mod sd_notify;
 pub mod server; // assembles the server
 
 mod running; // a daemon in this process
 pub mod signals; // SIGTERM, Ctrl-C, SIGHUP
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use proto::error::{Error, Kind};
 
 pub use running::Running;
 pub use signals::Signals;
-
-/// Returns where a daemon keeps its data unless told otherwise: the system's place for root, else the user's own.
-#[must_use]
-pub fn default_data_dir(daemon: &str) -> PathBuf {
-    let system = PathBuf::from("/var/lib/minijob").join(daemon);
-    if nix::unistd::geteuid().is_root() {
-        return system;
-    }
-    crate::token::user_data().map_or(system, |base| base.join(daemon))
-}
 
 /// Checks that a data directory can be one: neither it nor what it would lie in is a file.
 ///
@@ -38,13 +28,6 @@ pub fn check_data_dir(path: &Path) -> Result<(), Error> {
     let message = format!("{} is a file{what}: a directory is needed", file.display());
     Err(Error::new(Kind::Invalid, message)
         .hint("give a directory with --data-dir; it is made if it is missing"))
-}
-
-/// Returns this machine's name, the default name of both daemons.
-#[must_use]
-pub fn host_name() -> String {
-    let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned())
 }
 
 /// Returns an error and its causes in one line.

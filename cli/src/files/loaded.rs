@@ -7,7 +7,7 @@ use import::{Format, Note};
 use proto::model::Job;
 
 use super::Checked;
-use crate::output::Voice;
+use crate::output::Stderr;
 
 /// The jobs of files that are all right.
 #[derive(Clone, Debug, Default)]
@@ -71,8 +71,8 @@ impl Loaded {
 
     /// Says what was read as another tool's file, and what of it has no counterpart, a line each. What holds in a cluster only is left
     /// out where there is none, or one of a single machine.
-    pub fn tell(&self, voice: Voice, in_cluster: bool) {
-        self.said(in_cluster).for_each(|text| voice.notice(text));
+    pub fn tell(&self, stderr: Stderr, in_cluster: bool) {
+        self.said(in_cluster).for_each(|text| stderr.notice(text));
     }
 
     /// Returns what [`Self::tell`] says.
@@ -83,9 +83,9 @@ impl Loaded {
 }
 
 /// Says what of these files has no counterpart, a line each.
-pub fn tell_notes(checked: &[Checked], voice: Voice) {
+pub fn tell_notes(checked: &[Checked], stderr: Stderr) {
     for file in checked {
-        file.notes.iter().for_each(|note| voice.notice(&placed(&file.name, note)));
+        file.notes.iter().for_each(|note| stderr.notice(&placed(&file.name, note)));
     }
 }
 

@@ -17,7 +17,7 @@ use jobspec::yaml::{Diagnostic, Given};
 use proto::error::{Error, Kind};
 use proto::model::{DEFAULT_NAMESPACE, Job};
 
-use crate::usage;
+use crate::output::quoted;
 pub use compose::Compose;
 use disk::{Disk, plain};
 pub use loaded::{Loaded, tell_notes};
@@ -160,8 +160,7 @@ pub fn or_command(error: Error, paths: &[PathBuf], verb: &str) -> Error {
         || first.metadata().is_ok_and(|facts| facts.is_file() && facts.permissions().mode() & 0o111 != 0);
     let is_text = || first.extension().is_some_and(|end| end == "yml" || end == "yaml");
     if is_missing || (is_program() && !is_text()) {
-        return error
-            .hint(format!("a command goes after `--`: `minijob {verb} -- {}`", usage::quoted(&words)));
+        return error.hint(format!("a command goes after `--`: `minijob {verb} -- {}`", quoted(&words)));
     }
     error
 }

@@ -8,8 +8,10 @@ use proto::time::Timestamp;
 use proto::view::{AllocView, JobStatus, TaskView, Waiting};
 
 use super::{alloc_trouble, failed_end, next_try, path, waits};
-use crate::limits;
-use crate::output::{Line, Tone, span};
+use crate::output::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, Tone, span};
+
+/// More lines than this about the same change in one group are summarized in one line.
+const MAX_SIMILAR_LINES: usize = 10;
 
 /// A change of one allocation. Many of one group and kind become one line.
 struct Change {
@@ -72,7 +74,7 @@ fn of_alloc(old: Option<&AllocView>, new: &AllocView, following: bool, now: Time
         AllocState::Failed if state_is_new => {
             let trouble = alloc_trouble(new);
             let text = format!("{name}: failed on {}: {}", new.node_name, trouble.why);
-            tell("failed", Line::new(Tone::Bad, text).tail(&trouble.tail, limits::TAIL_OF_FAILURE));
+            tell("failed", Line::new(Tone::Bad, text).tail(&trouble.tail, FAILURE_TAIL_LINES));
         }
         AllocState::Stopped if state_is_new && following => {
             let why = if new.stop_reason.is_empty() {
@@ -120,7 +122,7 @@ fn of_end(alloc: &AllocView, task: &TaskView, end: &TaskEnd, now: Timestamp) -> 
     let who =
         if alloc.tasks.len() > 1 { format!("{}/{}", alloc.name, task.name) } else { alloc.name.clone() };
     let text = format!("{who}: {} after {}{}", end.reason, span(end.ran), next_try(task, now));
-    Line::new(Tone::Bad, text).tail(&end.tail, limits::TAIL_OF_TRY)
+    Line::new(Tone::Bad, text).tail(&end.tail, ATTEMPT_TAIL_LINES)
 }
 
 /// What waits, and what waits no more, other than `known`.
@@ -153,7 +155,7 @@ fn folded(job: &str, changes: Vec<Change>) -> Vec<Line> {
         match *count {
             // Told already, by the line with the number.
             0 => {}
-            many if many > limits::LINES_OF_A_KIND => {
+            many if many > MAX_SIMILAR_LINES => {
                 *count = 0;
                 lines.push(Line {
                     text: format!("{}: {many} {kind}, such as {}", path(job, &group), line.text),

@@ -8,7 +8,9 @@ use proto::time::Timestamp;
 use proto::view::{AllocView, Health, JobStatus, TaskView};
 
 use super::{Goal, failed_end, tries};
-use crate::limits;
+
+/// Starts after which a task with unlimited restarts counts as a crash loop. The default restart policy allows as many.
+const CRASH_LOOP_STARTS: u32 = 4;
 
 /// Whether it is over.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,7 +117,7 @@ fn given_up(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
     let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
     let used_up = |task: &TaskView| match task.window_tries {
         Some(all) => task.window_try >= all,
-        None => task.attempt >= limits::CRASH_LOOP_STARTS,
+        None => task.attempt >= CRASH_LOOP_STARTS,
     };
     tasks.into_iter().find(|(_, task)| task.phase == "backoff" && used_up(task))
 }

@@ -1,7 +1,11 @@
 //! A sentence with a meaning, and the output of a task that belongs to it.
 
 use super::{Tone, harmless};
-use crate::limits;
+
+/// Lines of output shown for a failed attempt that will be retried.
+pub const ATTEMPT_TAIL_LINES: usize = 5;
+/// Lines of output shown for a permanent failure.
+pub const FAILURE_TAIL_LINES: usize = 20;
 
 /// A line to tell, with output that belongs to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +36,7 @@ impl Line {
 #[must_use]
 pub fn last_lines(text: &str, most: usize) -> Vec<String> {
     let lines: Vec<&str> = text.trim_end().lines().collect();
-    let skipped = lines.len().saturating_sub(most.min(limits::TAIL_OF_FAILURE));
+    let skipped = lines.len().saturating_sub(most.min(FAILURE_TAIL_LINES));
     lines.into_iter().skip(skipped).map(harmless).collect()
 }
 

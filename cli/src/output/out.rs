@@ -5,8 +5,8 @@ use std::io::{IsTerminal, Write};
 use serde::Serialize;
 
 use super::{Paint, Tone};
-use crate::args::Global;
 use crate::exit::Failure;
+use crate::global::Global;
 
 /// Standard output, and how it is to be used.
 pub struct Out {
@@ -27,7 +27,7 @@ fn asked_width(columns: Option<&str>) -> Option<u16> {
 }
 
 fn terminal_width() -> Option<u16> {
-    crate::terminal::size().and_then(|(_, columns)| u16::try_from(columns).ok())
+    crate::output::terminal::size().and_then(|(_, columns)| u16::try_from(columns).ok())
 }
 
 /// Returns the columns of a line: as `COLUMNS` says, else those of the terminal, where it goes to one.

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use crate::args::Color;
+use crate::global::Color;
 
 /// What a text means; the colour follows from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

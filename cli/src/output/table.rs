@@ -162,7 +162,7 @@ fn one_line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Global;
+    use crate::global::Global;
 
     fn table(width: Option<u16>) -> Table {
         let out = Out::new(&Global::default());

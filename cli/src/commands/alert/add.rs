@@ -10,12 +10,11 @@ use proto::wire::v1;
 use serde_json::{Value, json};
 
 use super::file::{present, put, secret_of, wrong};
-use super::tested;
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Out, Tone};
-use crate::read::understood;
 use crate::runtime;
 
 /// What `alert add` is asked.
@@ -126,7 +125,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let secrets: BTreeMap<String, String> =
             made.secrets.into_iter().map(|(key, text)| (format!("{name}.{key}"), text)).collect();
         put(&servers, text, secrets, Some(before.version)).await?;
-        if let Err(error) = tested(&servers, &name).await {
+        if let Err(error) = send_test(&servers, &name).await {
             let hint =
                 format!("the channel is kept; `minijob alert test {name}` tries again. {}", error.hint);
             return Err(error.hint(hint.trim_end()).into());
@@ -242,4 +241,17 @@ async fn chat_of(
                 .hint("name those that are to be told"))
         }
     }
+}
+
+/// Sends a test notification through a channel.
+pub(super) async fn send_test(
+    servers: &Servers,
+    channel: &str,
+) -> Result<proto::wire::v1::WriteReply, proto::error::Error> {
+    let request = proto::wire::v1::TestChannelRequest { channel: channel.to_owned() };
+    let call = |mut client: crate::api_client::Client| {
+        let request = request.clone();
+        async move { client.test_channel(request).await }
+    };
+    servers.ask(call).await
 }

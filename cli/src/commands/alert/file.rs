@@ -10,12 +10,12 @@ use proto::error::{Error, Kind};
 use proto::view::{AlertList, Written};
 use proto::wire::v1;
 
-use crate::args::Global;
+use crate::api_client::read::{Document, understood};
+use crate::api_client::{Client, Servers};
 use crate::commands::written;
-use crate::connect::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Out, count};
-use crate::read::{Document, understood};
 use crate::runtime;
 
 pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, Failure> {

@@ -5,10 +5,10 @@ use proto::time::{Timestamp, now};
 use proto::view::{AlertList, ChannelView};
 
 use super::file::present;
-use crate::args::Global;
+use crate::api_client::Servers;
 use crate::commands::events::tone;
-use crate::connect::Servers;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, ago, span};
 use crate::runtime;
 

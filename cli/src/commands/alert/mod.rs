@@ -13,10 +13,10 @@ use proto::units::{parse_duration, show_duration};
 use proto::wire::v1;
 
 use super::written;
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::output::{Out, Voice};
+use crate::global::Global;
+use crate::output::{Out, Stderr};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -126,16 +126,16 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Says in capitals, beside the output, that nobody would be told if something failed, and which channels of jobs are none; nothing where all is well, or nobody can say.
-pub async fn warn(servers: &Servers, jobs: &[Job], voice: Voice) {
+pub async fn warn(servers: &Servers, jobs: &[Job], stderr: Stderr) {
     let Ok(list) = file::present(servers).await else { return };
-    list.view.warnings.iter().for_each(|warning| voice.notice(warning));
+    list.view.warnings.iter().for_each(|warning| stderr.notice(warning));
     let known = || list.view.channels.iter().map(|channel| channel.name.as_str());
     for job in jobs {
         for channel in job.alerts.channels.iter().filter(|name| !known().any(|known| known == name.as_str()))
         {
             let meant = nearest(channel, known())
                 .map_or_else(String::new, |word| format!("; {}", did_you_mean(word)));
-            voice.notice(&format!(
+            stderr.notice(&format!(
                 "{}: there is no channel `{channel}` that `alerts` could go by{meant}",
                 job.key
             ));
@@ -145,17 +145,8 @@ pub async fn warn(servers: &Servers, jobs: &[Job], voice: Voice) {
 
 fn test(channel: &str, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(tested(&Servers::new(global)?, channel).await?) })?;
+    let reply = runtime::small(async { Ok(add::send_test(&Servers::new(global)?, channel).await?) })?;
     written::show(&mut out, &written::understood(&reply)?, None, &format!("{channel}: the message was taken"))
-}
-
-async fn tested(servers: &Servers, channel: &str) -> Result<v1::WriteReply, proto::error::Error> {
-    let request = v1::TestChannelRequest { channel: channel.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.test_channel(request).await }
-    };
-    servers.ask(call).await
 }
 
 fn acknowledge(alert: u64, global: &Global) -> Result<Exit, Failure> {

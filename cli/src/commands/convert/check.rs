@@ -8,9 +8,9 @@ use import::{Format, Note};
 use proto::error::{Error, Kind};
 use serde::Serialize;
 
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, Checked, Reading, Wrong};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, count};
 
 /// What becomes of a file.

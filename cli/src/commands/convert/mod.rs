@@ -10,10 +10,10 @@ use proto::error::{Error, Kind};
 use serde::Serialize;
 
 use super::validate;
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, Checked, Reading, Wrong};
-use crate::output::{Out, Voice};
+use crate::global::Global;
+use crate::output::{Out, Stderr};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -116,7 +116,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     } else {
         out.bytes(validate::as_file(&checked, jobspec::jobfile::brief).as_bytes())?;
     }
-    files::tell_notes(&checked, Voice::new(global));
+    files::tell_notes(&checked, Stderr::new(global));
     Ok(Exit::DONE)
 }
 
@@ -140,11 +140,11 @@ fn alerts(paths: &[PathBuf], checked: &[Checked], global: &Global) -> Result<Exi
     } else {
         out.bytes(messages.file.as_bytes())?;
     }
-    let voice = Voice::new(global);
+    let stderr = Stderr::new(global);
     messages
         .notes
         .iter()
-        .for_each(|note| voice.notice(&format!("{}:{}: {}", file.name, note.line, note.text)));
+        .for_each(|note| stderr.notice(&format!("{}:{}: {}", file.name, note.line, note.text)));
     Ok(Exit::DONE)
 }
 

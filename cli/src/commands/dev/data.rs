@@ -7,7 +7,8 @@ use executor::Removal;
 use proto::error::{Error, Kind};
 use tempfile::TempDir;
 
-use crate::{daemon, devnote};
+use crate::api_client::dev_server;
+use crate::daemon;
 
 /// A data directory.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl Data {
     pub(super) fn removals(&self) -> Vec<Removal> {
         let directory = self.temporary.as_ref().map(|temporary| temporary.path().to_owned());
         let directory = directory.map(|path| Removal { path, if_it_holds: None });
-        directory.into_iter().chain(devnote::removal()).collect()
+        directory.into_iter().chain(dev_server::removal()).collect()
     }
 
     /// Removes a temporary directory; says so when something of it stays.

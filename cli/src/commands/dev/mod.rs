@@ -6,6 +6,7 @@ mod show; // what it tells while it runs
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use client::drivers::docker;
 use executor::Connector;
@@ -13,25 +14,26 @@ use proto::error::Error;
 use proto::model::Job;
 
 use super::server::listen;
-use crate::args::Global;
+use crate::api_client::dev_server;
 use crate::config::Adopt;
+use crate::config::agent::Rules;
+use crate::config::docker_socket::DockerSocket;
 use crate::daemon::{self, Running, Signals, logging};
-use crate::engine::Socket;
 use crate::exit::{Exit, Failure};
-use crate::output::{Board, Voice};
-use crate::{address, devnote, files, limits, runtime};
+use crate::global::Global;
+use crate::output::{Progress, Stderr};
+use crate::{address, files, runtime};
 use data::Data;
+use show::{LISTEN, NODE};
+
+/// Time after which `dev` reports that it is waiting for tasks to stop.
+const STOP_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
   minijob dev                     an empty cluster; a second terminal finds it: minijob status
   minijob dev hello.yml           and runs a job in it
   minijob dev --data-dir ./data   keeps its data";
-
-/// The only node's name.
-const NODE: &str = "dev";
-/// Where it listens unless told otherwise: where commands look.
-const LISTEN: &str = "127.0.0.1:4650";
 
 /// What `dev` is asked.
 #[derive(Debug, clap::Args)]
@@ -48,7 +50,7 @@ pub struct Args {
     pub listen: Option<SocketAddr>,
     /// Where the container engine listens.
     #[command(flatten)]
-    pub engine: Socket,
+    pub engine: DockerSocket,
     /// How much it logs [default: warn]
     #[arg(
         long,
@@ -72,7 +74,7 @@ pub struct Args {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let loaded = files::load(&args.files, &args.reading, global.namespace())
         .map_err(|error| files::no_harm(error, "nothing was started"))?;
-    loaded.tell(Voice::new(global), false);
+    loaded.tell(Stderr::new(global), false);
     let data = Data::open(args.data_dir.as_deref())?;
     let keeper = daemon::keeper::ensure(&data.agent(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
@@ -92,33 +94,33 @@ async fn life(
     keeper: Connector,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
-    let voice = Voice::new(global);
-    let listener = listener(args.listen, voice)?;
+    let stderr = Stderr::new(global);
+    let listener = listener(args.listen, stderr)?;
     let mut cluster = Cluster::start(listener, data, keeper, &args.engine.path()).await?;
     // Without a note a second terminal needs the address and the token: worth a line, no reason to end.
-    let note = devnote::write(&cluster.url, &cluster.token);
+    let note = dev_server::write(&cluster.url, &cluster.token);
     if let Err(cause) = &note {
-        voice.notice(&format!("other terminals must be told the address and the token: {cause}"));
+        stderr.notice(&format!("other terminals must be told the address and the token: {cause}"));
     }
-    let mut board = Board::new(global);
+    let mut progress = Progress::new(global);
     let place = show::Place { url: cluster.url.clone(), token: cluster.token.clone() };
     let (result, asked) = tokio::select! {
-        result = show::all(&place, jobs, &mut board, global) => (result, false),
+        result = show::all(&place, jobs, &mut progress, global) => (result, false),
         error = cluster.ended() => (Err(error.into()), false),
         () = signals.next() => (Ok(()), true),
     };
     drop(note);
-    board.clear();
+    progress.clear();
     if asked {
-        voice.notice(&show::stopping(&place).await);
+        stderr.notice(&show::stopping(&place).await);
     }
-    let forced = cluster.stop(&mut signals, voice).await?;
+    let forced = cluster.stop(&mut signals, stderr).await?;
     result?;
     Ok(if forced { Exit::INTERRUPTED } else { Exit::DONE })
 }
 
 /// Takes the port that commands look at, or any other where nobody asked for that one.
-fn listener(wish: Option<SocketAddr>, voice: Voice) -> Result<TcpListener, Error> {
+fn listener(wish: Option<SocketAddr>, stderr: Stderr) -> Result<TcpListener, Error> {
     if let Some(address) = wish {
         return listen(address);
     }
@@ -126,7 +128,7 @@ fn listener(wish: Option<SocketAddr>, voice: Voice) -> Result<TcpListener, Error
     listen(usual).or_else(|_| {
         let listener = listen(SocketAddr::new(usual.ip(), 0))?;
         let port = listener.local_addr().map_or(0, |address| address.port());
-        voice.notice(&format!("port {} is taken; listening on {port}", usual.port()));
+        stderr.notice(&format!("port {} is taken; listening on {port}", usual.port()));
         Ok(listener)
     })
 }
@@ -177,11 +179,7 @@ impl Cluster {
             watch: Vec::new(),
             // Tasks run as who started it, and could reach all that these would keep from them; containers have no more than who may
             // use the engine's socket could give them without us.
-            rules: daemon::agent::Rules {
-                allow_paths: vec![PathBuf::from("/")],
-                allow_root: true,
-                ..Default::default()
-            },
+            rules: Rules { allow_paths: vec![PathBuf::from("/")], allow_root: true, ..Default::default() },
             http: None,
             personal: true,
         })
@@ -211,21 +209,21 @@ impl Cluster {
 
     /// Ends the tasks, then the agent, then the server, and waits for each. A signal meanwhile forces: then the tasks are
     /// ended by the keeper, which outlives this process for that. Returns whether it was forced.
-    async fn stop(self, signals: &mut Signals, voice: Voice) -> Result<bool, Error> {
+    async fn stop(self, signals: &mut Signals, stderr: Stderr) -> Result<bool, Error> {
         let orderly = async {
             let agent = self.agent.stop().await;
             let server = self.server.stop().await;
             agent.and(server)
         };
         tokio::pin!(orderly);
-        let notice = tokio::time::sleep(limits::DEV_STOP_NOTICE);
+        let notice = tokio::time::sleep(STOP_NOTICE_DELAY);
         tokio::pin!(notice);
         let mut told = false;
         loop {
             tokio::select! {
                 result = &mut orderly => return result.map(|()| false),
                 () = &mut notice, if !told => {
-                    voice.notice("waiting for tasks to end; Ctrl-C again leaves them to be killed");
+                    stderr.notice("waiting for tasks to end; Ctrl-C again leaves them to be killed");
                     told = true;
                 }
                 () = signals.next() => return Ok(true),
@@ -240,8 +238,8 @@ mod tests {
     use proto::error::Kind;
     use tokio_util::sync::CancellationToken;
 
-    fn quiet() -> Voice {
-        Voice::json()
+    fn quiet() -> Stderr {
+        Stderr::json()
     }
 
     fn cluster(agent: Running) -> Cluster {

@@ -1,19 +1,29 @@
 //! What `dev` tells: where it is, how its jobs do, then their output and what goes wrong.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ids::Revision;
 use proto::model::{Job, Liveness, Severity};
 use proto::wire::v1;
 
-use super::{LISTEN, NODE};
-use crate::args::Global;
+use crate::api_client::{Servers, read};
 use crate::commands::{events, logs, run};
-use crate::connect::Servers;
 use crate::exit::Failure;
-use crate::merge::Merger;
-use crate::output::{Board, Line, Out, Tone, Voice, relative};
-use crate::{limits, read};
+use crate::global::Global;
+use crate::output::merge::Merger;
+use crate::output::{Line, Out, Progress, Stderr, Tone, relative};
+
+/// How long `dev` waits for its node to register before it submits its jobs anyway.
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for listing the jobs at shutdown.
+const SHUTDOWN_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The only node's name.
+pub(super) const NODE: &str = "dev";
+/// The default listen address, which is also the default address of the commands.
+pub(super) const LISTEN: &str = "127.0.0.1:4650";
 
 /// Where the cluster is.
 pub(super) struct Place {
@@ -25,21 +35,21 @@ pub(super) struct Place {
 pub(super) async fn all(
     place: &Place,
     jobs: &[Job],
-    board: &mut Board,
+    progress: &mut Progress,
     global: &Global,
 ) -> Result<(), Failure> {
     let Place { url, token } = place;
     let servers = Servers::at(url, token)?;
-    let voice = Voice::new(global);
-    board.line(&Line::new(
+    let stderr = Stderr::new(global);
+    progress.line(&Line::new(
         Tone::Strong,
         format!("minijob dev is at {url}; Ctrl-C stops everything it started"),
     ));
-    let told = run_all(&servers, jobs, board, voice).await?;
-    next_steps(url, jobs, board);
+    let told = run_all(&servers, jobs, progress, stderr).await?;
+    next_steps(url, jobs, progress);
     let mut outputs: FuturesUnordered<_> =
-        jobs.iter().map(|job| output(&servers, job, global, voice)).collect();
-    let events = show_events(&servers, told, global, voice);
+        jobs.iter().map(|job| output(&servers, job, global, stderr)).collect();
+    let events = show_events(&servers, told, global, stderr);
     tokio::pin!(events);
     loop {
         tokio::select! {
@@ -55,7 +65,7 @@ pub(super) async fn stopping(place: &Place) -> String {
         let servers = Servers::at(&place.url, &place.token)?;
         read::jobs(&servers, "").await
     };
-    let listed = tokio::time::timeout(limits::DEV_LAST_LOOK, ask).await;
+    let listed = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, ask).await;
     let Ok(Ok(jobs)) = listed else { return "stopping everything".to_owned() };
     let running = jobs.view.items.iter().filter(|job| job.running > 0);
     stopping_text(&running.map(|job| job.name.as_str()).collect::<Vec<_>>())
@@ -76,21 +86,21 @@ fn stopping_text(jobs: &[&str]) -> String {
 async fn run_all(
     servers: &Servers,
     jobs: &[Job],
-    board: &mut Board,
-    voice: Voice,
+    progress: &mut Progress,
+    stderr: Stderr,
 ) -> Result<Revision, Failure> {
-    if !jobs.is_empty() && tokio::time::timeout(limits::DEV_NODE, node_is_up(servers)).await.is_err() {
-        voice.notice("its node is not up yet; the jobs are submitted all the same");
+    if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, node_is_up(servers)).await.is_err() {
+        stderr.notice("its node is not up yet; the jobs are submitted all the same");
     }
-    let submitted = run::submit(servers, jobs, run::Present::Changes, "minijob dev", board).await?;
-    let follow = run::Follow { timeout: Some(limits::FOLLOW), to_the_end: false };
+    let submitted = run::submit(servers, jobs, run::Present::Changes, "minijob dev", progress).await?;
+    let follow = run::Follow { timeout: Some(run::FOLLOW_TIMEOUT), to_the_end: false };
     let mut told = Revision(0);
-    for report in run::watch(servers, &submitted, follow, board, voice).await? {
+    for report in run::watch(servers, &submitted, follow, progress, stderr).await? {
         if let Some(line) = report.good_line() {
-            board.line(&line);
+            progress.line(&line);
         }
         if let Some(error) = report.error() {
-            voice.error(&error);
+            stderr.error(&error);
         }
         told = told.max(report.last.map_or(Revision(0), |status| status.revision));
     }
@@ -110,18 +120,18 @@ async fn node_is_up(servers: &Servers) {
 }
 
 /// The very commands for a second terminal. It finds this cluster by itself, unless its variables name another.
-fn next_steps(url: &str, jobs: &[Job], board: &mut Board) {
+fn next_steps(url: &str, jobs: &[Job], progress: &mut Progress) {
     let usual = url == format!("http://{LISTEN}");
     let addr = if usual { String::new() } else { format!(" --addr {url}") };
-    board.text("next, in another terminal:");
+    progress.text("next, in another terminal:");
     match jobs.first() {
         Some(job) => {
-            board.text(&format!("  minijob status {}{addr}", job.key));
-            board.text(&format!("  minijob logs -f {}{addr}", job.key));
+            progress.text(&format!("  minijob status {}{addr}", job.key));
+            progress.text(&format!("  minijob logs -f {}{addr}", job.key));
         }
         None => {
-            board.text(&format!("  minijob run FILE{addr}"));
-            board.text(&format!("  minijob status{addr}"));
+            progress.text(&format!("  minijob run FILE{addr}"));
+            progress.text(&format!("  minijob status{addr}"));
         }
     }
 }
@@ -131,11 +141,11 @@ async fn show_events(
     servers: &Servers,
     after: Revision,
     global: &Global,
-    voice: Voice,
+    stderr: Stderr,
 ) -> Result<(), Failure> {
     let mut out = Out::new(global);
     let request = v1::EventsRequest { follow: true, after: after.0, ..v1::EventsRequest::default() };
-    events::follow(servers, request, voice, |event| {
+    events::follow(servers, request, stderr, |event| {
         if out.json {
             return out.document(event);
         }
@@ -149,7 +159,7 @@ async fn show_events(
     .await
 }
 
-async fn output(servers: &Servers, job: &Job, global: &Global, voice: Voice) -> Result<(), Failure> {
+async fn output(servers: &Servers, job: &Job, global: &Global, stderr: Stderr) -> Result<(), Failure> {
     let mut out = Out::new(global);
     let request = v1::LogsRequest {
         namespace: job.key.namespace.clone(),
@@ -158,10 +168,10 @@ async fn output(servers: &Servers, job: &Job, global: &Global, voice: Voice) -> 
         ..v1::LogsRequest::default()
     };
     let merger = Merger::new(&job.key.name, true, out.paint);
-    match logs::stream(servers, request, merger, &mut out, voice).await {
+    match logs::stream(servers, request, merger, &mut out, stderr).await {
         // A job that somebody purges, or whose output cannot be read, is no reason to end the cluster.
         Err(Failure::Refused(error)) => {
-            voice.notice(&format!("{}: no more output: {}", job.key, error.message));
+            stderr.notice(&format!("{}: no more output: {}", job.key, error.message));
             Ok(())
         }
         result => result.map(|_| ()),

@@ -5,18 +5,18 @@ use std::time::Duration;
 use proto::error::{Error, Kind};
 use proto::ids::{NodeId, Revision};
 use proto::model::Liveness;
-use proto::time::{Timestamp, millis, now};
+use proto::time::{millis, now};
 use proto::units::parse_duration;
 use proto::view::{DrainView, NodeStatus, NodeView};
 use proto::wire::v1;
 
-use super::show;
-use crate::args::Global;
+use super::show::{self, NAMED};
+use crate::api_client::{Client, Servers, read};
 use crate::commands::written;
-use crate::connect::{Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::output::{Out, ago, relative};
-use crate::{read, runtime};
+use crate::global::Global;
+use crate::output::{Out, relative};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -150,9 +150,6 @@ async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
     Ok(read::understood::<NodeStatus>(servers.ask(call).await?)?.view)
 }
 
-/// Allocations that one line names; the rest are counted.
-pub(super) const NAMED: usize = 5;
-
 /// Says what is left on a node.
 async fn left(servers: &Servers, id: NodeId, view: &NodeView, drain: &DrainView) -> Result<String, Failure> {
     if view.liveness == Liveness::Down {
@@ -164,16 +161,4 @@ async fn left(servers: &Servers, id: NodeId, view: &NodeView, drain: &DrainView)
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     let overdue = if drain.overdue { "; the deadline has passed, they were told to end" } else { "" };
     Ok(format!("{} left: {}{more}{overdue}", drain.left, names.join(", ")))
-}
-
-/// Says how a drain is, in one line.
-pub(super) fn told(drain: &DrainView, now: Timestamp) -> String {
-    let said = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
-    let how = match (drain.complete_at, drain.deadline) {
-        (Some(at), _) => format!("complete {}; `minijob node uncordon` ends it", ago(now, at)),
-        (None, _) if drain.overdue => format!("{} left, which were told to end", drain.left),
-        (None, Some(at)) => relative(&format!("{} left, ended at {at}", drain.left), now),
-        (None, None) => format!("{} left, no deadline", drain.left),
-    };
-    format!("{how}; by {}, {}{said}", drain.by, ago(now, drain.begun_at))
 }

@@ -8,11 +8,11 @@ use proto::view::NodeStatus;
 use proto::wire::v1;
 
 use super::written;
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::{Client, Servers, read};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
-use crate::{read, runtime};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -3,14 +3,16 @@
 use proto::model::{Eligibility, Liveness, Resources};
 use proto::time::Timestamp;
 use proto::units::show_cpu;
-use proto::view::{NodeStatus, NodeView};
+use proto::view::{DrainView, NodeStatus, NodeView};
 
-use super::drain;
 use crate::commands::events;
 use crate::commands::status::job::state;
 use crate::commands::status::neighbours;
 use crate::exit::Failure;
 use crate::output::{Cell, Out, Table, Tone, ago, behind, relative};
+
+/// Allocations that one line names; the rest are counted.
+pub(super) const NAMED: usize = 5;
 
 /// Shows all nodes.
 pub(super) fn list(out: &mut Out, nodes: &[NodeView], now: Timestamp) -> Result<(), Failure> {
@@ -46,7 +48,7 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
         ("cpu", cpu(node.used, node.capacity)),
         ("memory", memory(node.used, node.capacity)),
     ];
-    facts.extend(node.drain.as_ref().map(|one| ("drain", drain::told(one, now))));
+    facts.extend(node.drain.as_ref().map(|one| ("drain", drain_summary(one, now))));
     facts.extend(node.failure_domain.clone().map(|domain| ("failure domain", domain)));
     facts.extend(node.attributes.iter().map(|(key, value)| (key.as_str(), value.clone())));
     let width = facts.iter().map(|(key, _)| key.chars().count()).max().unwrap_or(0) + 2;
@@ -94,8 +96,8 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
 
 /// Says what waits for a node; none where nothing does.
 pub(super) fn waiting(status: &NodeStatus) -> Option<String> {
-    let names: Vec<&str> = status.waiting.iter().take(drain::NAMED).map(|slot| slot.name.as_str()).collect();
-    let more = status.waiting.len().saturating_sub(drain::NAMED);
+    let names: Vec<&str> = status.waiting.iter().take(NAMED).map(|slot| slot.name.as_str()).collect();
+    let more = status.waiting.len().saturating_sub(NAMED);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     let (verb, whose) = if status.waiting.len() == 1 { ("waits", "its") } else { ("wait", "their") };
     (!names.is_empty())
@@ -137,6 +139,18 @@ fn size(bytes: u64) -> String {
         mib @ 1..1024 => format!("{mib}MiB"),
         mib => format!("{}.{}GiB", mib / 1024, mib % 1024 * 10 / 1024),
     }
+}
+
+/// Says how a drain is, in one line.
+fn drain_summary(drain: &DrainView, now: Timestamp) -> String {
+    let said = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
+    let how = match (drain.complete_at, drain.deadline) {
+        (Some(at), _) => format!("complete {}; `minijob node uncordon` ends it", ago(now, at)),
+        (None, _) if drain.overdue => format!("{} left, which were told to end", drain.left),
+        (None, Some(at)) => relative(&format!("{} left, ended at {at}", drain.left), now),
+        (None, None) => format!("{} left, no deadline", drain.left),
+    };
+    format!("{how}; by {}, {}{said}", drain.by, ago(now, drain.begun_at))
 }
 
 #[cfg(test)]

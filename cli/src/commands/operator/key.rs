@@ -7,11 +7,11 @@ use proto::key::{ClusterKey, KeyError};
 use proto::view::KeyStatus;
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::{Document, understood};
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::read::{Document, understood};
 use crate::runtime;
 
 const EXAMPLES: &str = "\

@@ -8,8 +8,8 @@ mod settings; // what all servers go by
 mod snapshot; // the whole state, as a file
 mod token; // what lets administrators in
 
-use crate::args::Global;
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 
 const EXAMPLES: &str = "\
 Examples:

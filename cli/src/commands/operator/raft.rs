@@ -2,10 +2,10 @@
 
 use proto::wire::v1;
 
-use crate::args::Global;
+use crate::api_client::{Client, Servers};
 use crate::commands::written;
-use crate::connect::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::Out;
 use crate::runtime;
 

@@ -3,12 +3,12 @@
 use proto::view::{SettingList, SettingView};
 use proto::wire::v1;
 
-use crate::args::Global;
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::commands::written;
-use crate::connect::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, behind};
-use crate::read::understood;
 use crate::runtime;
 
 const EXAMPLES: &str = "\

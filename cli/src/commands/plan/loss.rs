@@ -5,11 +5,11 @@ use proto::model::Job;
 use proto::view::{GroupLossView, JobLoss, LossView, Move};
 use proto::wire::v1;
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Out, Tone, count};
-use crate::read::understood;
 use crate::runtime;
 
 /// Asks and shows. The answer is in the exit code, too: it is the question itself, not a detail of it.

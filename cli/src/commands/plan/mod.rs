@@ -9,11 +9,11 @@ use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan};
 use proto::wire::v1;
 use similar::{ChangeTag, TextDiff};
 
-use crate::args::Global;
-use crate::connect::{Client, Servers};
+use crate::api_client::read::understood;
+use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::output::{Cell, Out, Table, Tone, Voice};
-use crate::read::understood;
+use crate::global::Global;
+use crate::output::{Cell, Out, Stderr, Table, Tone};
 use crate::{files, runtime};
 
 const EXAMPLES: &str = "\
@@ -59,7 +59,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Vec::new()
     } else {
         let loaded = files::load(&args.files, &args.reading, global.namespace())?;
-        loaded.tell(Voice::new(global), true);
+        loaded.tell(Stderr::new(global), true);
         loaded.jobs
     };
     if !args.lose.is_empty() || !args.lose_domain.is_empty() {

@@ -5,7 +5,7 @@ use proto::error::{Error, Kind};
 use proto::model::Job;
 
 use super::{engine, here};
-use crate::connect::Servers;
+use crate::api_client::Servers;
 
 /// Refuses to begin a project beside its own containers. An engine that does not answer runs none.
 pub(super) async fn refuse(

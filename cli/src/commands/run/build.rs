@@ -8,8 +8,8 @@ use proto::model::{ImageName, Job, Pull};
 
 use super::engine::Args;
 use super::here;
-use crate::connect::Servers;
-use crate::output::{Board, Line, Tone};
+use crate::api_client::Servers;
+use crate::output::{Line, Progress, Tone};
 
 /// Builds what projects say how to build, and gives their jobs these images. Without a registry they are on this machine alone, and so are the jobs then.
 ///
@@ -20,7 +20,7 @@ pub(super) async fn build(
     local: &Local,
     (jobs, projects): (&mut [Job], &[Facts]),
     servers: &Servers,
-    board: &mut Board,
+    progress: &mut Progress,
 ) -> Result<(), Error> {
     let builds: Vec<&Build> = projects.iter().flat_map(|project| &project.builds).collect();
     let needs = |job: &Job, build: &Build| job.clone().containers_mut().any(|one| one.image == build.image);
@@ -33,12 +33,12 @@ pub(super) async fn build(
                     "{}: stays on {node}, which alone has {}; `--push REGISTRY` lets it run anywhere",
                     job.key, build.image
                 );
-                board.text(&text);
+                progress.text(&text);
             }
         }
     }
     for build in builds {
-        let image = made(build, args.push.as_deref(), local, board).await?;
+        let image = made(build, args.push.as_deref(), local, progress).await?;
         for container in jobs.iter_mut().flat_map(Job::containers_mut).filter(|one| one.image == build.image)
         {
             container.image.clone_from(&image);
@@ -56,16 +56,16 @@ async fn made(
     build: &Build,
     registry: Option<&str>,
     local: &Local,
-    board: &mut Board,
+    progress: &mut Progress,
 ) -> Result<String, Error> {
     let name = ImageName::parse(&build.image)
         .map_err(|why| Error::new(Kind::Invalid, format!("`{}` is {why}", build.image)))?;
     // A registry that cannot be one is said before minutes go into building.
     full_name(&name, "0", registry)?;
-    board.text(&format!("{}: building {}", build.service, build.context.display()));
+    progress.text(&format!("{}: building {}", build.service, build.context.display()));
     let live = |text: &str| [Line::new(Tone::Plain, format!("{}: {text}", build.service))];
-    let id = local.build(build, |line| board.live(&build.service, &live(line))).await;
-    board.live(&build.service, &[]);
+    let id = local.build(build, |line| progress.live(&build.service, &live(line))).await;
+    progress.live(&build.service, &[]);
     let id = id?;
     let full = full_name(&name, &id, registry)?;
     // What docker-compose calls it, too: it finds it there.
@@ -73,12 +73,12 @@ async fn made(
     local.tag(&id, &full).await?;
     let shown = format!("{}:{}", full.familiar(), full.tag.as_deref().unwrap_or_default());
     if registry.is_some() {
-        let pushed = local.push(&full, |how_far| board.live(&build.service, &live(&how_far))).await;
-        board.live(&build.service, &[]);
+        let pushed = local.push(&full, |how_far| progress.live(&build.service, &live(&how_far))).await;
+        progress.live(&build.service, &[]);
         pushed?;
     }
     let what = if registry.is_some() { "built and pushed" } else { "built" };
-    board.text(&format!("{}: {what} {shown}", build.service));
+    progress.text(&format!("{}: {what} {shown}", build.service));
     Ok(shown)
 }
 

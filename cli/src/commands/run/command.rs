@@ -11,8 +11,8 @@ use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Task};
 use proto::names;
 use proto::units::parse_duration;
 
-use crate::args::Global;
-use crate::usage;
+use crate::global::Global;
+use crate::output::quoted;
 
 /// What the job file of the command is called in messages.
 const SHOWN: &str = "<command line>";
@@ -160,14 +160,14 @@ fn one_program(program: &str, args: &[String], here: &Path, verb: &str) -> Resul
     if !program.trim().contains(char::is_whitespace) || here.join(program).exists() {
         return Ok(());
     }
-    let shown = usage::quoted(&[program]);
+    let shown = quoted(&[program]);
     let error = Error::new(Kind::Invalid, format!("{shown} is a command with spaces, and no program"));
     let is_for_a_shell = program.contains(['|', '&', ';', '<', '>', '$', '\'', '"', '*', '`']);
     Err(match (is_for_a_shell, args) {
         (true, []) => error.hint(format!("a shell understands it: write `minijob {verb} -- sh -c {shown}`")),
         (_, args) => {
             let words = program.split_whitespace().chain(args.iter().map(String::as_str));
-            let line = usage::quoted(&words.collect::<Vec<_>>());
+            let line = quoted(&words.collect::<Vec<_>>());
             error.hint(format!("leave the quotes out: write `minijob {verb} -- {line}`"))
         }
     })

@@ -4,7 +4,7 @@ use client::drivers::docker::local::Local;
 use proto::error::{Error, Kind};
 use tempfile::TempDir;
 
-use crate::engine::Socket;
+use crate::config::docker_socket::DockerSocket;
 
 /// What is asked of the engine of this machine.
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub struct Args {
     pub push: Option<String>,
     /// Where it listens.
     #[command(flatten)]
-    pub socket: Socket,
+    pub socket: DockerSocket,
 }
 
 impl Args {

@@ -6,8 +6,7 @@ use proto::error::{Error, Kind};
 use proto::model::{Job, Liveness};
 use proto::view::NodeView;
 
-use crate::connect::Servers;
-use crate::read;
+use crate::api_client::{Servers, read};
 
 /// Keeps a job on the node that this machine is, and returns its name. `why` completes "the job must run here, ..".
 ///

@@ -20,17 +20,16 @@ use proto::error::{Error, Kind};
 use proto::model::Job;
 use proto::units::parse_duration;
 
-pub(super) use submit::placed;
-pub use submit::{Present, Submitted, submit};
-pub use watch::watch;
+pub use submit::{Present, submit};
+pub use watch::{FOLLOW_TIMEOUT, Follow, watch};
 
-use crate::args::Global;
+use crate::api_client::{Servers, read};
 use crate::commands::alert;
-use crate::connect::Servers;
 use crate::exit::{Exit, Failure};
-use crate::files::Loaded;
-use crate::output::{Board, Out, Voice};
-use crate::{files, limits, read, runtime};
+use crate::files::{self, Loaded};
+use crate::global::Global;
+use crate::output::{Out, Progress, Stderr};
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -113,39 +112,39 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         None if is_command && args.command.name.is_none() => Present::Same,
         None => Present::Changes,
     };
-    loaded.jobs.iter().for_each(|job| warn_of_silence(job, Voice::new(global)));
+    loaded.jobs.iter().for_each(|job| warn_of_silence(job, Stderr::new(global)));
     runtime::small(async {
         let servers = Servers::new(global)?;
-        let voice = Voice::new(global);
-        let mut board = Board::new(global);
+        let stderr = Stderr::new(global);
+        let mut progress = Progress::new(global);
         if is_command && args.reading.node.is_none() {
-            warn_of_nodes(&servers, voice).await;
+            warn_of_nodes(&servers, stderr).await;
         }
         let Loaded { mut jobs, projects, .. } = loaded;
         if args.engine.is_asked() {
-            let done = at_engine(args, (&mut jobs, &projects), &servers, &mut board, voice).await?;
+            let done = at_engine(args, (&mut jobs, &projects), &servers, &mut progress, stderr).await?;
             if let Some(exit) = done {
                 return Ok(exit);
             }
         }
         beside::refuse(&args.engine, (&jobs, &projects), &servers).await?;
-        let submitted = submit(&servers, &jobs, present, &args.message, &mut board).await?;
+        let submitted = submit(&servers, &jobs, present, &args.message, &mut progress).await?;
         if args.prune {
-            prune::prune(&servers, &jobs, &mut board).await?;
+            prune::prune(&servers, &jobs, &mut progress).await?;
         }
         let is_for_long = jobs.iter().any(|job| !job.has_an_end() || !job.alerts.channels.is_empty());
-        if !voice.is_json() && is_for_long {
-            alert::warn(&servers, &jobs, voice).await;
+        if !stderr.is_json() && is_for_long {
+            alert::warn(&servers, &jobs, stderr).await;
         }
         if args.detach {
-            return report::detached(&submitted, &mut board);
+            return report::detached(&submitted, &mut progress);
         }
         let reports = tokio::select! {
-            reports = watch(&servers, &submitted, args.follow(&jobs), &mut board, voice) => reports?,
-            _ = tokio::signal::ctrl_c() => return report::left(&submitted, &mut board),
+            reports = watch(&servers, &submitted, args.follow(&jobs), &mut progress, stderr) => reports?,
+            _ = tokio::signal::ctrl_c() => return report::left(&submitted, &mut progress),
         };
         let is_batch = jobs.iter().any(Job::has_an_end);
-        report::all(&reports, args.exit_code && is_batch, &mut board, voice)
+        report::all(&reports, args.exit_code && is_batch, &mut progress, stderr)
     })
 }
 
@@ -154,12 +153,12 @@ async fn at_engine(
     args: &Args,
     (jobs, projects): (&mut [Job], &[Facts]),
     servers: &Servers,
-    board: &mut Board,
-    voice: Voice,
+    progress: &mut Progress,
+    stderr: Stderr,
 ) -> Result<Option<Exit>, Failure> {
     let (local, _scratch) = args.engine.engine()?;
     if args.engine.build {
-        build::build(&args.engine, &local, (&mut *jobs, projects), servers, board).await?;
+        build::build(&args.engine, &local, (&mut *jobs, projects), servers, progress).await?;
     }
     let ([job], [project], true) = (jobs, projects, args.engine.take_over) else { return Ok(None) };
     let node = here::pin(servers, job, "where the project runs").await?;
@@ -171,16 +170,16 @@ async fn at_engine(
         node: &node,
         message: &args.message,
         follow: args.follow(&[]),
-        voice,
+        stderr,
     };
-    moved.run(board).await.map(Some)
+    moved.run(progress).await.map(Some)
 }
 
 impl Args {
     /// Returns how long and how far these jobs are followed.
     fn follow(&self, jobs: &[Job]) -> Follow {
         let endless = self.wait && jobs.iter().any(Job::has_an_end);
-        let timeout = self.timeout.or((!endless).then_some(limits::FOLLOW));
+        let timeout = self.timeout.or((!endless).then_some(FOLLOW_TIMEOUT));
         Follow { timeout, to_the_end: self.wait }
     }
 }
@@ -192,7 +191,7 @@ fn read_files(args: &Args, global: &Global) -> Result<Loaded, Failure> {
     let loaded = files::load(&args.files, &reading, global.namespace())
         .map_err(|error| files::or_command(error, &args.files, "run"))
         .map_err(|error| files::no_harm(error, "nothing was submitted"))?;
-    loaded.tell(Voice::new(global), true);
+    loaded.tell(Stderr::new(global), true);
     Ok(loaded)
 }
 
@@ -227,29 +226,20 @@ fn ends(jobs: &[Job]) -> Result<(), Error> {
 }
 
 /// Who turns checks off is to know what that means.
-fn warn_of_silence(job: &Job, voice: Voice) {
+fn warn_of_silence(job: &Job, stderr: Stderr) {
     for task in job.groups.values().flat_map(|group| group.unasked()) {
         let name = &job.key.name;
-        voice.notice(&format!("{name}: no check asks task `{task}`: should it hang, nobody is told"));
+        stderr.notice(&format!("{name}: no check asks task `{task}`: should it hang, nobody is told"));
     }
 }
 
 /// A command of this machine may be nowhere else.
-async fn warn_of_nodes(servers: &Servers, voice: Voice) {
+async fn warn_of_nodes(servers: &Servers, stderr: Stderr) {
     // Whoever cannot be asked is told by the submission.
     let nodes = read::nodes(servers, None).await.map_or(0, |nodes| nodes.view.items.len());
     if nodes > 1 {
-        voice.notice(&format!(
+        stderr.notice(&format!(
             "it may be placed on any of {nodes} nodes, and the program must be there: `--node NAME` names one"
         ));
     }
-}
-
-/// How long and how far jobs are followed.
-#[derive(Clone, Copy, Debug)]
-pub struct Follow {
-    /// No longer than this; none: without limit.
-    pub timeout: Option<Duration>,
-    /// Batch jobs until they have ended.
-    pub to_the_end: bool,
 }

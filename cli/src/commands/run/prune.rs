@@ -7,21 +7,20 @@ use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::JobSummary;
 
+use crate::api_client::{Servers, read};
 use crate::commands::stop::stop;
-use crate::connect::Servers;
-use crate::output::{Board, Line, Tone};
-use crate::read;
+use crate::output::{Line, Progress, Tone};
 
 /// Stops what came from the directories of these jobs and is not among them, after saying which. What is stopped already stays.
 ///
 /// # Errors
 /// [`Kind::Invalid`] when none of the jobs came from a directory; the server's refusal.
-pub(super) async fn prune(servers: &Servers, jobs: &[Job], board: &mut Board) -> Result<(), Error> {
+pub(super) async fn prune(servers: &Servers, jobs: &[Job], progress: &mut Progress) -> Result<(), Error> {
     let origins = origins(jobs)?;
     let known = read::jobs(servers, "").await?;
     let gone = gone(&known.view.items, jobs, &origins);
     for key in &gone {
-        board.line(&Line::new(Tone::Warn, format!("{key}: is no longer in the directory and is stopped")));
+        progress.line(&Line::new(Tone::Warn, format!("{key}: is no longer in the directory and is stopped")));
     }
     for key in &gone {
         stop(servers, &key.namespace, &key.name, false).await?;

@@ -7,11 +7,10 @@ use proto::time::{Timestamp, now};
 use proto::view::{JobStatus, Written};
 use serde::Serialize;
 
-use super::Submitted;
+use super::submit::Submitted;
 use crate::exit::{Exit, Failure};
 use crate::follow::{Outcome, Trouble};
-use crate::limits;
-use crate::output::{Board, Line, Tone, Voice, count, last_lines, relative, until};
+use crate::output::{FAILURE_TAIL_LINES, Line, Progress, Stderr, Tone, count, last_lines, relative, until};
 
 /// One job that is not followed any more.
 #[derive(Clone, Debug)]
@@ -96,7 +95,7 @@ impl Report {
     }
 
     fn failed(&self, trouble: &Trouble) -> Error {
-        let mut details = last_lines(&trouble.tail, limits::TAIL_OF_FAILURE);
+        let mut details = last_lines(&trouble.tail, FAILURE_TAIL_LINES);
         details.iter_mut().for_each(|line| line.insert_str(0, "| "));
         Error::new(Kind::Refused, what_of(trouble)).details(details).hint(next_of(trouble, now()))
     }
@@ -137,23 +136,23 @@ fn document<'a>(
 pub(super) fn all(
     reports: &[Report],
     pass_code: bool,
-    board: &mut Board,
-    voice: Voice,
+    progress: &mut Progress,
+    stderr: Stderr,
 ) -> Result<Exit, Failure> {
     for report in reports {
         if let Some(line) = report.good_line() {
-            board.line(&line);
+            progress.line(&line);
         }
-        board.document(&report.document())?;
+        progress.document(&report.document())?;
     }
     for error in reports.iter().filter_map(Report::error) {
-        voice.error(&error);
+        stderr.error(&error);
     }
     if let [only] = reports
         && only.is_good()
     {
         for next in next_steps(only) {
-            board.text(&next);
+            progress.text(&next);
         }
     }
     let good = reports.iter().all(Report::is_good);
@@ -165,11 +164,11 @@ pub(super) fn all(
 }
 
 /// Says why a job is not what it should be, where that is the end of it.
-pub(super) fn undone(report: &Report, board: &mut Board, voice: Voice) -> Result<(), Failure> {
-    board.document(&report.document())?;
+pub(super) fn undone(report: &Report, progress: &mut Progress, stderr: Stderr) -> Result<(), Failure> {
+    progress.document(&report.document())?;
     let key = &report.key;
     if let Some(error) = report.error() {
-        voice
+        stderr
             .error(&error.hint(format!(
                 "`minijob logs --all {key}` shows what it said, `minijob why {key}` the rest"
             )));
@@ -178,25 +177,27 @@ pub(super) fn undone(report: &Report, board: &mut Board, voice: Voice) -> Result
 }
 
 /// Says that jobs were submitted and are not followed.
-pub(super) fn detached(submitted: &[Submitted], board: &mut Board) -> Result<Exit, Failure> {
+pub(super) fn detached(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
     for one in submitted {
-        board.document(&document(&one.key, &one.written, "submitted", String::new(), ""))?;
+        progress.document(&document(&one.key, &one.written, "submitted", String::new(), ""))?;
     }
     Ok(Exit::DONE)
 }
 
 /// Says that nobody follows any more and that the jobs go on.
-pub(super) fn left(submitted: &[Submitted], board: &mut Board) -> Result<Exit, Failure> {
+pub(super) fn left(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
     for one in submitted {
-        board.live(&one.key.to_string(), &[]);
-        board.document(&document(&one.key, &one.written, "left", String::new(), ""))?;
+        progress.live(&one.key.to_string(), &[]);
+        progress.document(&document(&one.key, &one.written, "left", String::new(), ""))?;
     }
     match submitted {
-        [one] => board.text(&format!(
+        [one] => progress.text(&format!(
             "{0}: not followed any more; it goes on. `minijob status {0}` shows how it is",
             one.key
         )),
-        _ => board.text(&format!("{} are not followed any more; they go on", count(submitted.len(), "job"))),
+        _ => {
+            progress.text(&format!("{} are not followed any more; they go on", count(submitted.len(), "job")))
+        }
     }
     Ok(Exit::INTERRUPTED)
 }

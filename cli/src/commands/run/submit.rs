@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use proto::error::{Error, Kind};
-use proto::ids::{JobKey, JobVersion, Revision, random_request_id};
+use proto::ids::{JobKey, JobVersion, Revision};
 use proto::model::{Job, JobType};
-use proto::view::{GroupPlacement, Health, Placement, Plan, Written};
+use proto::view::{Health, Placement, Plan, Written};
 use proto::wire::v1;
 
-use crate::connect::Servers;
-use crate::follow::waits;
-use crate::output::{Board, Line, Tone};
-use crate::read;
+use crate::api_client::{Servers, read};
+use crate::commands::placement::placed;
+use crate::commands::written;
+use crate::output::{Line, Progress, Tone};
 
 /// A job that the servers have taken.
 #[derive(Clone, Debug)]
@@ -46,12 +45,12 @@ pub async fn submit(
     jobs: &[Job],
     present: Present,
     message: &str,
-    board: &mut Board,
+    progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
     let mut submitted: Vec<Submitted> = Vec::new();
     for job in jobs {
         let request = v1::PutJobRequest {
-            request_id: Bytes::copy_from_slice(&random_request_id().0.to_be_bytes()),
+            request_id: written::request_id(),
             job: Some(proto::wire::job::to_wire(job)),
             expected_version: match present {
                 Present::Changes => None,
@@ -69,14 +68,14 @@ pub async fn submit(
         let written = written.map_err(|error| explained(error, job, &submitted, jobs.len()))?;
         let one = Submitted { key: job.key.clone(), kind: job.kind, written };
         let note = if is_over(servers, &one).await { over(&one.key) } else { String::new() };
-        tell(&one, &note, board);
+        tell(&one, &note, progress);
         submitted.push(one);
     }
     Ok(submitted)
 }
 
 async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<Written, Error> {
-    let call = |mut client: crate::connect::Client| {
+    let call = |mut client: crate::api_client::Client| {
         let request = request.clone();
         async move { client.put_job(request).await }
     };
@@ -99,7 +98,7 @@ async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<Written, E
 /// Submits a job whose name is taken, if it is the one that has it. The version that was compared is the one that is expected.
 async fn put_same(servers: &Servers, job: &Job, mut request: v1::PutJobRequest) -> Result<Written, Error> {
     let asked = v1::PlanJobRequest { job: request.job.clone() };
-    let call = |mut client: crate::connect::Client| {
+    let call = |mut client: crate::api_client::Client| {
         let asked = asked.clone();
         async move { client.plan_job(asked).await }
     };
@@ -108,7 +107,7 @@ async fn put_same(servers: &Servers, job: &Job, mut request: v1::PutJobRequest) 
         return Err(taken(job));
     }
     // Another request than the one that was refused.
-    request.request_id = Bytes::copy_from_slice(&random_request_id().0.to_be_bytes());
+    request.request_id = written::request_id();
     request.expected_version = Some(plan.present.map_or(0, |version| version.0));
     put(servers, request).await
 }
@@ -149,14 +148,14 @@ fn over(key: &JobKey) -> String {
     format!("; it is complete and is not run again: `minijob restart {key}` would")
 }
 
-fn tell(one: &Submitted, note: &str, board: &mut Board) {
+fn tell(one: &Submitted, note: &str, progress: &mut Progress) {
     let (key, written) = (&one.key, &one.written);
     let what = if written.changed { "submitted" } else { "nothing changed" };
-    board.text(&format!("{key}: {what}, version {}{note}", written.version));
-    by_tag(key, &written.by_tag).iter().for_each(|line| board.line(line));
+    progress.text(&format!("{key}: {what}, version {}{note}", written.version));
+    by_tag(key, &written.by_tag).iter().for_each(|line| progress.line(line));
     for (group, placement) in written.placement.iter().flat_map(|placement| &placement.groups) {
         for line in placed(&one.key, group, placement) {
-            board.line(&line);
+            progress.line(&line);
         }
     }
 }
@@ -169,80 +168,9 @@ fn by_tag(job: &JobKey, images: &BTreeMap<String, String>) -> Option<Line> {
     Some(Line::new(Tone::Dim, format!("{job}: {} {run}: {why}", names.join(", "))))
 }
 
-/// `web: 3 placed on n1 (2), n2 (1)`, of another namespace than the default one `dmz/web: ..`; or what of it is new or stops; and why the rest has no place.
-pub(in crate::commands) fn placed(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
-    let who = if job.name == group { job.to_string() } else { format!("{job}.{group}") };
-    let mut lines = Vec::new();
-    let parts: Vec<String> = stopping(placement).into_iter().chain(there(placement)).collect();
-    if !parts.is_empty() {
-        lines.push(Line::new(Tone::Plain, format!("{who}: {}", parts.join(", "))));
-    }
-    if let Some(waiting) = &placement.waiting {
-        let text = waits(waiting, &format!("{} of {}", waiting.count, placement.wanted));
-        lines.push(Line::new(Tone::Warn, format!("{who}: {text}")));
-    }
-    lines
-}
-
-fn stopping(placement: &GroupPlacement) -> Option<String> {
-    match placement.stops {
-        0 => None,
-        1 => Some("1 stops".to_owned()),
-        stops => Some(format!("{stops} stop")),
-    }
-}
-
-fn there(placement: &GroupPlacement) -> Option<String> {
-    let total: u32 = placement.placed.values().sum();
-    let names: Vec<&str> = placement.placed.keys().map(String::as_str).collect();
-    let on = match names.as_slice() {
-        [only] => (*only).to_owned(),
-        _ => {
-            let nodes = placement.placed.iter().map(|(node, count)| format!("{node} ({count})"));
-            nodes.collect::<Vec<String>>().join(", ")
-        }
-    };
-    let new = total.saturating_sub(placement.stays);
-    match (total, new) {
-        (0, _) => None,
-        (1, 0) if placement.stops > 0 => Some(format!("1 stays on {on}")),
-        (_, 0) if placement.stops > 0 => Some(format!("{total} stay on {on}")),
-        (_, 0) => Some(format!("{total} placed on {on}")),
-        _ if placement.stays > 0 => Some(format!("{total} placed on {on}, {new} of them new")),
-        _ => Some(format!("{total} placed on {on}")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::view::Waiting;
-
-    #[test]
-    fn it_is_said_where_things_were_placed_and_why_the_rest_was_not() {
-        let texts = |placement: &GroupPlacement| -> Vec<String> {
-            placed(&JobKey::new("default", "shop"), "api", placement)
-                .into_iter()
-                .map(|line| line.text)
-                .collect()
-        };
-        let one = BTreeMap::from([("n1".to_owned(), 3)]);
-        let mut placement = GroupPlacement { wanted: 3, placed: one, ..GroupPlacement::default() };
-        assert_eq!(texts(&placement), ["shop.api: 3 placed on n1"]);
-        let elsewhere = placed(&JobKey::new("dmz", "api"), "api", &placement);
-        assert_eq!(elsewhere[0].text, "dmz/api: 3 placed on n1");
-        placement.placed.insert("n2".into(), 1);
-        placement.waiting =
-            Some(Waiting { count: 1, why: "2 of 2 nodes lack memory".into(), advice: "ask for less".into() });
-        placement.wanted = 5;
-        assert_eq!(
-            texts(&placement),
-            [
-                "shop.api: 4 placed on n1 (3), n2 (1)",
-                "shop.api: 1 of 5 waits: 2 of 2 nodes lack memory; ask for less"
-            ]
-        );
-    }
 
     #[test]
     fn images_without_a_digest_are_one_line() {
@@ -257,21 +185,5 @@ mod tests {
             said(&[("a:1", "gone"), ("b", "")]).as_deref(),
             Some("web: a:1, b run by their tags: gone")
         );
-    }
-
-    #[test]
-    fn it_is_said_what_a_write_has_stopped_and_what_of_the_rest_is_new() {
-        let said = |on_n1: u32, stays: u32, stops: u32| {
-            let nodes = (on_n1 > 0).then(|| ("n1".to_owned(), on_n1));
-            let placement =
-                GroupPlacement { placed: nodes.into_iter().collect(), stays, stops, ..Default::default() };
-            let key = JobKey::new("default", "web");
-            placed(&key, "web", &placement).into_iter().map(|line| line.text).collect::<Vec<_>>().join("\n")
-        };
-        assert_eq!(said(1, 1, 2), "web: 2 stop, 1 stays on n1");
-        assert_eq!(said(0, 0, 1), "web: 1 stops");
-        assert_eq!(said(3, 1, 0), "web: 3 placed on n1, 2 of them new");
-        assert_eq!(said(3, 3, 0), "web: 3 placed on n1", "nothing has changed");
-        assert_eq!(said(2, 0, 2), "web: 2 stop, 2 placed on n1");
     }
 }

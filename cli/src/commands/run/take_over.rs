@@ -17,13 +17,16 @@ use proto::view::Health;
 use tokio_util::sync::CancellationToken;
 
 use super::report::{self, Report};
-use super::{Follow, Present, submit, watch};
+use super::submit::{Present, submit};
+use super::watch::{Follow, watch};
+use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, read};
 use crate::commands::{plan, stop};
-use crate::connect::Servers;
 use crate::daemon::Signals;
 use crate::exit::{Exit, Failure};
-use crate::output::{Board, Line, Tone, Voice};
-use crate::{limits, read};
+use crate::output::{Line, Progress, Stderr, Tone};
+
+/// How long a rollback waits for the job to stop and for unreachable servers. It exceeds the time that tasks may take to stop.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A project and what takes its place.
 pub(super) struct Move<'a> {
@@ -36,7 +39,7 @@ pub(super) struct Move<'a> {
     pub node: &'a str,
     pub message: &'a str,
     pub follow: Follow,
-    pub voice: Voice,
+    pub stderr: Stderr,
 }
 
 /// Why it goes no further.
@@ -60,31 +63,31 @@ impl Move<'_> {
     ///
     /// # Errors
     /// What failed; and when there is no way back, what to do.
-    pub(super) async fn run(&self, board: &mut Board) -> Result<Exit, Failure> {
+    pub(super) async fn run(&self, progress: &mut Progress) -> Result<Exit, Failure> {
         // From here on a signal ends nothing by itself: half of it done would be the worst.
         let interrupted = interruption()?;
         let was_begun = !self.local.noted(self.project).await?.is_empty();
-        let halt = match self.forward(was_begun, &interrupted, board).await {
+        let halt = match self.forward(was_begun, &interrupted, progress).await {
             Ok(reports) => {
                 self.local.forget(self.project).await?;
-                let exit = report::all(&reports, false, board, self.voice)?;
-                self.tell_what_is_left(board).await?;
+                let exit = report::all(&reports, false, progress, self.stderr)?;
+                self.tell_what_is_left(progress).await?;
                 return Ok(exit);
             }
             Err(halt) => halt,
         };
         let outcome = match halt {
             Halt::Interrupted => Ok(Exit::INTERRUPTED),
-            Halt::Unhealthy(report) => report::undone(&report, board, self.voice).map(|()| Exit::FAILED),
+            Halt::Unhealthy(report) => report::undone(&report, progress, self.stderr).map(|()| Exit::FAILED),
             Halt::Failed(failure) => Err(failure),
         };
         let is_back =
-            self.back(was_begun, outcome.is_err(), board).await.map_err(|error| self.stuck(error))?;
+            self.back(was_begun, outcome.is_err(), progress).await.map_err(|error| self.stuck(error))?;
         let text = match is_back {
             true => format!("the containers of {} run again as before", self.project),
             false => "nothing was touched".to_owned(),
         };
-        board.line(&Line::new(Tone::Warn, text));
+        progress.line(&Line::new(Tone::Warn, text));
         outcome
     }
 
@@ -92,9 +95,9 @@ impl Move<'_> {
         &self,
         was_begun: bool,
         interrupted: &CancellationToken,
-        board: &mut Board,
+        progress: &mut Progress,
     ) -> Result<Vec<Report>, Halt> {
-        let prepared = interrupted.run_until_cancelled(self.prepare(was_begun, board)).await;
+        let prepared = interrupted.run_until_cancelled(self.prepare(was_begun, progress)).await;
         let all = prepared.ok_or(Halt::Interrupted)??;
         self.local.note(self.project, &all).await?;
         for step in steps(&all, self.job) {
@@ -104,7 +107,7 @@ impl Move<'_> {
             let running: Vec<&str> =
                 step.iter().filter(|old| old.now.runs).map(|old| old.name.as_str()).collect();
             if !running.is_empty() {
-                board.text(&format!("stopping {}", running.join(", ")));
+                progress.text(&format!("stopping {}", running.join(", ")));
             }
             // Also those that do not run: an engine that starts anew would start them.
             all_of(step.into_iter().map(|old| self.local.stop(old))).await?;
@@ -113,8 +116,8 @@ impl Move<'_> {
             return Err(Halt::Interrupted);
         }
         let jobs = [self.as_here().await?];
-        let submitted = submit(self.servers, &jobs, Present::Changes, self.message, board).await?;
-        let watched = watch(self.servers, &submitted, self.follow, board, self.voice);
+        let submitted = submit(self.servers, &jobs, Present::Changes, self.message, progress).await?;
+        let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Halt::Interrupted)??;
         match reports.iter().position(|report| !report.is_good()) {
             Some(bad) => Err(Halt::Unhealthy(Box::new(reports.swap_remove(bad)))),
@@ -123,7 +126,7 @@ impl Move<'_> {
     }
 
     /// Makes sure that the job can take over, without touching anything, and returns the containers.
-    async fn prepare(&self, was_begun: bool, board: &mut Board) -> Result<Vec<Old>, Failure> {
+    async fn prepare(&self, was_begun: bool, progress: &mut Progress) -> Result<Vec<Old>, Failure> {
         let all = self.local.containers(self.project).await?;
         if !was_begun {
             self.may_begin(&all).await?;
@@ -142,8 +145,8 @@ impl Move<'_> {
             let Program::Container(container) = &task.program else { continue };
             let image = &container.image;
             let live = |how_far: String| [Line::new(Tone::Plain, format!("pulling {image}: {how_far}"))];
-            let pulled = self.local.pull(container, |how_far| board.live(image, &live(how_far))).await;
-            board.live(image, &[]);
+            let pulled = self.local.pull(container, |how_far| progress.live(image, &live(how_far))).await;
+            progress.live(image, &[]);
             pulled?;
         }
         Ok(all)
@@ -196,12 +199,12 @@ impl Move<'_> {
     }
 
     /// Ends the job and makes the containers what they were. Returns whether anything had been done to them. `unclear`: see [`Self::end_job`].
-    async fn back(&self, was_begun: bool, unclear: bool, board: &mut Board) -> Result<bool, Error> {
+    async fn back(&self, was_begun: bool, unclear: bool, progress: &mut Progress) -> Result<bool, Error> {
         let before = self.local.noted(self.project).await?;
         if before.is_empty() {
             return Ok(false);
         }
-        board.text(&format!("going back to the containers of {}", self.project));
+        progress.text(&format!("going back to the containers of {}", self.project));
         self.end_job(unclear).await?;
         let mut all = self.local.containers(self.project).await?;
         all.retain(|old| before.contains_key(&old.id));
@@ -231,15 +234,15 @@ impl Move<'_> {
             };
             match ended.await {
                 Ok(status) if status.view.allocs.iter().all(|alloc| alloc.state.has_ended()) => return Ok(()),
-                Ok(_) if !may_wait(limits::TAKE_BACK) => {
+                Ok(_) if !may_wait(ROLLBACK_TIMEOUT) => {
                     return Err(Error::new(Kind::Refused, "its tasks do not end"));
                 }
                 Ok(status) => after = Some(status.view.revision),
-                Err(error) if error.kind == Kind::NotFound && !(unclear && may_wait(limits::ELECTION)) => {
+                Err(error) if error.kind == Kind::NotFound && !(unclear && may_wait(ELECTION_TIMEOUT)) => {
                     return Ok(());
                 }
-                Err(error) if !may_wait(limits::TAKE_BACK) => return Err(error),
-                Err(_) => tokio::time::sleep(limits::ROUND).await,
+                Err(error) if !may_wait(ROLLBACK_TIMEOUT) => return Err(error),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -255,14 +258,14 @@ impl Move<'_> {
         Error::new(error.kind, message).hint(hint).into()
     }
 
-    async fn tell_what_is_left(&self, board: &mut Board) -> Result<(), Failure> {
+    async fn tell_what_is_left(&self, progress: &mut Progress) -> Result<(), Failure> {
         let all = self.local.containers(self.project).await?;
         let names: Vec<&str> = all.iter().map(|old| old.name.as_str()).collect();
-        board.text(&format!(
+        progress.text(&format!(
             "the containers of before are kept, stopped; when nobody wants them back: docker rm {}",
             names.join(" ")
         ));
-        board.text(&format!(
+        progress.text(&format!(
             "later changes: the same command with `--node {}` in place of `--take-over`",
             self.node
         ));

@@ -10,13 +10,23 @@ use proto::time::{BootTime, boottime, now};
 use proto::view::{Health, JobStatus};
 
 use super::report::{Ending, Report};
-use super::{Follow, Submitted};
-use crate::connect::Servers;
+use super::submit::Submitted;
+use crate::api_client::read::{self, Document};
+use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers};
 use crate::exit::Failure;
 use crate::follow::{Follower, Goal, Verdict, is_starting, live_lines};
-use crate::limits;
-use crate::output::{Board, Voice};
-use crate::read::{self, Document};
+use crate::output::{Progress, REDRAW_INTERVAL, Stderr};
+
+/// Default time for which `run` follows a job.
+pub const FOLLOW_TIMEOUT: Duration = Duration::from_secs(300);
+/// A failure counts as final if no replacement has appeared after this time. A scheduling round is shorter.
+const CONFIRM_DELAY: Duration = Duration::from_millis(500);
+/// Time between polls for image pull progress, which does not wake blocking reads.
+const PULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two reads of a job, because any change in the cluster wakes a blocking read.
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of jobs followed at once. Each holds one blocking read.
+const MAX_CONCURRENT_JOBS: usize = 64;
 
 /// Follows jobs until each is healthy, complete, has failed, or the time is over. Servers that go away meanwhile are
 /// waited for.
@@ -27,10 +37,10 @@ pub async fn watch(
     servers: &Servers,
     submitted: &[Submitted],
     follow: Follow,
-    board: &mut Board,
-    voice: Voice,
+    progress: &mut Progress,
+    stderr: Stderr,
 ) -> Result<Vec<Report>, Failure> {
-    let board = RefCell::new(board);
+    let progress = RefCell::new(progress);
     let deadline = follow.timeout.map(|timeout| boottime().plus(timeout));
     let each = submitted.iter().map(|one| {
         let goal = Goal {
@@ -40,9 +50,9 @@ pub async fn watch(
             to_the_end: follow.to_the_end,
         };
         let (began, follower) = (boottime(), Follower::new(goal).knowing(one.written.placement.as_ref()));
-        Watch { servers, one, board: &board, voice, began, deadline, follower }.run()
+        Watch { servers, one, progress: &progress, stderr, began, deadline, follower }.run()
     });
-    let mut results = futures::stream::iter(each).buffer_unordered(limits::FOLLOWED_AT_ONCE);
+    let mut results = futures::stream::iter(each).buffer_unordered(MAX_CONCURRENT_JOBS);
     let mut reports = Vec::new();
     while let Some(report) = results.next().await {
         reports.push(report?);
@@ -55,8 +65,8 @@ pub async fn watch(
 struct Watch<'a, 'b> {
     servers: &'a Servers,
     one: &'a Submitted,
-    board: &'a RefCell<&'b mut Board>,
-    voice: Voice,
+    progress: &'a RefCell<&'b mut Progress>,
+    stderr: Stderr,
     began: BootTime,
     deadline: Option<BootTime>,
     follower: Follower,
@@ -84,32 +94,32 @@ impl Watch<'_, '_> {
                     match self.show(status) {
                         Verdict::Over(outcome) => break Ending::Decided(outcome),
                         Verdict::Doubtful(_) => {
-                            tokio::time::sleep(limits::CONFIRM).await;
+                            tokio::time::sleep(CONFIRM_DELAY).await;
                             // It may be the last word: a wait for a change could last for ever.
                             after = None;
                         }
                         // What runs after a crash is believed with time alone: nothing changes then that a wait would see.
                         Verdict::Going if self.runs_in_doubt() => {
-                            tokio::time::sleep(limits::CONFIRM).await;
+                            tokio::time::sleep(CONFIRM_DELAY).await;
                             after = None;
                         }
-                        Verdict::Going => tokio::time::sleep(limits::LEAST_PAUSE).await,
+                        Verdict::Going => tokio::time::sleep(MIN_READ_INTERVAL).await,
                     }
                 }
                 Next::Gone(error) => {
                     if !away {
-                        self.voice.notice(&format!("{}; trying again", error.message));
+                        self.stderr.notice(&format!("{}; trying again", error.message));
                     }
                     away = true;
-                    tokio::time::sleep(limits::ROUND * 2).await;
+                    tokio::time::sleep(RETRY_DELAY * 2).await;
                 }
                 Next::Again => after = None,
-                Next::NotYet => tokio::time::sleep(limits::ROUND).await,
+                Next::NotYet => tokio::time::sleep(RETRY_DELAY).await,
                 Next::TimeOver => break Ending::TimeOver,
             }
             self.redraw();
         };
-        self.board.borrow_mut().live(&self.one.key.to_string(), &[]);
+        self.progress.borrow_mut().live(&self.one.key.to_string(), &[]);
         Ok(self.report(ending))
     }
 
@@ -118,7 +128,7 @@ impl Watch<'_, '_> {
         let asked = read::job_status(self.servers, &self.one.key.namespace, &self.one.key.name, after);
         tokio::pin!(asked);
         let look = self.follower.last().filter(|status| after.is_some() && is_starting(status));
-        let look = look.map(|_| boottime().plus(limits::PULL_LOOK));
+        let look = look.map(|_| boottime().plus(PULL_POLL_INTERVAL));
         loop {
             if look.is_some_and(|at| at <= boottime()) {
                 return Ok(Next::Again);
@@ -127,7 +137,7 @@ impl Watch<'_, '_> {
             if left == Some(Duration::ZERO) {
                 return Ok(Next::TimeOver);
             }
-            let pause = limits::REDRAW.min(left.unwrap_or(limits::REDRAW));
+            let pause = REDRAW_INTERVAL.min(left.unwrap_or(REDRAW_INTERVAL));
             tokio::select! {
                 answer = &mut asked => return self.read(answer),
                 () = tokio::time::sleep(pause) => self.redraw(),
@@ -146,14 +156,14 @@ impl Watch<'_, '_> {
     }
 
     fn may_be_unheard_of(&self) -> bool {
-        self.follower.last().is_none() && boottime().since(self.began) < limits::ELECTION
+        self.follower.last().is_none() && boottime().since(self.began) < ELECTION_TIMEOUT
     }
 
     fn show(&mut self, status: JobStatus) -> Verdict {
         let seen = self.follower.see(status, now());
-        let mut board = self.board.borrow_mut();
+        let mut progress = self.progress.borrow_mut();
         for line in &seen.lines {
-            board.line(line);
+            progress.line(line);
         }
         seen.verdict
     }
@@ -167,7 +177,7 @@ impl Watch<'_, '_> {
 
     fn redraw(&self) {
         if let Some(status) = self.follower.last() {
-            self.board.borrow_mut().live(&self.one.key.to_string(), &live_lines(status, now()));
+            self.progress.borrow_mut().live(&self.one.key.to_string(), &live_lines(status, now()));
         }
     }
 
@@ -180,4 +190,13 @@ impl Watch<'_, '_> {
             last: self.follower.last().cloned(),
         }
     }
+}
+
+/// How long and how far jobs are followed.
+#[derive(Clone, Copy, Debug)]
+pub struct Follow {
+    /// No longer than this; none: without limit.
+    pub timeout: Option<Duration>,
+    /// Batch jobs until they have ended.
+    pub to_the_end: bool,
 }

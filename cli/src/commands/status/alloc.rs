@@ -6,12 +6,10 @@ use proto::model::Verdict;
 use proto::time::Timestamp;
 use proto::view::{AllocView, TaskView};
 
-use super::job::{last_end, phase_tone, ports, state, try_of};
-use super::show_tail;
+use super::job::{last_end, phase_tone, ports, show_tail, state, try_of};
 use crate::exit::Failure;
 use crate::follow::failed_end;
-use crate::limits;
-use crate::output::{Cell, Out, Table, Tone, ago, last_lines, relative, size, span};
+use crate::output::{Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, last_lines, relative, size, span};
 
 /// Shows an allocation.
 pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp) -> Result<(), Failure> {
@@ -27,7 +25,7 @@ pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp
     for task in &alloc.tasks {
         if let Some(end) = failed_end(task) {
             let heading = format!("last output of {} ({}, {}):", task.name, end.reason, ago(now, end.at));
-            show_tail(out, &heading, &last_lines(&end.tail, limits::TAIL_OF_FAILURE))?;
+            show_tail(out, &heading, &last_lines(&end.tail, FAILURE_TAIL_LINES))?;
         }
     }
     Ok(())

@@ -7,11 +7,15 @@ use proto::model::{AllocState, Checked, DEFAULT_NAMESPACE};
 use proto::time::Timestamp;
 use proto::view::{AllocView, Health, JobStatus, TaskView};
 
-use super::{list, show_tail};
+use super::list;
 use crate::exit::Failure;
 use crate::follow::tries;
-use crate::limits;
-use crate::output::{Cell, Out, Table, Tone, ago, last_lines, relative, span, until};
+use crate::output::{Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, last_lines, relative, span, until};
+
+/// Number of terminal allocations that `status JOB` shows without `--all`.
+const MAX_ENDED_ALLOCS: usize = 5;
+/// The same limit for each slot.
+const MAX_ENDED_PER_SLOT: usize = 1;
 
 /// Where ports stand in the table of allocations, if anything shown has some: before the last column, which holds sentences.
 const PORTS: usize = 7;
@@ -28,7 +32,7 @@ pub(super) fn show(out: &mut Out, job: &JobStatus, all: bool, now: Timestamp) ->
         Some((alloc, task)) => {
             let Some(end) = &task.last_end else { return Ok(()) };
             let heading = format!("last output of {} ({}, {}):", alloc.name, end.reason, ago(now, end.at));
-            show_tail(out, &heading, &last_lines(&end.tail, limits::TAIL_OF_FAILURE))
+            show_tail(out, &heading, &last_lines(&end.tail, FAILURE_TAIL_LINES))
         }
         None => Ok(()),
     }
@@ -137,9 +141,9 @@ fn newest_ended(mut ended: Vec<&AllocView>, all: bool) -> Vec<&AllocView> {
     ended.retain(|alloc| {
         let count = of_slot.entry((&alloc.group, alloc.index)).or_default();
         *count += 1;
-        *count <= limits::ENDED_OF_SLOT
+        *count <= MAX_ENDED_PER_SLOT
     });
-    ended.truncate(limits::ENDED_SHOWN);
+    ended.truncate(MAX_ENDED_ALLOCS);
     ended
 }
 
@@ -260,4 +264,17 @@ fn newest_failure(job: &JobStatus) -> Option<(&AllocView, &TaskView)> {
     let told = |task: &TaskView| task.last_end.as_ref().filter(|end| !end.tail.is_empty()).map(|end| end.at);
     let failed = tasks.filter(|(_, task)| told(task).is_some());
     failed.filter(|_| !well).max_by_key(|(_, task)| told(task))
+}
+
+/// Shows the last output of what failed.
+pub(super) fn show_tail(out: &mut Out, heading: &str, lines: &[String]) -> Result<(), Failure> {
+    if lines.is_empty() {
+        return Ok(());
+    }
+    out.line("")?;
+    out.toned(Tone::Strong, heading)?;
+    for line in lines {
+        out.line(&format!("  | {line}"))?;
+    }
+    Ok(())
 }

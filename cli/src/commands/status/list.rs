@@ -1,17 +1,21 @@
 //! All jobs, as the server orders them: the unhealthy first.
 
+use std::time::Duration;
+
 use proto::error::{Error, Kind};
 use proto::model::DEFAULT_NAMESPACE;
 use proto::time::Timestamp;
 use proto::view::{Health, JobList, JobSummary};
 use serde_json::Value;
 
+use crate::api_client::Servers;
+use crate::api_client::read::{self, Document};
 use crate::commands::members;
-use crate::connect::Servers;
 use crate::exit::Failure;
-use crate::limits;
 use crate::output::{Cell, Out, Table, Tone, relative, span};
-use crate::read::{self, Document};
+
+/// Time between checks for a quorum while the job list is pending. An election takes about as long.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a job is one of those that somebody has to look at.
 const fn is_failing(job: &JobSummary) -> bool {
@@ -59,7 +63,7 @@ pub(super) async fn warn(out: &mut Out, warnings: &[String], servers: &Servers) 
 /// Waits until too few servers answer for any of them to lead, and says so: then nothing is gained by asking on.
 pub(super) async fn no_quorum(servers: &Servers) -> Error {
     loop {
-        tokio::time::sleep(limits::QUORUM_LOOK).await;
+        tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         if let Some((Tone::Bad, text)) = danger(servers).await {
             return Error::new(Kind::Unavailable, text).hint("`minijob server members` shows who answers");
         }

@@ -9,11 +9,11 @@ use proto::error::Kind;
 use proto::time::now;
 
 use super::target::{self, Target};
-use crate::args::Global;
-use crate::connect::Servers;
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
-use crate::output::{Out, Tone};
-use crate::{read, runtime};
+use crate::global::Global;
+use crate::output::Out;
+use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -81,17 +81,4 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
     })?;
     Ok(Exit::DONE)
-}
-
-/// Shows the last output of what failed.
-fn show_tail(out: &mut Out, heading: &str, lines: &[String]) -> Result<(), Failure> {
-    if lines.is_empty() {
-        return Ok(());
-    }
-    out.line("")?;
-    out.toned(Tone::Strong, heading)?;
-    for line in lines {
-        out.line(&format!("  | {line}"))?;
-    }
-    Ok(())
 }

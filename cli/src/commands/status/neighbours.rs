@@ -4,10 +4,9 @@ use proto::model::{Neighbour, NeighbourState};
 use proto::time::Timestamp;
 use proto::view::NeighbourView;
 
-use crate::connect::Servers;
+use crate::api_client::{Servers, read};
 use crate::exit::Failure;
 use crate::output::{Cell, Out, Table, Tone, ago};
-use crate::read;
 
 /// Shows them below the jobs, where there are any; `failing`: only those that are down.
 pub(super) async fn show(

@@ -10,10 +10,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Source;
 use super::show::say;
+use super::source::Source;
 use crate::exit::Exit;
-use crate::output::Voice;
+use crate::output::Stderr;
 
 /// What listens, from its creation on, so that nothing is lost before anybody waits.
 pub(super) struct Signals {
@@ -63,9 +63,14 @@ pub(super) struct Listening {
 
 impl Listening {
     /// Begins.
-    pub(super) fn begin(signals: Signals, orders: mpsc::Sender<Order>, source: Source, voice: Voice) -> Self {
+    pub(super) fn begin(
+        signals: Signals,
+        orders: mpsc::Sender<Order>,
+        source: Source,
+        stderr: Stderr,
+    ) -> Self {
         let forced = Arc::new(AtomicU8::new(0));
-        let task = tokio::spawn(listen(signals, orders, source, voice, forced.clone()));
+        let task = tokio::spawn(listen(signals, orders, source, stderr, forced.clone()));
         Self { forced, _task: AbortOnDropHandle::new(task) }
     }
 
@@ -80,7 +85,7 @@ async fn listen(
     mut signals: Signals,
     orders: mpsc::Sender<Order>,
     source: Source,
-    voice: Voice,
+    stderr: Stderr,
     forced: Arc<AtomicU8>,
 ) {
     let mut is_stopping = false;
@@ -90,14 +95,14 @@ async fn listen(
         let is_end = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
         let order = if is_end && is_stopping {
             forced.store(u8::try_from(number).unwrap_or(1), Ordering::Relaxed);
-            say(voice, "killing what still runs");
+            say(stderr, "killing what still runs");
             Some(Order::Kill)
         } else if is_end {
             is_stopping = true;
-            say(voice, "stopping everything; the same again kills what still runs");
+            say(stderr, "stopping everything; the same again kills what still runs");
             Some(Order::Stop)
         } else if signal == SignalKind::hangup() && source.command.is_none() {
-            read(&source, voice).await
+            read(&source, stderr).await
         } else {
             Some(Order::Signal(number))
         };
@@ -110,22 +115,22 @@ async fn listen(
 }
 
 /// Reads the files again; none when they are wrong, which is told and changes nothing.
-async fn read(source: &Source, voice: Voice) -> Option<Order> {
+async fn read(source: &Source, stderr: Stderr) -> Option<Order> {
     let source = source.clone();
     let read = tokio::task::spawn_blocking(move || source.read()).await;
     match read {
         Ok(Ok(loaded)) => {
-            loaded.tell(voice, false);
-            say(voice, "the files were read again");
+            loaded.tell(stderr, false);
+            say(stderr, "the files were read again");
             Some(Order::Load(loaded.jobs))
         }
         Ok(Err(error)) => {
-            voice
+            stderr
                 .error(&Error { hint: "nothing was changed; mend it and send SIGHUP again".into(), ..error });
             None
         }
         Err(broken) => {
-            voice.error(&Error::new(Kind::Internal, format!("the files were not read: {broken}")));
+            stderr.error(&Error::new(Kind::Internal, format!("the files were not read: {broken}")));
             None
         }
     }

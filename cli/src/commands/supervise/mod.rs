@@ -4,6 +4,7 @@ mod data; // where it keeps its data
 mod document; // what happens to tasks, for scripts
 mod listen; // signals of the owner as orders
 mod show; // what tasks print and what happens to them
+mod source;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use client::drivers::Driver;
 use client::drivers::docker;
 use client::drivers::process::Processes;
-use client::standalone::{self, Config, Sinks, Supervisor};
+use client::standalone::{Config, Sinks, Supervisor};
 use executor::Connector;
 use import::Format;
 use proto::error::{Error, Kind};
@@ -20,14 +21,18 @@ use proto::model::{Job, Placement};
 use tokio::sync::mpsc;
 
 use super::run::command;
-use crate::args::Global;
+use crate::config::docker_socket::DockerSocket;
 use crate::daemon::{self, logging};
-use crate::engine::Socket;
 use crate::exit::{Exit, Failure};
-use crate::files::Loaded;
-use crate::output::Voice;
-use crate::{files, limits, runtime};
+use crate::files::{self, Loaded};
+use crate::global::Global;
+use crate::output::Stderr;
+use crate::runtime;
 use data::Data;
+use source::Source;
+
+/// Capacity of the queue of requests caused by signals. The kernel already merges simultaneous signals.
+const SIGNAL_QUEUE: usize = 8;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,7 +64,7 @@ pub struct Args {
     pub inherit_env: bool,
     /// Where the container engine listens.
     #[command(flatten)]
-    pub engine: Socket,
+    pub engine: DockerSocket,
     /// How much it logs [default: error]
     #[arg(
         long,
@@ -78,50 +83,15 @@ pub struct Args {
     pub command: command::Args,
 }
 
-/// Where the jobs come from.
-#[derive(Clone, Debug)]
-struct Source {
-    files: Vec<PathBuf>,
-    reading: files::Reading,
-    namespace: Option<String>,
-    /// What came from the command line never changes.
-    command: Option<Job>,
-}
-
-impl Source {
-    fn of(args: &Args, global: &Global) -> Result<Self, Error> {
-        let here = std::env::current_dir().ok();
-        let command = args.command.job(global, here.as_deref(), "supervise")?;
-        let namespace = global.namespace().map(str::to_owned);
-        Ok(Self { files: args.files.clone(), reading: args.reading.clone(), namespace, command })
-    }
-
-    /// Reads the jobs, checked as a whole.
-    fn read(&self) -> Result<Loaded, Error> {
-        let loaded = match &self.command {
-            Some(job) => Loaded::only(job.clone()),
-            None => files::load(&self.files, &self.reading, self.namespace.as_deref())
-                .map_err(|error| files::or_command(error, &self.files, "supervise"))
-                .map_err(|error| files::no_harm(error, "nothing was started"))?,
-        };
-        let clashes = standalone::clashes(&loaded.jobs);
-        if clashes.is_empty() {
-            return Ok(loaded);
-        }
-        let error = Error::new(Kind::Invalid, "these jobs cannot run together on one machine");
-        Err(error.details(clashes).hint("give one of them another port, or a free one: `{}`"))
-    }
-}
-
 /// Runs the command.
 ///
 /// # Errors
 /// Invalid files before anything is started; what keeps tasks from being run.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let source = Source::of(args, global)?;
+    let source = job_source(args, global)?;
     let loaded = source.read()?;
-    loaded.tell(Voice::new(global), false);
-    tell_rules(&loaded, Voice::new(global));
+    loaded.tell(Stderr::new(global), false);
+    tell_rules(&loaded, Stderr::new(global));
     let data = Data::open(args.data_dir.as_deref())?;
     let keeper = daemon::keeper::ensure(data.path(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
@@ -134,24 +104,24 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Says of which jobs it is left out where they may run and what they wait for: here is one machine, and no servers that place.
-fn tell_rules(loaded: &Loaded, voice: Voice) {
+fn tell_rules(loaded: &Loaded, stderr: Stderr) {
     let is_ruled = |job: &&Job| job.groups.values().any(|group| group.placement != Placement::default());
     for job in loaded.jobs.iter().filter(is_ruled) {
-        voice.notice(&format!(
+        stderr.notice(&format!(
             "{}: its rules of placement choose among nodes; it runs on this machine",
             job.key.name
         ));
     }
     let waits = |job: &&Job| job.groups.values().any(|group| !group.depends_on.is_empty());
     for job in loaded.jobs.iter().filter(waits) {
-        voice.notice(&format!(
+        stderr.notice(&format!(
             "{}: its `depends_on` is left out; without servers all of it starts at once",
             job.key.name
         ));
     }
     let is_fenced = |job: &&Job| job.groups.values().any(|group| group.has_fence());
     for job in loaded.jobs.iter().filter(is_fenced) {
-        voice.notice(&format!("{}: its fence is left out; there are no servers to lose", job.key.name));
+        stderr.notice(&format!("{}: its fence is left out; there are no servers to lose", job.key.name));
     }
 }
 
@@ -166,10 +136,10 @@ async fn life(
     let broken = |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
     client::standalone::init::reap_if_first().map_err(|cause| broken(&cause))?;
     let signals = listen::Signals::new()?;
-    let voice = Voice::new(global);
+    let stderr = Stderr::new(global);
     let (sinks, output, lines) = Sinks::new();
     let shown = show::Shown::begin(output, lines, args.raw, global).map_err(|cause| broken(&cause))?;
-    let environment = environment(args, &source, loaded, voice);
+    let environment = environment(args, &source, loaded, stderr);
     let config = Config { data_dir: data.path().to_owned(), keeps_output: data.is_kept(), environment };
     let has_containers =
         loaded.jobs.iter().any(|job| job.groups.values().any(|group| group.has_containers()));
@@ -183,8 +153,8 @@ async fn life(
             (Arc::new(driver), status)
         }
     };
-    let (orders, obeyed) = mpsc::channel(limits::SUPERVISE_ORDERS);
-    let listening = listen::Listening::begin(signals, orders, source, voice);
+    let (orders, obeyed) = mpsc::channel(SIGNAL_QUEUE);
+    let listening = listen::Listening::begin(signals, orders, source, stderr);
     let work = async {
         let supervisor = Supervisor::start(config, driver, sinks).await;
         let supervisor = supervisor.map_err(|error| Error::new(Kind::Refused, daemon::chain(&error)))?;
@@ -207,14 +177,14 @@ async fn life(
 }
 
 /// What tasks have beneath the environment of their own. monexec passes all of its own on, and its files rely on that.
-fn environment(args: &Args, source: &Source, loaded: &Loaded, voice: Voice) -> BTreeMap<String, String> {
+fn environment(args: &Args, source: &Source, loaded: &Loaded, stderr: Stderr) -> BTreeMap<String, String> {
     let is_usual = source.command.is_some() || loaded.is_all(Format::Monexec);
     if args.inherit_env || is_usual {
         return own_environment();
     }
     if loaded.is_any(Format::Monexec) {
         show::say(
-            voice,
+            stderr,
             "beside job files those of monexec do not pass the environment on: --inherit-env does",
         );
     }
@@ -226,4 +196,11 @@ fn own_environment() -> BTreeMap<String, String> {
     let all = std::env::vars_os();
     let texts = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     texts.filter(|(name, _)| !name.starts_with("MINIJOB_")).collect()
+}
+
+fn job_source(args: &Args, global: &Global) -> Result<Source, Error> {
+    let here = std::env::current_dir().ok();
+    let command = args.command.job(global, here.as_deref(), "supervise")?;
+    let namespace = global.namespace().map(str::to_owned);
+    Ok(Source { files: args.files.clone(), reading: args.reading.clone(), namespace, command })
 }

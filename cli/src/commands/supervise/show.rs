@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use client::standalone::{Line, Output, What};
 use executor::logs::Stream;
@@ -13,9 +14,15 @@ use proto::time::{Timestamp, now};
 use tokio::sync::mpsc;
 
 use super::document::document;
-use crate::args::Global;
-use crate::limits;
-use crate::output::{Paint, Tone, Voice};
+use crate::global::Global;
+use crate::output::{Paint, Stderr, Tone};
+
+/// Longer lines of output are split. Docker uses the same limit.
+const MAX_LINE_BYTES: usize = 16 << 10;
+/// Maximum time that a task's exit message waits for the task's last output to be written.
+const EXIT_MESSAGE_DELAY: Duration = Duration::from_millis(500);
+/// Maximum time to wait at exit for the reader of the remaining output.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The threads.
 pub(super) struct Shown {
@@ -33,18 +40,18 @@ impl Shown {
     ) -> io::Result<Self> {
         // Nobody sends: it closes when both threads have ended.
         let (alive, over) = sync_channel(0);
-        let (voice, json) = (Voice::new(global), global.json);
+        let (stderr, json) = (Stderr::new(global), global.json);
         let paint = Paint::of(global.color, &io::stdout());
         let shown = Arc::new(Ends::default());
         let told = shown.clone();
         spawn("output", alive.clone(), move || show_output(output, raw, paint, &shown))?;
-        spawn("lines", alive, move || show_lines(lines, json, voice, &told))?;
+        spawn("lines", alive, move || show_lines(lines, json, stderr, &told))?;
         Ok(Self { over })
     }
 
     /// Waits until all is shown; not for ever, because nobody may be there to read it.
     pub(super) fn end(self) {
-        let _ = self.over.recv_timeout(limits::SUPERVISE_LAST_WORDS);
+        let _ = self.over.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -74,7 +81,7 @@ impl Ends {
         let ends = self.by_label.lock().unwrap_or_else(PoisonError::into_inner);
         let is_missing =
             |ends: &mut BTreeMap<Arc<str>, Timestamp>| ends.get(label).is_none_or(|shown| *shown < end);
-        let _ = self.changed.wait_timeout_while(ends, limits::SUPERVISE_ORDER, is_missing);
+        let _ = self.changed.wait_timeout_while(ends, EXIT_MESSAGE_DELAY, is_missing);
     }
 }
 
@@ -101,11 +108,11 @@ fn write(mut to: impl Write, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Says something about all tasks: to scripts as a `note`.
-pub(super) fn say(voice: Voice, text: &str) {
-    if voice.is_json() {
+pub(super) fn say(stderr: Stderr, text: &str) {
+    if stderr.is_json() {
         write_document(&Line::note("", text));
     } else {
-        voice.notice(text);
+        stderr.notice(text);
     }
 }
 
@@ -116,7 +123,7 @@ fn write_document(line: &Line) {
     let _ = write(io::stderr(), &bytes);
 }
 
-fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, voice: Voice, ends: &Ends) {
+fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, ends: &Ends) {
     while let Some(line) = lines.blocking_recv() {
         let Line { label, what, text } = &line;
         if let What::Ended { end, .. } = what {
@@ -125,9 +132,9 @@ fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, voice: Voice, ends: &
         if json {
             write_document(&line);
         } else if label.is_empty() {
-            voice.notice(text);
+            stderr.notice(text);
         } else {
-            voice.notice(&format!("{label}: {text}"));
+            stderr.notice(&format!("{label}: {text}"));
         }
     }
 }
@@ -158,7 +165,7 @@ impl Prefixer {
         };
         for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
             open.extend_from_slice(part);
-            if part.ends_with(b"\n") || open.len() >= limits::SUPERVISE_LINE {
+            if part.ends_with(b"\n") || open.len() >= MAX_LINE_BYTES {
                 say(&open);
                 open.clear();
             }
@@ -216,20 +223,20 @@ mod tests {
         thread.join().expect("it ends");
         let began = std::time::Instant::now();
         ends.wait("web", Timestamp(7));
-        assert!(began.elapsed() < limits::SUPERVISE_ORDER, "that is shown already");
+        assert!(began.elapsed() < EXIT_MESSAGE_DELAY, "that is shown already");
         ends.wait("web", Timestamp(8));
-        assert!(began.elapsed() >= limits::SUPERVISE_ORDER, "nobody shows it");
+        assert!(began.elapsed() >= EXIT_MESSAGE_DELAY, "nobody shows it");
     }
 
     #[test]
     fn a_line_without_end_takes_no_more_memory_than_a_line_may() {
         let mut prefixer = Prefixer::new(Paint(false));
-        let long = "x".repeat(limits::SUPERVISE_LINE * 3);
+        let long = "x".repeat(MAX_LINE_BYTES * 3);
         let mut written = 0;
         for _ in 0..10 {
             written += taken(&mut prefixer, "web", &long).matches('x').count();
             let open: usize = prefixer.open.values().map(Vec::len).sum();
-            assert!(open < limits::SUPERVISE_LINE * 4, "{open}");
+            assert!(open < MAX_LINE_BYTES * 4, "{open}");
         }
         assert_eq!(written, long.len() * 10);
     }

@@ -1,7 +1,5 @@
 //! `minijob up`: server and agent as system services of this machine.
 
-/// What it changes on the machine.
-mod install;
 /// Which part the machine takes in a cluster.
 mod part;
 /// Waiting until it is of use.
@@ -14,13 +12,13 @@ use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 
 use self::wait::{Place, Reached};
-use crate::address::Address;
-use crate::args::{self, Global};
+use crate::address::{self, Address};
 use crate::config::{self, agent, contexts, server};
 use crate::exit::{Exit, Failure};
-use crate::output::{Out, Voice};
-use crate::service::{self, File, Setup, Systemd};
-use crate::{address, runtime};
+use crate::global::Global;
+use crate::install::{self, File, Setup, Systemd};
+use crate::output::{Out, Stderr};
+use crate::runtime;
 
 /// What the context of the cluster is called that `up` adds.
 const CONTEXT: &str = "cluster";
@@ -64,12 +62,12 @@ pub struct Args {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let setup = setup(args)?;
     let program = program()?;
-    let files = service::planned(&program, &setup);
+    let files = install::planned(&program, &setup);
     let mut out = Out::new(global);
     if args.dry_run {
         return dry_run(&files, &mut out);
     }
-    if !service::is_booted() {
+    if !install::is_booted() {
         return Err(by_hand(&program, args, &setup).into());
     }
     if !nix::unistd::geteuid().is_root() {
@@ -81,7 +79,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             "the services run {}: keep it there, or move it to /usr/local/bin and run `up` again",
             program.display()
         );
-        Voice::new(global).notice(&text);
+        Stderr::new(global).notice(&text);
     }
     fits(&setup, &configs(global)?)?;
     let (mut changed, systemd) = (Vec::new(), Systemd { program: "systemctl" });
@@ -89,12 +87,12 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let to = PathBuf::from(Setup::key_file());
         if install::put_key(Path::new("/"), key, &to)? {
             changed.push(to);
-            if systemd.is_up(service::SERVER) {
-                systemd.order(&["reload", service::SERVER])?;
+            if systemd.is_up(install::SERVER) {
+                systemd.order(&["reload", install::SERVER])?;
             }
         }
     }
-    changed.extend(install::install(Path::new("/"), &files, systemd)?);
+    changed.extend(install::apply(Path::new("/"), &files, systemd)?);
     let (server, agent) = configs(global)?;
     let place = match &setup {
         Setup::Cluster { own: None, .. } => {
@@ -206,8 +204,8 @@ fn dry_run(files: &[File], out: &mut Out) -> Result<Exit, Failure> {
     for (number, file) in files.iter().enumerate() {
         let gap = if number == 0 { "" } else { "\n" };
         let note = match file.kind {
-            service::Kind::Config => " (where it is missing)",
-            service::Kind::Unit => "",
+            install::Kind::Config => " (where it is missing)",
+            install::Kind::Unit => "",
         };
         out.line(&format!("{gap}## {}{note}\n{}", file.path.display(), file.text.trim_end()))?;
     }
@@ -245,17 +243,13 @@ fn by_hand(program: &Path, args: &Args, setup: &Setup) -> Error {
 /// # Errors
 /// What is wrong in their files.
 pub fn configs(global: &Global) -> Result<(server::Config, agent::Config), Error> {
-    let parsed = |daemon: &str| {
+    fn flags<F: clap::Args>(daemon: &str) -> Result<(F, Global, config::Given), Error> {
         let path = format!("{}/{daemon}.yml", config::SYSTEM_DIR);
-        let named = Path::new(&path).exists().then(|| ["--config".to_owned(), path]);
-        let line = ["minijob".to_owned(), daemon.to_owned()].into_iter().chain(named.into_iter().flatten());
-        let line: Vec<std::ffi::OsString> = line.map(Into::into).collect();
-        args::read(&line).map_err(|cause| Error::new(Kind::Internal, cause.to_string()))
-    };
-    match (parsed("server")?.command, parsed("agent")?.command) {
-        (args::Command::Server(server), args::Command::Agent(agent)) => {
-            Ok((server::load(&server.flags)?, agent::load(&agent.flags, global)?))
-        }
-        _ => Err(Error::new(Kind::Internal, "the commands of the daemons are others")),
+        let args = ["--config", &path];
+        config::parse_flags(if Path::new(&path).exists() { &args } else { &[] })
     }
+    let (server_flags, _, given) = flags("server")?;
+    let server = server::load(&server::Flags { given, ..server_flags })?;
+    let (agent_flags, _, given) = flags("agent")?;
+    Ok((server, agent::load(&agent::Flags { given, ..agent_flags }, global)?))
 }

@@ -7,7 +7,7 @@ use nix::ifaddrs::getifaddrs;
 use proto::error::{Error, Kind};
 
 use crate::address::Address;
-use crate::service::{Own, Setup};
+use crate::install::{Own, Setup};
 
 /// What `up --join` was told.
 #[derive(Debug)]

@@ -11,9 +11,13 @@ use proto::view::ServerList;
 use proto::wire::v1;
 
 use crate::address::Address;
+use crate::api_client::{Client, Servers, read, token};
 use crate::config::{self, agent};
-use crate::connect::{Client, Servers};
-use crate::{limits, read, token};
+
+/// Time for the server and the agent to answer. A first start on a slow disk fits.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the servers to find each other before `up` reports which ones are missing.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a member's data directory calls the CA of its cluster.
 pub const CA_FILE: &str = "ca.pem";
@@ -82,7 +86,7 @@ impl Place {
     /// Waits until the node is up, or, with a server that makes a cluster with others, until it is plain that these are not there yet.
     ///
     /// # Errors
-    /// [`Kind::Unavailable`] when the services do not come up in [`limits::SERVICES_UP`].
+    /// [`Kind::Unavailable`] when the services do not come up in [`START_TIMEOUT`].
     pub async fn wait(&self) -> Result<Reached, Error> {
         let begun = boottime();
         loop {
@@ -93,10 +97,10 @@ impl Place {
                 Err(error) => error.message,
             };
             let waited = boottime().since(begun);
-            if self.forms && waited >= limits::SERVERS_MEET && self.waits_for_others().await {
+            if self.forms && waited >= BOOTSTRAP_TIMEOUT && self.waits_for_others().await {
                 return Ok(Reached::Alone);
             }
-            if waited >= limits::SERVICES_UP {
+            if waited >= START_TIMEOUT {
                 let message = format!("the services do not come up: {last}");
                 let hint = "`journalctl -u minijob-server -u minijob-agent` shows what they say";
                 return Err(Error::new(Kind::Unavailable, message).hint(hint));

@@ -15,8 +15,7 @@ use crate::config::origin::Setting;
 use crate::config::registries::{self, Registries};
 use crate::config::table::{Key, Table, acted, later};
 use crate::config::values::{self, Amounts};
-use crate::config::watch;
-use crate::daemon::logging;
+use crate::config::{logging, watch};
 
 /// The shortest time in which a node's work may move.
 const DRAIN_LEAST: Duration = Duration::from_secs(1);

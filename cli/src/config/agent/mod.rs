@@ -12,23 +12,22 @@ use client::drivers::docker;
 use proto::error::Error;
 
 use super::adopt::Adopt;
+use super::logging;
 use super::networks::{self, Networks};
 use super::origin::{Given, Setting};
 use super::registries::{self, Consul, Registries};
 use super::values::{self, Amounts};
 use super::watch;
-use crate::address::Address;
-use crate::args::Global;
-use crate::daemon::agent::Rules;
-use crate::daemon::{self, logging};
-use crate::{address, args};
+use crate::address::{self, Address};
+use crate::global::Global;
+use crate::host;
 
 /// What `agent` is asked.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(skip)]
 pub struct Flags {
     /// The node's name [default: the name of this machine]
-    #[arg(long, env = "MINIJOB_NAME", value_parser = args::machine, hide_env_values = true)]
+    #[arg(long, env = "MINIJOB_NAME", value_parser = values::machine_name, hide_env_values = true)]
     pub name: Option<String>,
     /// Where it keeps its data [default: /var/lib/minijob/agent; not as root ~/.local/share/minijob/agent]
     #[arg(long, env = "MINIJOB_DATA_DIR", value_name = "DIR", hide_env_values = true)]
@@ -55,7 +54,7 @@ pub struct Flags {
     #[arg(long, env = "MINIJOB_META", value_name = "KEY=VALUE", value_delimiter = ',', value_parser = values::fact, hide_env_values = true)]
     pub meta: Vec<(String, String)>,
     /// What this machine fails together with, such as its rack: work is spread over these [default: nothing but itself]
-    #[arg(long, env = "MINIJOB_FAILURE_DOMAIN", value_name = "NAME", value_parser = args::machine, hide_env_values = true)]
+    #[arg(long, env = "MINIJOB_FAILURE_DOMAIN", value_name = "NAME", value_parser = values::machine_name, hide_env_values = true)]
     pub failure_domain: Option<String>,
     /// What this machine has [default: what the kernel says]
     #[arg(long, env = "MINIJOB_CAPACITY", value_name = "cpu=N,memory=SIZE", value_parser = values::amounts_flag, hide_env_values = true)]
@@ -134,7 +133,7 @@ pub struct Config {
     pub allow_paths: Setting<Vec<PathBuf>>,
     /// Whether tasks may run as root.
     pub allow_root: Setting<bool>,
-    /// Whom tasks run as that name nobody; none: whoever runs the agent.
+    /// The user for tasks that do not set `user`. `None` means the agent's own user.
     pub default_user: Setting<Option<String>>,
     /// How long its node's work may take to move to others before it ends; none: its tasks run on.
     pub drain_on_shutdown: Setting<Option<Duration>>,
@@ -164,11 +163,11 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
     let given = &flags.given;
     let servers = flags.servers.as_deref().map(Address::list).transpose()?;
     let user = || nix::unistd::geteuid().is_root().then(|| "nobody".to_owned());
-    let data_dir = || daemon::default_data_dir("agent");
+    let data_dir = || host::default_data_dir("agent");
     let json = Some(flags.logging.log_json);
     let token = global.token.as_deref().is_some_and(|token| !token.trim().is_empty());
     Ok(Config {
-        name: given.choose("name", flags.name.clone(), file.name, daemon::host_name()),
+        name: given.choose("name", flags.name.clone(), file.name, host::host_name()),
         data_dir: given.choose("data_dir", flags.data_dir.clone(), file.data_dir, data_dir()),
         servers: given.choose("servers", servers, file.servers, vec![Address::default()]),
         token_file: given.choose("token_file", flags.token_file.clone().map(Some), file.token_file, None),
@@ -295,6 +294,29 @@ impl Config {
             ..self.clone()
         };
     }
+}
+
+/// The settings that an agent reloads on SIGHUP.
+#[derive(Clone, Debug, Default)]
+pub struct Rules {
+    /// Facts about the machine that people gave.
+    pub meta: BTreeMap<String, String>,
+    /// What the machine fails together with; none: with nothing but itself.
+    pub failure_domain: Option<String>,
+    /// What the machine has, where the kernel is not asked.
+    pub capacity: Amounts,
+    /// What of it is kept for the machine itself.
+    pub reserve: Amounts,
+    /// Host volumes by name.
+    pub volumes: BTreeMap<String, PathBuf>,
+    /// Below which jobs may use any directory.
+    pub allow_paths: Vec<PathBuf>,
+    /// Whether tasks may run as root.
+    pub allow_root: bool,
+    /// The user for tasks that do not set `user`. `None` means the agent's own user.
+    pub default_user: Option<String>,
+    /// How long its node's work may take to move to others before it ends; none: its tasks run on.
+    pub drain_on_shutdown: Option<Duration>,
 }
 
 #[cfg(test)]

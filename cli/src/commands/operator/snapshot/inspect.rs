@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use proto::time::now;
 
-use super::{View, read};
-use crate::args::Global;
+use super::file::{View, read};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Out, Tone, ago, size};
 
 /// What `operator snapshot inspect` is asked.

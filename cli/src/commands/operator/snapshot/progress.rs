@@ -4,9 +4,8 @@ use std::io::{IsTerminal as _, Write as _};
 
 use proto::time::{BootTime, boottime};
 
-use crate::args::Global;
-use crate::limits;
-use crate::output::size;
+use crate::global::Global;
+use crate::output::{REDRAW_INTERVAL, size};
 
 /// A line on the terminal that is written over and over; nothing elsewhere.
 pub(super) struct Progress {
@@ -28,7 +27,7 @@ impl Progress {
     pub fn add(&mut self, bytes: usize) {
         self.done += bytes as u64;
         let now = boottime();
-        if self.shown && now.since(self.last) >= limits::REDRAW {
+        if self.shown && now.since(self.last) >= REDRAW_INTERVAL {
             self.last = now;
             let all = self.all.map(|all| format!(" of {}", size(all))).unwrap_or_default();
             // The line is erased behind the text; a terminal that has gone is no reason to stop.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{Error, Kind};
@@ -11,15 +12,21 @@ use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::file::{View, read};
 use super::progress::Progress;
-use super::{View, read};
-use crate::args::Global;
+use crate::api_client::{Client, Servers};
 use crate::commands::written;
-use crate::connect::{Client, Servers};
 use crate::exit::{Exit, Failure};
-use crate::limits::{RESTORE, SNAPSHOT_PART_BYTES, SNAPSHOT_QUEUE};
+use crate::global::Global;
 use crate::output::{Out, ago};
 use crate::runtime;
+
+/// Bytes of the snapshot per message.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Capacity of the send queue. A full queue pauses reading the file.
+const QUEUE_MESSAGES: usize = 2;
+/// Long enough to replicate a gigabyte to every server.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,7 +64,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let id = written::request_id();
     let reply = runtime::small(async {
         let call = |client: Client| send(client, args, &view, id.clone(), global);
-        Ok(Servers::new(global)?.ask_waiting(RESTORE, call).await?)
+        Ok(Servers::new(global)?.ask_waiting(RESTORE_TIMEOUT, call).await?)
     })?;
     let answer = written::understood(&reply)?;
     let said = format!("restored {}: {}", view.file, view.content());
@@ -103,13 +110,13 @@ async fn send(
         tonic::Status::from(Error::new(Kind::Refused, message))
     };
     let mut file = File::open(&args.file).map_err(unread)?;
-    let (parts, queue) = mpsc::channel(SNAPSHOT_QUEUE);
+    let (parts, queue) = mpsc::channel(QUEUE_MESSAGES);
     let force = args.force;
     let mut progress = Progress::new(global, "sent", Some(view.bytes));
     let feed = async move {
         let mut first = Some(request_id);
         loop {
-            let mut data = vec![0; SNAPSHOT_PART_BYTES];
+            let mut data = vec![0; CHUNK_BYTES];
             let length = file.read(&mut data).map_err(unread)?;
             data.truncate(length);
             if length == 0 {

@@ -8,11 +8,11 @@ use proto::error::{Error, Kind};
 use proto::wire::v1;
 use server::archives::NewFile;
 
+use super::file::{View, refusal};
 use super::progress::Progress;
-use super::{View, refusal};
-use crate::args::Global;
-use crate::connect::{self, Client, Servers};
+use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
+use crate::global::Global;
 use crate::output::{Out, size};
 use crate::runtime;
 
@@ -64,7 +64,7 @@ async fn fetch(file: &mut NewFile, path: &Path, global: &Global) -> Result<(), F
     let mut parts = Servers::new(global)?.ask(call).await?;
     let mut progress = Progress::new(global, "saved", None);
     while let Some(part) = parts.next().await {
-        let data = part.map_err(|status| connect::refusal(&status))?.data;
+        let data = part.map_err(|status| api_client::refusal(&status))?.data;
         file.write_all(&data).map_err(|cause| unwritten(path, &cause))?;
         progress.add(data.len());
     }

@@ -1,22 +1,22 @@
-//! Where the container engine of this machine listens, for commands of people: as docker's own commands know it.
+//! The `--docker-socket` flag of commands that use the local Docker daemon.
 
 use std::path::PathBuf;
 
 use client::drivers::docker::DEFAULT_SOCKET;
 
-use crate::config::engine_socket;
+use super::values::engine_socket;
 
 /// Where it listens.
 #[derive(Debug, Default, clap::Args)]
 // Commands have groups of their own.
 #[group(skip)]
-pub struct Socket {
+pub struct DockerSocket {
     /// Where the container engine listens [default: DOCKER_HOST where that is a socket, or /var/run/docker.sock]
     #[arg(long, env = "MINIJOB_DOCKER_SOCKET", value_name = "FILE", value_parser = engine_socket, hide_env_values = true)]
     docker_socket: Option<PathBuf>,
 }
 
-impl Socket {
+impl DockerSocket {
     /// Returns what was given, else what `DOCKER_HOST` says; an engine elsewhere than on this machine is none of this machine.
     #[must_use]
     pub fn path(&self) -> PathBuf {
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn what_was_given_comes_before_what_docker_s_commands_use() {
-        let given = Socket { docker_socket: Some("/run/a.sock".into()) };
+        let given = DockerSocket { docker_socket: Some("/run/a.sock".into()) };
         assert_eq!(given.path(), PathBuf::from("/run/a.sock"));
         assert_eq!(
             of_docker(Some("unix:///run/user/1000/docker.sock")),

@@ -1,4 +1,4 @@
-//! Standard error: what went wrong, and what is worth knowing beside the output.
+//! Writes errors and notices to standard error.
 
 use std::io::{IsTerminal as _, Write};
 
@@ -6,18 +6,18 @@ use proto::error::Error;
 
 use super::paragraph::glued;
 use super::{Paint, Tone, behind, out};
-use crate::args::Global;
+use crate::global::Global;
 
-/// How to speak on standard error. A closed one is no reason to stop, so nothing here fails.
+/// Formats messages for standard error. Write errors are ignored.
 #[derive(Clone, Copy, Debug)]
-pub struct Voice {
+pub struct Stderr {
     json: bool,
     paint: Paint,
     /// Columns of a line; none: it has no end.
     width: Option<u16>,
 }
 
-impl Voice {
+impl Stderr {
     /// Speaks as the flags say.
     #[must_use]
     pub fn new(global: &Global) -> Self {
@@ -88,30 +88,30 @@ mod tests {
 
     #[test]
     fn an_error_says_what_then_the_faults_then_the_next_step() {
-        let voice = Voice { json: false, paint: Paint(false), width: None };
+        let stderr = Stderr { json: false, paint: Paint(false), width: None };
         let error =
             Error::new(Kind::Invalid, "2 faults").details(vec!["a:1: one\n  x: 1".into(), "two".into()]);
         assert_eq!(
-            voice.render(&error.hint("mend them")),
+            stderr.render(&error.hint("mend them")),
             "error: 2 faults\n  a:1: one\n    x: 1\n  two\nhint: mend them"
         );
     }
 
     #[test]
     fn an_error_on_a_terminal_is_wrapped_and_what_is_shown_of_a_file_is_not() {
-        let voice = |width| Voice { json: false, paint: Paint(false), width: Some(width) };
+        let stderr = |width| Stderr { json: false, paint: Paint(false), width: Some(width) };
         let excerpt = format!("web.yml:1:1: {}", "long ".repeat(20));
         let error =
             Error::new(Kind::Conflict, "there is a job `sleep` already, and it has another description")
                 .details(vec![excerpt.clone()])
                 .hint("give this one a name of its own (`--name`), or say `--name sleep` to change that one");
-        let shown = voice(60).render(&error);
+        let shown = stderr(60).render(&error);
         let expected = format!(
             "error: there is a job `sleep` already, and it has another\n       description\n  {excerpt}\n\
              hint: give this one a name of its own (`--name`), or say\n      `--name sleep` to change that one"
         );
         assert_eq!(shown, expected);
         let path = Error::new(Kind::Invalid, format!("cannot read {}", "/a/path".repeat(12)));
-        assert!(!voice(60).render(&path).contains('\n'), "a path is copied as a whole");
+        assert!(!stderr(60).render(&path).contains('\n'), "a path is copied as a whole");
     }
 }

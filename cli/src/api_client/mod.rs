@@ -1,4 +1,10 @@
-//! The way to the servers: each address in turn, again while nobody leads, and the same request every time.
+//! The gRPC client of the commands. It tries each server in turn, and retries the same request while the cluster has no leader.
+
+pub mod dev_server;
+pub mod read;
+pub mod token;
+
+mod ca;
 
 use std::error::Error as _;
 use std::path::Path;
@@ -20,11 +26,26 @@ use tonic::{Request, Response, Status};
 use tower::service_fn;
 
 use crate::address::Address;
-use crate::args::Global;
 use crate::config::contexts;
-use crate::limits;
-use crate::token::{self, Token};
-use crate::trust;
+use crate::global::Global;
+use token::Token;
+
+/// A server that is up accepts a connection within one round trip.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a response, in addition to the wait time of a blocking read.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request is retried while the cluster has no leader. Three elections fit in this time.
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
+/// Delay after the first failed pass over all servers. It doubles up to [`RETRY_DELAY`].
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Delay between passes over all servers after several have failed.
+pub const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Passes with a broken connection before the client gives up. A restarting server breaks it once, another program every time.
+const MAX_BROKEN_ROUNDS: u32 = 3;
+/// Idle time before a connection with a pending request is pinged, to detect a dead machine.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the answer to a ping before the client tries the next server.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection that says who asks.
 pub type Client = ControlClient<InterceptedService<Channel, Bearer>>;
@@ -83,7 +104,7 @@ impl Servers {
             let ca = global.ca_file.as_deref().or(context.ca.as_deref());
             return Self::assembled(addresses, token, ca, Some(context.name.clone()), global.stale);
         }
-        let dev = crate::devnote::read();
+        let dev = dev_server::read();
         let addresses = match (given, &dev) {
             (Some(text), _) => Address::list(text)?,
             (None, Some(note)) => Address::list(&note.addr)?,
@@ -135,8 +156,8 @@ impl Servers {
         stale: bool,
     ) -> Result<Self, Error> {
         let trust = match ca {
-            Some(file) => Some(trust::given(file)?),
-            None => trust::beside(token.as_ref()),
+            Some(file) => Some(ca::given(file)?),
+            None => ca::beside(token.as_ref()),
         };
         let addresses: Vec<Address> = match &trust {
             Some(_) => addresses.into_iter().map(Address::secured).collect(),
@@ -155,7 +176,7 @@ impl Servers {
     ///
     /// # Errors
     /// The refusal of the first server that decides; [`Kind::Unavailable`] when none can be reached at all, or nobody
-    /// has led for [`limits::ELECTION`].
+    /// has led for [`ELECTION_TIMEOUT`].
     pub async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -174,7 +195,7 @@ impl Servers {
         let began = boottime();
         let mut met = false;
         let mut broken = 0;
-        let mut pause = limits::ROUND_LEAST;
+        let mut pause = MIN_RETRY_DELAY;
         loop {
             let mut round = Round::default();
             for number in self.order() {
@@ -187,11 +208,11 @@ impl Servers {
             // Once somebody was there, the rest may be a restart or an election, and what was sent may have been done.
             met |= round.met;
             broken += u32::from(round.broken);
-            if !met || broken >= limits::BROKEN_ROUNDS || boottime().since(began) >= limits::ELECTION {
+            if !met || broken >= MAX_BROKEN_ROUNDS || boottime().since(began) >= ELECTION_TIMEOUT {
                 return Err(round.into_error(self.context.as_deref()));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(limits::ROUND);
+            pause = (pause * 2).min(RETRY_DELAY);
         }
     }
 
@@ -237,7 +258,7 @@ impl Servers {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let client = self.client(number).await.map_err(|error| Miss::Unreached(cause_of(&error)))?;
-        let limit = limits::ANSWER + wait;
+        let limit = REQUEST_TIMEOUT + wait;
         let result = match tokio::time::timeout(limit, call(client)).await {
             Ok(Ok(answer)) => return Ok(answer.into_inner()),
             Ok(Err(status)) => classify(&status),
@@ -255,10 +276,10 @@ impl Servers {
         }
         let address = &self.addresses[number];
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host_and_port()))?
-            .connect_timeout(limits::CONNECT)
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
-            .http2_keep_alive_interval(limits::PROBE)
-            .keep_alive_timeout(limits::PROBED_WITHIN);
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         let channel = match (&self.by_key, self.trust.as_ref().filter(|_| address.is_secure())) {
             (Some(keys), _) => keyed(endpoint, keys, address).await?,
             (None, Some(trust)) => secured(endpoint, trust, address).await?,

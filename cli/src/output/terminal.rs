@@ -1,4 +1,4 @@
-//! The terminal that a command was typed at: its size, and its raw mode while another program is at its other end.
+//! Terminal size and raw mode.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,4 +1,4 @@
-//! What starts the services: `systemctl`.
+//! Runs `systemctl`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

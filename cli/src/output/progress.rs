@@ -1,16 +1,21 @@
-//! Where `run` and `dev` show how things go: lines that stay, and on a terminal lines below them that are redrawn.
+//! Progress output of `run` and `dev`: permanent lines and, on a terminal, live lines below them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::{Line, Out, Tone};
-use crate::args::Global;
 use crate::exit::Failure;
-use crate::limits;
+use crate::global::Global;
+
+/// Time between two redraws of live progress lines.
+pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of live lines. They fit on any screen.
+const MAX_LIVE_LINES: usize = 16;
 
 /// Shows progress. A reader that has gone makes it silent, and never ends the following: the exit code must stay true.
-pub struct Board {
+pub struct Progress {
     out: Out,
     live: Option<Live>,
     silent: bool,
@@ -22,7 +27,7 @@ struct Live {
     bars: BTreeMap<String, Vec<ProgressBar>>,
 }
 
-impl Board {
+impl Progress {
     /// Opens it: live on a terminal, plain lines elsewhere, nothing but documents with `--json`.
     #[must_use]
     pub fn new(global: &Global) -> Self {
@@ -55,7 +60,7 @@ impl Board {
         let Some(live) = &mut self.live else { return };
         let others: usize =
             live.bars.iter().filter(|(name, _)| *name != job).map(|(_, bars)| bars.len()).sum();
-        let room = limits::LIVE_LINES.saturating_sub(others);
+        let room = MAX_LIVE_LINES.saturating_sub(others);
         let bars = live.bars.entry(job.to_owned()).or_default();
         while bars.len() > lines.len().min(room) {
             if let Some(bar) = bars.pop() {

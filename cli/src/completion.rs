@@ -1,4 +1,4 @@
-//! What a shell asks while somebody types: the words of the grammar, and the names of jobs, allocations and nodes that servers know.
+//! Dynamic shell completion of commands, flags, and the names of jobs, allocations and nodes.
 
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
@@ -10,23 +10,24 @@ use proto::model::DEFAULT_NAMESPACE;
 use proto::view::JobSummary;
 use tokio::time::timeout;
 
-use crate::args::{Args, Global, cluster_meant};
+use crate::api_client::{Servers, read};
+use crate::args::cluster_meant;
+use crate::commands::Cli;
+use crate::commands::completion::COMPLETE_ENV;
 use crate::config::contexts;
-use crate::connect::Servers;
 use crate::exit::Failure;
-use crate::{read, runtime};
+use crate::global::Global;
+use crate::runtime;
 
-/// The variable by which a shell asks; it names the shell.
-pub const ASKED_BY: &str = "MINIJOB_COMPLETE";
 /// Nobody who types waits longer for names.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Of so many jobs at most are the allocations asked for.
 const JOBS_LOOKED_INTO: usize = 8;
 
-/// Answers the shell that asks, and ends the program then.
-pub fn answer() {
-    if std::env::var_os(ASKED_BY).is_some() {
-        CompleteEnv::with_factory(|| with_names(Args::command())).var(ASKED_BY).complete();
+/// Prints completions and exits, if a shell has requested them.
+pub fn complete_if_requested() {
+    if std::env::var_os(COMPLETE_ENV).is_some() {
+        CompleteEnv::with_factory(|| with_names(Cli::command())).var(COMPLETE_ENV).complete();
     }
 }
 
@@ -60,7 +61,7 @@ impl Named {
         let line: Vec<OsString> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
         let meant = cluster_meant(&line).and_then(|global| contexts::settle(&global).ok());
         let (Some(global), Some(typed)) = (meant, typed.to_str()) else { return Vec::new() };
-        let asked = async { Ok(timeout(PATIENCE, self.known(&global, typed)).await) };
+        let asked = async { Ok(timeout(LOOKUP_TIMEOUT, self.known(&global, typed)).await) };
         let Ok(Ok(Ok(mut names))) = runtime::small(asked) else { return Vec::new() };
         names.retain(|name| name.starts_with(typed));
         names.sort_unstable();
@@ -108,10 +109,10 @@ mod tests {
     #[test]
     fn every_command_is_offered() {
         let line = ["minijob", ""].map(OsString::from).to_vec();
-        let offered = clap_complete::engine::complete(&mut with_names(Args::command()), line, 1, None);
+        let offered = clap_complete::engine::complete(&mut with_names(Cli::command()), line, 1, None);
         let offered: Vec<_> =
             offered.expect("it is a line").iter().map(|one| one.get_value().to_owned()).collect();
-        for command in Args::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             assert!(offered.iter().any(|one| one == command.get_name()), "{}", command.get_name());
         }
     }
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     fn what_takes_a_name_says_so() {
         let named = |words: &[&str]| {
-            let mut command = Args::command();
+            let mut command = Cli::command();
             command.build();
             let command = words[..words.len() - 1].iter().fold(&command, |command, word| {
                 command.find_subcommand(word).unwrap_or_else(|| panic!("no command {word}"))

@@ -1,6 +1,6 @@
-//! Output of several sources in one stream. Pure: chunks in, bytes out.
+//! Merges the output of several tasks into one stream. Does no I/O.
 
-use crate::output::{Paint, Tone};
+use super::{Paint, Tone};
 
 /// Where a chunk of output comes from. A replacement in the same slot is the same source.
 #[derive(Clone, Debug, PartialEq, Eq)]

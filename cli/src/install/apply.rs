@@ -1,11 +1,13 @@
-//! What `up` changes on a machine: files, the key, and which services run.
+//! Applies an installation: writes the files and the cluster key, and starts the services.
 
 use std::path::{Path, PathBuf};
 
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 
-use crate::service::{self, AGENT, File, SERVER, Systemd};
+use super::files::{File, below, put};
+use super::systemd::Systemd;
+use super::units::{AGENT, SERVER};
 
 /// Copies a cluster's key file to where the services look for it; one that holds the key which is there takes its place, because the key is being
 /// changed. Returns whether that changed anything.
@@ -16,7 +18,7 @@ use crate::service::{self, AGENT, File, SERVER, Systemd};
 pub fn put_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
     let refused = |error: proto::key::KeyError| Error::new(Kind::Refused, error.to_string());
     let keys = ClusterKey::read_all(from).map_err(refused)?;
-    let place = service::below(root, to);
+    let place = below(root, to);
     if place.exists() {
         let there = ClusterKey::read_all(&place).map_err(refused)?;
         if there == keys {
@@ -42,12 +44,12 @@ pub fn put_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
 ///
 /// # Errors
 /// [`Kind::Refused`] with what the disk or systemd says; a second call goes on where this one ended.
-pub fn install(root: &Path, files: &[File], systemd: Systemd<'_>) -> Result<Vec<PathBuf>, Error> {
+pub fn apply(root: &Path, files: &[File], systemd: Systemd<'_>) -> Result<Vec<PathBuf>, Error> {
     let mut written = Vec::new();
     for file in files {
         let refused =
             |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", file.path.display()));
-        if service::put(root, file).map_err(refused)? {
+        if put(root, file).map_err(refused)? {
             written.push(file.path.clone());
         }
     }
@@ -72,7 +74,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::service::Setup;
+    use crate::install::{Setup, planned};
 
     /// A `systemctl` that notes what it is asked; a unit is up once it was enabled.
     fn systemctl(dir: &Path) -> String {
@@ -94,15 +96,15 @@ mod tests {
         let systemd = Systemd { program: &program };
         let root = dir.path().join("root");
         let orders = || std::fs::read_to_string(dir.path().join("orders")).unwrap_or_default();
-        let files = service::planned(Path::new("/usr/bin/minijob"), &Setup::Alone);
-        assert_eq!(install(&root, &files, systemd).expect("works").len(), 4);
+        let files = planned(Path::new("/usr/bin/minijob"), &Setup::Alone);
+        assert_eq!(apply(&root, &files, systemd).expect("works").len(), 4);
         let first =
             "daemon-reload\nenable --now minijob-server.service\nenable --now minijob-agent.service\n";
         assert_eq!(orders(), first);
-        assert!(install(&root, &files, systemd).expect("works").is_empty());
+        assert!(apply(&root, &files, systemd).expect("works").is_empty());
         assert_eq!(orders(), first, "nothing was ordered");
-        let moved = service::planned(Path::new("/opt/minijob"), &Setup::Alone);
-        assert_eq!(install(&root, &moved, systemd).expect("works").len(), 2);
+        let moved = planned(Path::new("/opt/minijob"), &Setup::Alone);
+        assert_eq!(apply(&root, &moved, systemd).expect("works").len(), 2);
         let then = "daemon-reload\nrestart minijob-server.service\nrestart minijob-agent.service\n";
         assert_eq!(orders(), format!("{first}{then}"));
     }
@@ -112,8 +114,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let program = systemctl(dir.path());
         let setup = Setup::Cluster { servers: vec!["10.0.0.1:4650".to_owned()], own: None };
-        let files = service::planned(Path::new("/usr/bin/minijob"), &setup);
-        install(&dir.path().join("root"), &files, Systemd { program: &program }).expect("works");
+        let files = planned(Path::new("/usr/bin/minijob"), &setup);
+        apply(&dir.path().join("root"), &files, Systemd { program: &program }).expect("works");
         let orders = std::fs::read_to_string(dir.path().join("orders")).expect("ordered");
         assert_eq!(orders, "daemon-reload\nenable --now minijob-agent.service\n");
     }
@@ -128,7 +130,7 @@ mod tests {
         }
         assert_eq!(put_key(&root, &one, to), Ok(true));
         assert_eq!(put_key(&root, &one, to), Ok(false), "it is there");
-        let placed = service::below(&root, to);
+        let placed = below(&root, to);
         assert_eq!(put_key(&root, &placed, to), Ok(false), "from its own place");
         let error = put_key(&root, &other, to).expect_err("another cluster");
         assert!(error.message.contains("another key") && error.hint.contains("down --purge"), "{error:?}");

@@ -1,4 +1,4 @@
-//! What the services consist of on disk: two units that `up` owns, two configuration files that people own.
+//! The installed files: two units, which `up` overwrites, and two configuration files, which it only creates.
 
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;

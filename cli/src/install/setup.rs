@@ -1,4 +1,4 @@
-//! What the services of a machine are to be, and what its configuration files say of that when they are made.
+//! The role of this machine in the cluster, and the initial configuration files for that role.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The note that a running `minijob dev` leaves, so that a second terminal finds it without any setup.
+//! The discovery file of a running `minijob dev`, through which commands in other terminals find its address and token.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits;
+/// Read limit for the discovery file.
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
-/// Where a `minijob dev` is, and what lets one in.
+/// The contents of the discovery file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
+pub struct DevServer {
     /// Its address.
     pub addr: String,
     /// Its token.
@@ -25,38 +26,38 @@ pub struct Note {
 /// Reads the note of a `minijob dev` of this user that still runs. One that has gone, or that another user could have
 /// written, counts as none.
 #[must_use]
-pub fn read() -> Option<Note> {
-    read_at(&place()?)
+pub fn read() -> Option<DevServer> {
+    read_at(&path()?)
 }
 
 /// Leaves a note for this process; of several the newest counts.
 ///
 /// # Errors
 /// What the file system says; `dev` goes on without a note then.
-pub fn write(addr: &str, token: &str) -> io::Result<Left> {
-    let path = place().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+pub fn write(addr: &str, token: &str) -> io::Result<DiscoveryFile> {
+    let path = path().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
     let pid = std::process::id();
     let note =
-        Note { addr: addr.to_owned(), token: token.to_owned(), pid, started: started(pid).unwrap_or(0) };
+        DevServer { addr: addr.to_owned(), token: token.to_owned(), pid, started: started(pid).unwrap_or(0) };
     write_at(&path, &note)?;
-    Ok(Left { path, note })
+    Ok(DiscoveryFile { path, note })
 }
 
 /// Returns what must be removed should this process be killed: its note, if by then it is still the one there.
 #[must_use]
 pub fn removal() -> Option<executor::Removal> {
     let pid = std::process::id();
-    Some(executor::Removal { path: place()?, if_it_holds: Some(format!("\"pid\":{pid},")) })
+    Some(executor::Removal { path: path()?, if_it_holds: Some(format!("\"pid\":{pid},")) })
 }
 
-/// A note that was left; dropping it takes it away, unless a newer one has replaced it.
+/// Removes the discovery file when dropped, unless a newer `minijob dev` has replaced it.
 #[derive(Debug)]
-pub struct Left {
+pub struct DiscoveryFile {
     path: PathBuf,
-    note: Note,
+    note: DevServer,
 }
 
-impl Drop for Left {
+impl Drop for DiscoveryFile {
     fn drop(&mut self) {
         if read_at(&self.path).as_ref() == Some(&self.note) {
             let _ = fs::remove_file(&self.path);
@@ -70,7 +71,7 @@ impl Drop for Left {
 }
 
 /// `$XDG_RUNTIME_DIR`, which belongs to the user alone, else a directory of the user's own below /tmp.
-fn place() -> Option<PathBuf> {
+fn path() -> Option<PathBuf> {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let directory = runtime.filter(|dir| dir.is_dir()).or_else(own_directory)?;
     Some(directory.join("minijob-dev.json"))
@@ -82,7 +83,7 @@ fn own_directory() -> Option<PathBuf> {
     Some(std::env::temp_dir().join(format!("minijob-dev-{uid}")))
 }
 
-fn read_at(path: &Path) -> Option<Note> {
+fn read_at(path: &Path) -> Option<DevServer> {
     let uid = nix::unistd::getuid().as_raw();
     let mine = |meta: &fs::Metadata| meta.uid() == uid && meta.mode() & 0o022 == 0;
     // Below /tmp anybody may have made the directory first and could hand us an address of theirs.
@@ -92,12 +93,12 @@ fn read_at(path: &Path) -> Option<Note> {
         OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
     file.metadata().ok().filter(|meta| meta.is_file() && mine(meta))?;
     let mut text = Vec::new();
-    file.take(limits::SMALL_FILE).read_to_end(&mut text).ok()?;
-    let note: Note = serde_json::from_slice(&text).ok()?;
+    file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok()?;
+    let note: DevServer = serde_json::from_slice(&text).ok()?;
     (started(note.pid) == Some(note.started)).then_some(note)
 }
 
-fn write_at(path: &Path, note: &Note) -> io::Result<()> {
+fn write_at(path: &Path, note: &DevServer) -> io::Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) {
         DirBuilder::new().mode(0o700).create(directory)?;
     }
@@ -123,9 +124,9 @@ mod tests {
 
     use super::*;
 
-    fn note_of(pid: u32) -> Note {
+    fn note_of(pid: u32) -> DevServer {
         let started = started(pid).unwrap_or(1);
-        Note { addr: "http://127.0.0.1:4650".into(), token: "t".into(), pid, started }
+        DevServer { addr: "http://127.0.0.1:4650".into(), token: "t".into(), pid, started }
     }
 
     #[test]
@@ -165,12 +166,12 @@ mod tests {
         let path = dir.path().join("minijob-dev.json");
         let note = note_of(std::process::id());
         write_at(&path, &note).expect("written");
-        let newer = Note { token: "newer".into(), ..note.clone() };
-        let left = Left { path: path.clone(), note };
+        let newer = DevServer { token: "newer".into(), ..note.clone() };
+        let left = DiscoveryFile { path: path.clone(), note };
         write_at(&path, &newer).expect("written");
         drop(left);
         assert_eq!(read_at(&path), Some(newer.clone()));
-        drop(Left { path: path.clone(), note: newer });
+        drop(DiscoveryFile { path: path.clone(), note: newer });
         assert!(!path.exists());
     }
 }

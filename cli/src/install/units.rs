@@ -1,4 +1,4 @@
-//! The text of the units.
+//! The contents of the systemd units.
 
 use std::path::Path;
 

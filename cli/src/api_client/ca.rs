@@ -1,12 +1,14 @@
-//! The CA by which servers are believed, and where it is looked for.
+//! Loads the CA certificate against which the client verifies the servers.
 
 use std::path::{Path, PathBuf};
 
 use pki::tls::{Credentials, Trust};
 use proto::error::{Error, Kind};
 
-use crate::limits;
-use crate::token::Token;
+use super::token::Token;
+
+/// Read limit for a CA file.
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The file beside a server's token that holds the CA of its cluster.
 const BESIDE_TOKEN: &str = "ca.pem";
@@ -35,7 +37,7 @@ pub fn beside(token: Option<&Token>) -> Option<Credentials> {
 fn read(file: &Path) -> std::io::Result<String> {
     use std::io::Read as _;
     let mut text = String::new();
-    std::fs::File::open(file)?.take(limits::SMALL_FILE).read_to_string(&mut text)?;
+    std::fs::File::open(file)?.take(MAX_FILE_BYTES).read_to_string(&mut text)?;
     Ok(text)
 }
 

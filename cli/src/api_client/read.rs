@@ -1,4 +1,4 @@
-//! Reads: the server's document as it came, and as we understand it.
+//! Read requests. Each returns the raw JSON document together with its parsed form.
 
 use std::time::Duration;
 
@@ -8,8 +8,10 @@ use proto::view::{AllocView, JobList, JobStatus, NeighbourList, NodeList, Server
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
-use crate::connect::{Client, Servers};
-use crate::limits;
+use super::{Client, Servers};
+
+/// Wait time of a blocking read. It is below the usual idle timeouts of proxies.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// A document.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ pub async fn servers(servers: &Servers) -> Result<Document<ServerList>, Error> {
     understood(servers.ask_until(call, leads).await?)
 }
 
-/// Asks for all nodes; with `after` once the state has passed that revision, or [`limits::WAIT`] is over.
+/// Asks for all nodes; with `after` once the state has passed that revision, or [`MAX_WAIT`] is over.
 ///
 /// # Errors
 /// See [`Servers::ask`].
@@ -69,7 +71,7 @@ pub async fn nodes(servers: &Servers, after: Option<Revision>) -> Result<Documen
     understood(servers.ask_waiting(length, call).await?)
 }
 
-/// Asks for a job; with `after` once the state has passed that revision, or [`limits::WAIT`] is over.
+/// Asks for a job; with `after` once the state has passed that revision, or [`MAX_WAIT`] is over.
 ///
 /// # Errors
 /// See [`Servers::ask`].
@@ -90,9 +92,8 @@ pub async fn job_status(
 
 /// What to send, and how long the server may hold it.
 fn waiting(after: Option<Revision>) -> (Option<v1::Wait>, Duration) {
-    let wait =
-        after.map(|revision| v1::Wait { revision: revision.0, wait_ms: limits::WAIT.as_millis() as u64 });
-    (wait, after.map_or(Duration::ZERO, |_| limits::WAIT))
+    let wait = after.map(|revision| v1::Wait { revision: revision.0, wait_ms: MAX_WAIT.as_millis() as u64 });
+    (wait, after.map_or(Duration::ZERO, |_| MAX_WAIT))
 }
 
 /// Asks for an allocation by its id, a unique prefix of it, or `job.group.index`.

@@ -1,4 +1,4 @@
-//! What proves who asks, and where it is looked for.
+//! Finds the bearer token: in a flag or variable, in a context, or in the files of a local server.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use proto::error::{Error, Kind};
 use tonic::metadata::{Ascii, MetadataValue};
 
+use super::dev_server::DevServer;
 use crate::address::Address;
-use crate::config::contexts::{Context, Credential};
-use crate::devnote::Note;
-use crate::limits;
+use crate::global::{Context, Credential};
+use crate::host;
+
+/// Read limit for a token file.
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The data directory of a server that runs as a system service.
 pub const SYSTEM_SERVER: &str = "/var/lib/minijob/server";
@@ -81,7 +84,11 @@ fn of_file(file: &Path) -> Result<Token, Error> {
 ///
 /// # Errors
 /// [`Kind::Invalid`] for a given token that no header can carry.
-pub fn find(given: Option<&str>, addresses: &[Address], dev: Option<&Note>) -> Result<Option<Token>, Error> {
+pub fn find(
+    given: Option<&str>,
+    addresses: &[Address],
+    dev: Option<&DevServer>,
+) -> Result<Option<Token>, Error> {
     if let Some(token) = self::given(given, None)? {
         return Ok(Some(token));
     }
@@ -106,23 +113,15 @@ pub fn hint_for_none() -> String {
     )
 }
 
-/// Returns the data directory that a server of this user has when it may not write the system's.
-#[must_use]
-pub fn user_data() -> Option<PathBuf> {
-    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let base = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(".local/share")))?;
-    Some(base.join("minijob"))
-}
-
 fn files() -> Vec<PathBuf> {
-    let user = user_data().map(|data| data.join("server/token"));
+    let user = host::user_data_dir().map(|data| data.join("server/token"));
     [Some(Path::new(SYSTEM_SERVER).join("token")), user].into_iter().flatten().collect()
 }
 
 /// Reads a token file; one that is missing or not for this user counts as none.
 fn read(path: &Path) -> Option<String> {
     let mut text = String::new();
-    File::open(path).ok()?.take(limits::SMALL_FILE).read_to_string(&mut text).ok()?;
+    File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
     Some(text.trim().to_owned()).filter(|token| !token.is_empty())
 }
 
@@ -140,8 +139,8 @@ mod tests {
         Address::list(text).expect("addresses")
     }
 
-    fn note(addr: &str) -> Note {
-        Note { addr: addr.into(), token: "dev-token".into(), pid: 1, started: 0 }
+    fn note(addr: &str) -> DevServer {
+        DevServer { addr: addr.into(), token: "dev-token".into(), pid: 1, started: 0 }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `--since`: where to begin in time.
+//! The value of `--since`: a duration or a point in time.
 
 use std::time::Duration;
 

@@ -1,0 +1,28 @@
+//! Defaults that depend on the host and the user.
+
+use std::path::PathBuf;
+
+/// Returns the host name, which is the default name of both daemons.
+#[must_use]
+pub fn host_name() -> String {
+    let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
+    name.filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned())
+}
+
+/// Returns a daemon's default data directory: below `/var/lib/minijob` for root, below [`user_data_dir`] for other users.
+#[must_use]
+pub fn default_data_dir(daemon: &str) -> PathBuf {
+    let system = PathBuf::from("/var/lib/minijob").join(daemon);
+    if nix::unistd::geteuid().is_root() {
+        return system;
+    }
+    user_data_dir().map_or(system, |base| base.join(daemon))
+}
+
+/// Returns `$XDG_DATA_HOME/minijob` or `~/.local/share/minijob`, or `None` if the user has no home.
+#[must_use]
+pub fn user_data_dir() -> Option<PathBuf> {
+    let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let base = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(".local/share")))?;
+    Some(base.join("minijob"))
+}
