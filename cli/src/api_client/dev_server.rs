@@ -1,10 +1,11 @@
 //! The discovery file of a running `minijob dev`, through which commands in other terminals find its address and token.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
 /// Read limit for the discovery file.
@@ -89,8 +90,11 @@ fn read_at(path: &Path) -> Option<DevServer> {
     // Below /tmp anybody may have made the directory first and could hand us an address of theirs.
     let directory = fs::symlink_metadata(path.parent()?).ok().filter(|meta| meta.is_dir() && mine(meta));
     directory?;
-    let file =
-        OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
+        .open(path)
+        .ok()?;
     file.metadata().ok().filter(|meta| meta.is_file() && mine(meta))?;
     let mut text = Vec::new();
     file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok()?;
@@ -102,12 +106,7 @@ fn write_at(path: &Path, note: &DevServer) -> io::Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) {
         DirBuilder::new().mode(0o700).create(directory)?;
     }
-    // A temporary name and a rename: a reader sees a whole note or none, and never follows a link that waits here.
-    let temporary = path.with_extension(format!("{}.tmp", note.pid));
-    let _ = fs::remove_file(&temporary);
-    let mut file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(note)?)?;
-    fs::rename(&temporary, path)
+    proto::fs::write_atomic(path, &serde_json::to_vec(note)?, 0o600)
 }
 
 /// Returns when a process started, or nothing when there is none: field 22 of its stat, after the name in brackets, which

@@ -456,7 +456,7 @@ mod tests {
 
     #[test]
     fn the_innermost_cause_is_said_in_a_few_words() {
-        let refused = std::io::Error::from_raw_os_error(libc::ECONNREFUSED);
+        let refused = std::io::Error::from(nix::errno::Errno::ECONNREFUSED);
         assert_eq!(cause_of(&refused), "connection refused");
     }
 

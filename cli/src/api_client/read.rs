@@ -38,7 +38,7 @@ pub async fn jobs(servers: &Servers, namespace: &str) -> Result<Document<JobList
     )
 }
 
-/// Asks for what nodes run beside minijob's work; nothing where the servers are too old to know.
+/// Asks for what nodes run beside minijob's work.
 ///
 /// # Errors
 /// See [`Servers::ask`].

@@ -186,7 +186,7 @@ pub fn subject(event: &Event) -> String {
     let Some(job) = subject.job_key() else {
         return match (&subject.node_name, subject.node) {
             (Some(name), _) => format!("node {name}"),
-            // It is forgotten, or the server is older than its name here.
+            // The node has been purged.
             (None, Some(id)) => format!("node {id:.8}"),
             (None, None) => "cluster".to_owned(),
         };

@@ -1,7 +1,6 @@
 //! The clusters that a person works with: `~/.config/minijob/contexts.yml`.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -97,7 +96,7 @@ pub fn load() -> Result<Contexts, Error> {
     }
 }
 
-fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -> Contexts {
+pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -> Contexts {
     let mut contexts = Contexts::default();
     let mut current = None;
     for (key, value) in root.map_or_else(Vec::new, |root| pairs(reader, root, "contexts.yml", "")) {
@@ -243,35 +242,21 @@ fn with_current(text: &str, line: Option<u32>, name: &str) -> String {
 
 /// Replaces a file at once, with the permissions that it had.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("."));
     let mode = std::fs::metadata(path)?.permissions().mode() & 0o777;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(std::fs::Permissions::from_mode(mode))?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    Ok(())
-}
-
-/// Reads contexts of this text.
-#[cfg(test)]
-pub(super) fn of(text: &str) -> Result<Contexts, Error> {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(file.path(), text).expect("written");
-    super::file::read(Some(file.path()), Path::new(""), decode)
+    proto::fs::write_atomic(path, text.as_bytes(), mode)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::of as contexts;
     use super::*;
+    use crate::config::testing;
 
     const TWO: &str = "# mine\ncurrent: prod\nprod: {address: [10.0.0.1:4650, 10.0.0.2], token_file: /p.token, namespace: dmz}\n\
         lab: {address: 127.0.0.1:4650, token: s3cret}\n";
 
     #[test]
     fn a_named_context_wins_over_the_current_one() {
-        let contexts = contexts(TWO).expect("valid");
+        let contexts = testing::contexts(TWO).expect("valid");
         let prod = contexts.choose(None).expect("there").expect("current");
         assert_eq!((prod.addresses.len(), prod.namespace.as_deref()), (2, Some("dmz")));
         assert_eq!(prod.token, Credential::File("/p.token".into()));
@@ -284,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_context_names_the_ca_of_its_servers() {
-        let contexts = contexts("prod: {address: https://a, ca: /c.pem}\n").expect("valid");
+        let contexts = testing::contexts("prod: {address: https://a, ca: /c.pem}\n").expect("valid");
         let prod = contexts.find("prod").expect("there");
         assert_eq!(
             (prod.ca.as_deref(), prod.addresses[0].url().as_str()),
@@ -295,7 +280,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_told_with_its_place() {
         let wrong = "current: prd\nprod: {adress: x}\nlab: {address: https://a, token: a, token_file: /b}\nx: 1\nca: {address: a, ca: c}\n";
-        let error = contexts(wrong).expect_err("wrong");
+        let error = testing::contexts(wrong).expect_err("wrong");
         let told = error.details.join("\n");
         for part in [
             "no context `prd`",
@@ -320,7 +305,7 @@ mod tests {
                 &servers,
                 (Path::new("/a b/token"), Path::new("/ca.pem")),
             );
-            (contexts(&text).expect("valid"), text)
+            (testing::contexts(&text).expect("valid"), text)
         };
         let (first, _) = added("", false);
         assert_eq!(first.choose(None).expect("there").expect("current").addresses.len(), 2);

@@ -5,7 +5,7 @@ use proto::error::Error;
 
 use super::flags::{grammar, parse_flags};
 use super::origin::Given;
-use super::{agent, server};
+use super::{agent, contexts, server};
 use crate::global::Global;
 
 fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Global, Given) {
@@ -28,6 +28,13 @@ pub(super) fn agent(text: &str, flags: &[&str]) -> Result<agent::Config, Error> 
     agent::load(&agent::Flags { given, ..flags }, &global)
 }
 
+/// Reads a `contexts.yml`.
+pub(super) fn contexts(text: &str) -> Result<contexts::Contexts, Error> {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), text).expect("written");
+    super::file::read(Some(file.path()), std::path::Path::new(""), contexts::decode)
+}
+
 /// Checks that a file's text is valid for a daemon.
 pub fn check(daemon: &str, text: &str) {
     let result = match daemon {
@@ -47,7 +54,7 @@ fn every_file_in_the_document_is_valid() {
         match name {
             "# server.yml" => check("server", snippet),
             "# agent.yml" => check("agent", snippet),
-            "# contexts.yml" => drop(super::contexts::of(snippet).expect("valid")),
+            "# contexts.yml" => drop(contexts(snippet).expect("valid")),
             other => panic!("which file is {other}?"),
         }
         seen.push(name);

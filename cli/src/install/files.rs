@@ -1,7 +1,5 @@
 //! The installed files: two units, which `up` overwrites, and two configuration files, which it only creates.
 
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::setup::Setup;
@@ -67,11 +65,7 @@ pub fn put(root: &Path, file: &File) -> std::io::Result<bool> {
     }
     let folder = path.parent().unwrap_or(root);
     std::fs::create_dir_all(folder)?;
-    let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
-    temporary.write_all(file.text.as_bytes())?;
-    temporary.as_file().set_permissions(std::fs::Permissions::from_mode(0o644))?;
-    temporary.as_file().sync_all()?;
-    temporary.persist(&path)?;
+    proto::fs::write_atomic(&path, file.text.as_bytes(), 0o644)?;
     Ok(true)
 }
 

@@ -2,6 +2,8 @@
 
 use std::io::IsTerminal;
 
+use anstyle::{AnsiColor, Style};
+
 use crate::global::Color;
 
 /// What a text means; the colour follows from it.
@@ -23,15 +25,14 @@ pub enum Tone {
 }
 
 impl Tone {
-    /// The SGR parameter for it.
-    const fn code(self) -> Option<&'static str> {
+    const fn style(self) -> Style {
         match self {
-            Self::Plain => None,
-            Self::Good => Some("32"),
-            Self::Warn => Some("33"),
-            Self::Bad => Some("31"),
-            Self::Dim => Some("2"),
-            Self::Strong => Some("1"),
+            Self::Plain => Style::new(),
+            Self::Good => AnsiColor::Green.on_default(),
+            Self::Warn => AnsiColor::Yellow.on_default(),
+            Self::Bad => AnsiColor::Red.on_default(),
+            Self::Dim => Style::new().dimmed(),
+            Self::Strong => Style::new().bold(),
         }
     }
 }
@@ -55,10 +56,8 @@ impl Paint {
     /// Returns the text in the colour of its tone.
     #[must_use]
     pub fn text(self, tone: Tone, text: &str) -> String {
-        match tone.code() {
-            Some(code) if self.0 => format!("\x1b[{code}m{text}\x1b[0m"),
-            _ => text.to_owned(),
-        }
+        let style = if self.0 { tone.style() } else { Style::new() };
+        format!("{style}{text}{style:#}")
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 
 use nix::sys::termios::{SetArg, SpecialCharacterIndices, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use rustix::termios::tcgetwinsize;
 
 /// Raw mode: every key goes to the other side, Ctrl-C too. Dropping it restores what was before, on every way out of a function; a
 /// panic unwinds through it, and signals must be waited for by who holds it.
@@ -40,12 +41,8 @@ impl Drop for Raw {
 /// Returns rows and columns of the terminal of standard output, else of input; none where there is none or it does not say.
 #[must_use]
 pub fn size() -> Option<(u32, u32)> {
-    let of = |fd: libc::c_int| {
-        let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: writes a `winsize` of this frame.
-        let result = unsafe { libc::ioctl(fd, libc::TIOCGWINSZ, &raw mut size) };
-        let is_known = result == 0 && size.ws_row > 0 && size.ws_col > 0;
-        is_known.then(|| (size.ws_row.into(), size.ws_col.into()))
-    };
-    of(libc::STDOUT_FILENO).or_else(|| of(libc::STDIN_FILENO))
+    let (stdout, stdin) = (io::stdout(), io::stdin());
+    let of = |fd| tcgetwinsize(fd).ok().filter(|size| size.ws_row > 0 && size.ws_col > 0);
+    let size = of(stdout.as_fd()).or_else(|| of(stdin.as_fd()))?;
+    Some((size.ws_row.into(), size.ws_col.into()))
 }

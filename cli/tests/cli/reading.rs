@@ -505,7 +505,7 @@ fn events_are_wrapped_on_a_terminal_and_say_a_tasks_name_once() {
 }
 
 #[test]
-fn events_about_nodes_show_the_name_and_an_older_server_gives_the_id() {
+fn node_events_show_the_name_or_the_id_of_a_purged_node() {
     let about = |revision: u64, name: Option<&str>| {
         let mut event = event(revision, 0, Severity::Info, "registered");
         event.subject = proto::model::Subject::node(proto::ids::NodeId(1));

@@ -1,8 +1,5 @@
 //! `minijob operator token`: what lets administrators in.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use proto::error::{Error, Kind};
@@ -75,7 +72,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let beside = beside(&place);
     if !shown {
         // On disk first: a token that the servers want and nobody has would lock everybody out.
-        keep(&beside, &secret).map_err(|cause| unwritten(&beside, &cause))?;
+        proto::fs::write_atomic(&beside, format!("{secret}\n").as_bytes(), 0o600)
+            .map_err(|cause| unwritten(&beside, &cause))?;
     }
     let hash = token::hash(secret.as_bytes());
     let request =
@@ -120,15 +118,6 @@ fn beside(place: &Path) -> PathBuf {
     let mut name = place.as_os_str().to_owned();
     name.push(".new");
     PathBuf::from(name)
-}
-
-/// Writes it so that only its owner reads it, and it is there after a power cut.
-fn keep(path: &Path, secret: &str) -> std::io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    writeln!(file, "{secret}")?;
-    file.sync_all()?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn unwritten(path: &Path, cause: &std::io::Error) -> Error {

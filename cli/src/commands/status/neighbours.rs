@@ -15,7 +15,7 @@ pub(super) async fn show(
     failing: bool,
     now: Timestamp,
 ) -> Result<(), Failure> {
-    // Servers of an older version know of none, and the jobs have been shown.
+    // The job list has already been printed, so a failure of this second request does not fail the command.
     let Ok(found) = read::neighbours(servers).await else { return Ok(()) };
     let found = found.view.items;
     let is_shown = |one: &&NeighbourView| !failing || one.neighbour.state == NeighbourState::Down;
