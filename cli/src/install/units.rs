@@ -97,24 +97,4 @@ mod tests {
         }
         assert!(server.contains("\nExecStart=/b server --config /s.yml\n"));
     }
-
-    #[test]
-    fn systemd_finds_nothing_wrong_with_them() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut command = std::process::Command::new("systemd-analyze");
-        command.arg("verify");
-        for (name, text) in [
-            (SERVER, server(Path::new("/bin/true"), "/s.yml")),
-            (AGENT, agent(Path::new("/bin/true"), "/a.yml")),
-        ] {
-            let path = dir.path().join(name);
-            std::fs::write(&path, text).expect("written");
-            command.arg(path);
-        }
-        // Only where systemd is installed; the texts themselves are golden everywhere.
-        let Ok(output) = command.output() else { return };
-        let told = String::from_utf8_lossy(&output.stderr);
-        let about_ours: Vec<&str> = told.lines().filter(|line| line.contains("minijob")).collect();
-        assert!(output.status.success() && about_ours.is_empty(), "{told}");
-    }
 }

@@ -3,6 +3,8 @@
 use crate::server::{Script, Server, TOKEN};
 use crate::views::summary;
 use crate::world::{Outcome, World};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use proto::view::Health;
 
 /// Replaces what differs between machines.
@@ -270,10 +272,14 @@ fn up_joins_a_cluster_with_its_key_as_a_server_where_it_is_named_and_else_as_an_
 }
 
 #[test]
-fn without_systemd_up_says_what_to_run_and_down_what_to_stop() {
-    if std::path::Path::new("/run/systemd/system").exists() {
-        return;
-    }
+#[ignore = "needs root"]
+fn up_and_down_fail_without_systemd_as_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+    // An empty /run hides the host's systemd. Only this thread and its child processes see the mount.
+    unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
+    let none = None::<&str>;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private mounts");
+    mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).expect("an empty /run");
     let world = World::new();
     let shown = world.run(&["up"]);
     assert_eq!(shown.code, Some(1), "{shown:?}");

@@ -119,10 +119,11 @@ fn a_dev_that_has_gone_is_not_asked() {
 
 #[test]
 fn the_token_file_of_a_server_of_this_user_is_found() {
-    if std::path::Path::new("/var/lib/minijob/server/token").exists() {
-        // The system's server comes first, and this machine has one.
-        return;
-    }
+    let system_token = std::fs::File::open("/var/lib/minijob/server/token");
+    assert!(
+        system_token.is_err(),
+        "the token of this host's server takes precedence; run this test as another user"
+    );
     let server = server();
     let world = World::new();
     let directory = world.home().join(".local/share/minijob/server");

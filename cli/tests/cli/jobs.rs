@@ -269,7 +269,7 @@ fn run_goes_on_following_through_a_restart_of_the_server() {
     let deadline = Instant::now() + Duration::from_secs(10);
     while first.script().puts.is_empty() {
         assert!(Instant::now() < deadline, "the job never reached the first server");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(2));
     }
     drop(first);
     let shown = outcome(child);

@@ -221,7 +221,7 @@ fn a_reader_that_goes_away_ends_it_quietly() {
 
 #[test]
 fn output_that_cannot_be_written_is_an_error() {
-    let Ok(full) = std::fs::File::options().write(true).open("/dev/full") else { return };
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has /dev/full");
     let world = World::new();
     let mut command = world.command(&["version"]);
     let ended = outcome(command.stdout(full).spawn().expect("it starts"));

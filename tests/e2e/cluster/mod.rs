@@ -15,4 +15,5 @@ mod server_crash;
 mod settings;
 mod snapshot;
 mod stale_data_dir;
+mod systemd_units;
 mod three_servers;
