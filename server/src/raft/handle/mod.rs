@@ -10,7 +10,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{compaction, snapshot_file, storage};
+use super::snapshot::{self, compaction};
+use super::storage;
 use crate::raft::batcher::PROPOSALS_QUEUED;
 use crate::raft::batcher::{self, Proposal};
 use crate::raft::config::{Bootstrap, Config, openraft_config};
@@ -321,7 +322,7 @@ fn open<M: Fsm>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
     let dir = config.data_dir.join("raft");
     let store = storage::open(&dir, config.store).map_err(StartError::Store)?;
     let purged = store.state().purged.map(|(index, _)| index);
-    let opened: Result<_, snapshot_file::Error> = Snapshots::open(&dir.join("snapshots"));
+    let opened: Result<_, snapshot::file::Error> = Snapshots::open(&dir.join("snapshots"));
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;
     let snapshots = Arc::new(snapshots);
     let applier: Result<_, LoadError> =
