@@ -1,4 +1,4 @@
-//! The agent's view of time: the machine's clocks, or in a test the runtime's own, which can be paused.
+//! The agent's time source: the system clocks, or tokio's pausable clock in tests.
 
 use std::time::Duration;
 

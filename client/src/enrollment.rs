@@ -1,4 +1,5 @@
-//! This agent's certificate: got from a server with the cluster's key, kept in the data directory, renewed before it expires.
+//! Obtains the agent's certificate with the cluster key, stores it in the data directory, and renews it
+//! before it expires.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,10 +1,9 @@
-//! The minijob agent: runs tasks, decides nothing about placement.
+//! The minijob agent. It runs the tasks that the servers assign and makes no placement decisions.
 //!
-//! Modules in reading order: `agent` puts all together, `probes` lets machines ask it, `standalone` does without servers; `session` talks to
-//! the servers, `allocs` runs what they assign and `tasks` each task of it, `checks` asks whether one is well, `discovery` tells others where it is found, `registrator` also of containers that others started, `exec` is what people run
-//! beside one, `drivers` is what the task layer talks to, `executor` the process that really owns the tasks, `logs` how their output is
-//! written and read. `client_core` is every decision, pure. `store` survives the agent, `enrollment` is its certificate, `fingerprint` knows the
-//! machine, `clock` the time, `disk_usage` how full disks are, `limits` holds every bound with its reason.
+//! [`agent`] wires the parts together. [`session`] talks to the servers, [`runner`] runs allocations through
+//! the [`drivers`], [`discovery`] registers their services, and [`store`] persists their state.
+//! [`standalone`] runs the same parts without servers. Decisions are in the [`client_core`] crate, and task
+//! processes are owned by the [`executor`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 

@@ -1,4 +1,4 @@
-//! What an agent remembers of an allocation as a whole, beside what it knows of each task.
+//! Allocation-level lifecycle flags, kept beside the state of each task.
 
 use proto::time::BootTime;
 

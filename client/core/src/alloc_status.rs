@@ -1,4 +1,4 @@
-//! What an allocation is, from what its tasks are.
+//! Derives the status of an allocation from the states of its tasks.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Fences: how long what must never run twice may go on without word from the servers.
+//! Fence deadlines: how long an at-most-once task may run without contact with the servers.
 //!
-//! A deadline is counted from when the heartbeat was sent whose acknowledgement a majority stood behind, on the clock that counts
-//! suspend; the servers count from when it came, which is later.
+//! The agent counts from the time it sent the last heartbeat that a quorum confirmed, on a clock that
+//! includes suspend. The servers count from the time they received that heartbeat, which is later.
 
 use std::time::Duration;
 

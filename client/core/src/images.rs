@@ -1,4 +1,5 @@
-//! Which images of the container engine go: those that nobody has used for long, and sooner where the disk is nearly full.
+//! Image garbage collection policy: removes long-unused images, and more of them when the disk is nearly
+//! full.
 
 use std::time::Duration;
 

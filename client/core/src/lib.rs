@@ -1,9 +1,8 @@
-//! Every decision of the agent, and nothing else: no clock, no I/O, no tasks, no randomness.
+//! The agent's decisions as pure functions: no clock, I/O, concurrency or randomness.
 //!
-//! Reading order: `spec` is what an allocation runs; `assignments` what to do about what servers want; `restart` and
-//! `task_machine` what happens to one task; `alloc_lifecycle` and `lifecycle` whose turn it is; `fence` until when; `alloc_status` what that makes of the
-//! allocation, `registry` what others find of it in Consul, `registrator` what they find there of containers that others started; `retention` is what is kept of it afterwards, `images` of what containers were made of;
-//! `systemd` is how units of systemd are; `take_over` is what becomes of containers that were there before.
+//! [`assignments`] decides which allocations to start and stop. [`task_machine`] is the state machine of one
+//! task, and [`lifecycle`] orders the tasks of an allocation. The `client` crate performs the effects that
+//! these modules return.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 

@@ -1,4 +1,4 @@
-//! What is wrong with the machine itself, as its agent tells servers.
+//! Node conditions that the agent reports: full or unresponsive disks and an expiring certificate.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How long what an ended allocation leaves behind is kept: its logs and its folders.
+//! Retention policy for the logs and directories of terminal allocations.
 
 use std::time::Duration;
 

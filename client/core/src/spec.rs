@@ -1,4 +1,4 @@
-//! What an allocation runs, as it was assigned.
+//! The specification of an allocation as the servers assigned it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How units of systemd are, by what `systemctl show` says of them.
+//! Parses `systemctl show` output into the states of external services.
 
 use std::time::Duration;
 

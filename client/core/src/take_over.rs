@@ -1,4 +1,4 @@
-//! What becomes of the containers of a docker-compose project when a job takes their place, and how they come back.
+//! Plans how a job replaces the containers of a docker-compose project, and how to restore them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

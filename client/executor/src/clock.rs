@@ -1,4 +1,4 @@
-//! The two clocks as plain milliseconds, the form in which the executor's messages carry them.
+//! Boot time and wall time in milliseconds, as the protocol carries them.
 
 /// Returns milliseconds since boot, suspend included.
 pub fn boot_ms() -> u64 {

@@ -1,4 +1,4 @@
-//! Finds the executor of a data directory, or makes one.
+//! Connects to the executor of a data directory, or starts one.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

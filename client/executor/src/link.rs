@@ -1,7 +1,7 @@
-//! The link between reaper and executor: one packet socket, fixed binary messages, file descriptors beside them.
+//! The packet socket between reaper and executor. It carries fixed binary messages and file descriptors.
 //!
-//! The reaper decodes nothing but this header: a record is opaque to it. `Pid` is sent by the task's own process in
-//! the instant before `exec`, so the reaper knows whose end it reaps even if the executor dies between the two.
+//! The reaper decodes only the header; records are opaque to it. The task's own process sends `Pid` just
+//! before `exec`, so the reaper can attribute the exit even if the executor dies at that moment.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};

@@ -1,8 +1,8 @@
-//! The reaper: parent of the executor and of every task, and too small to fail.
+//! The reaper: parent of the executor and of every task.
 //!
-//! It reaps, holds a duplicate of every pipe beside an opaque record, and forks a new executor when the old one dies; the
-//! new one inherits all of it as memory and descriptors. It parses nine bytes per message, allocates little and never
-//! waits for the executor.
+//! It reaps children, holds an opaque record and duplicates of the pipes for every attempt, and forks a new
+//! executor when the old one dies. It is kept minimal so that it is unlikely to fail: it parses only a
+//! nine-byte header, allocates little and never waits for the executor.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

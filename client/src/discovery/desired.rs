@@ -1,4 +1,4 @@
-//! What is to be shown of every allocation now, and of containers that others have started. Bounded by their numbers.
+//! The services that should currently be registered, per allocation and unmanaged container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Requests of HTTP, one after another over one connection that stays open.
+//! HTTP client for registries. It sends requests sequentially over one keep-alive connection.
 
 use std::pin::Pin;
 use std::time::Duration;

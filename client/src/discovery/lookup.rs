@@ -1,5 +1,4 @@
-//! What templates ask of Consul: where a service is found, what a key says. One watcher per question, for as long as somebody wants to
-//! know; it asks with a question that Consul answers when there is news.
+//! Watches Consul services and keys for templates, with one blocking query per service or key.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,9 @@
-//! Tells others where the services of this node are found, in the registries that they read.
+//! Service discovery: registers this node's services in external registries.
 //!
-//! Allocations put on the `desired` what is to be shown of them; `syncer` alone writes to the registry, and makes it show that. What is to be
-//! done is decided in [`client_core::registry`]. `consul` and `kv` are how it is done there, over a `http` of HTTP. No task waits for any of this but at its
-//! end, and then for a moment. `lookup` reads: what templates ask of Consul.
+//! Allocations publish their services to [`desired`]. The syncer is the only writer of a registry and makes
+//! it match, through the [`consul`] or [`kv`] backend. Tasks wait for a registry only briefly, before they
+//! are stopped. [`lookup`] reads from Consul for templates, and [`registrator`] registers unmanaged
+//! containers.
 
 pub mod consul;
 pub mod desired;

@@ -1,5 +1,5 @@
-//! Announces containers that somebody else has started, as Registrator does and under the same ids. What is announced is decided in
-//! [`client_core::registry::registrator`].
+//! Registers unmanaged containers under the same ids as Registrator. [`client_core::registry::registrator`]
+//! derives the services.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What makes an attempt a container, with nothing left to look up in the job.
+//! The fully resolved container settings of an attempt.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Between the driver's words and the executor's.
+//! Converts between driver types and executor protocol messages.
 
 use std::path::PathBuf;
 

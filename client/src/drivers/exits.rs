@@ -1,6 +1,6 @@
-//! Ends that nobody collected yet, and subscriptions to them.
+//! Uncollected exits and subscriptions to them.
 //!
-//! A subscription is a position in one shared, ordered list, not a queue: a slow subscriber costs nothing and misses nothing.
+//! A subscription is a cursor into one shared list, so a slow subscriber uses no memory and misses nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What sets a started attempt apart from the machine, with nothing left to look up.
+//! The fully resolved isolation settings of an attempt.
 
 use std::path::PathBuf;
 

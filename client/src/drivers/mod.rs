@@ -1,9 +1,8 @@
-//! What runs tasks, as the task layer sees it.
+//! Task drivers: the [`Driver`] trait and its implementations.
 //!
-//! A driver starts an attempt once, reports its end until that is collected, and answers for what it still knows after the
-//! agent was away. In reading order: this trait and its words, [`isolation`] is what sets an attempt apart, [`container`] what makes it
-//! a container, [`exits`] keeps ends until they are collected, [`process`] asks the executor, [`docker`] an engine and the
-//! executor, [`router`] gives an attempt to who can run it, [`mock`] plays a script, [`conformance`] is what every driver has to pass.
+//! A driver starts each attempt at most once, reports its exit until that is collected, and lists its
+//! attempts after an agent restart. [`process`] runs programs through the executor, [`docker`] runs
+//! containers, and [`router`] chooses between the two.
 
 pub mod container;
 mod convert;

@@ -1,7 +1,7 @@
-//! Runs processes, by asking the executor.
+//! The process driver, a client of the executor.
 //!
-//! One task owns the connection. When it breaks it is made again, ends are pushed again, and requests that were on their way
-//! are repeated - all but a signal, which could arrive twice and is answered with [`Gone`].
+//! One tokio task owns the connection. After a reconnect the executor resends exits, and the driver retries
+//! pending requests. Signals are not retried because they could be delivered twice; they fail with [`Gone`].
 
 use std::collections::HashMap;
 use std::io;

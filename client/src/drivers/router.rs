@@ -1,4 +1,4 @@
-//! Gives an attempt to who can run it: a program of the node to the executor, a container to the engine.
+//! Routes each attempt to the process driver or the Docker driver.
 
 use std::net::IpAddr;
 use std::sync::Arc;

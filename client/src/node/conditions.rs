@@ -1,4 +1,4 @@
-//! Looks at the machine itself: its disks, and this agent's certificate.
+//! Monitors the node's disks and the agent's certificate.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

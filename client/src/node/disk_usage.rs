@@ -1,4 +1,4 @@
-//! How much room is left on the disk.
+//! Reads the free space of a file system.
 
 use std::path::Path;
 #[cfg(any(test, feature = "testing"))]

@@ -1,4 +1,4 @@
-//! Asks systemd how units are: at once when the main process of one has ended, and every few seconds.
+//! Monitors systemd units. It polls every few seconds, and immediately when a unit's main process exits.
 
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;

@@ -1,5 +1,6 @@
-//! What this machine has and runs beside minijob's work, and who looks at it: `conditions` at its disks, `external_services` asks systemd; containers of others are told of by
-//! [`crate::discovery::registrator`]. Servers hear of all of it when anything changes.
+//! Information about the node itself: its fingerprint, its conditions and its external services.
+//!
+//! Monitors publish their results to [`Observations`], and the session reports every change to the servers.
 
 pub mod conditions;
 pub mod disk_usage;

@@ -1,7 +1,7 @@
-//! What the first process of a machine or container owes it: whoever lost its parent is reaped here.
+//! Reaps orphans when the supervisor is pid 1.
 //!
-//! What tasks leave behind goes to the executor's guard, a subreaper. Process 1 gets the rest: what `docker exec` and its like
-//! leave, and the guard itself.
+//! Orphans of tasks go to the executor's reaper. Pid 1 inherits the rest, such as those of `docker exec`, and
+//! the reaper itself.
 
 use nix::errno::Errno;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};

@@ -1,10 +1,7 @@
-//! The agent without servers, for one container or one machine: job files in, the same allocations, tasks and drivers below.
+//! Runs job files on one host or in one container without servers (`minijob supervise`).
 //!
-//! It takes the place of the servers: it greets the manager of allocations with a position of its own and gives it orders, which
-//! makes everything beneath run exactly as on a node of a cluster. What to order is decided in [`client_core::standalone`].
-//!
-//! Reading order: `supervisor` is the loop; `state` what is here and the numbers given; `ports` picks free ones; `relay` passes
-//! output on and `watcher` says when there is some; `init` is what a first process owes its machine.
+//! The supervisor takes the role of the servers: it sends assignments to the allocation manager, so tasks run
+//! exactly as on a cluster node. [`client_core::standalone`] decides what to assign.
 
 pub mod init;
 mod ports;

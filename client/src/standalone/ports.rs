@@ -1,4 +1,4 @@
-//! Picks host ports on this machine.
+//! Picks free host ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};

@@ -1,4 +1,4 @@
-//! Passes on what tasks print, from the files that the executor writes: a reader that is slow or gone holds up no task.
+//! Forwards task output from the log files, so a slow or closed reader never blocks a task.
 
 use std::path::PathBuf;
 use std::sync::Arc;

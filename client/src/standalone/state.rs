@@ -1,4 +1,4 @@
-//! What is here, and the position and numbers that the supervisor gives in the place of servers.
+//! The supervisor's local state: its allocations, their ids and its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

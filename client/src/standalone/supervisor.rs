@@ -1,4 +1,4 @@
-//! The loop: orders of the owner and changes of allocations in, steps out, until all is over.
+//! The supervisor's main loop. It handles commands and allocation changes until all tasks are finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

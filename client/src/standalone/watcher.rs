@@ -1,4 +1,4 @@
-//! Rings when something in a folder was written to, so that nobody has to look again and again: a hundred quiet tasks cost nothing.
+//! Watches log directories with inotify, so idle tasks need no polling.
 
 use std::collections::BTreeMap;
 use std::mem::MaybeUninit;

@@ -1,8 +1,8 @@
-//! What to do about what servers want of this node.
+//! Turns assignments from the servers into actions on local allocations.
 //!
-//! Absence is never a stop: only an explicit order from a state that is not older than the newest this agent has seen ends
-//! anything. A whole message from an older state is left out, its starts as well: what it wants started may have been
-//! stopped, replaced and forgotten since.
+//! A missing assignment never stops an allocation. Only an explicit stop does, and only from a position at
+//! least as new as the newest one that the agent has seen. A message from an older position is ignored
+//! entirely, including its starts: those allocations may since have been stopped and replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

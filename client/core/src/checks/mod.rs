@@ -1,8 +1,8 @@
-//! What the answers to one check mean, and when it is asked next.
+//! Health check state machine: interprets results and schedules the next check.
 //!
-//! A check that has never passed is asked soon and then ever more seldom, up to its `interval`: what starts in a moment is known to be well
-//! a moment later, and what takes long costs little. Such early questions can only help: a bad answer counts at most once per `interval`,
-//! so that `failures` mean the same time whenever they begin.
+//! A check that has never passed runs early and then backs off to its `interval`, so a fast task becomes
+//! healthy quickly and a slow one costs little. A failure counts at most once per `interval`, so the early
+//! checks do not make `failures` trigger sooner.
 
 use std::time::Duration;
 

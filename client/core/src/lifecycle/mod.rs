@@ -1,20 +1,22 @@
-//! The order in which the tasks of one allocation begin and end.
+//! Start and stop order of the tasks in an allocation.
 //!
 //! ```text
-//! prestart tasks run to their end, prestart sidecars start
-//!     -> main tasks                              all of them together, each when what it waits for is so
-//!         -> poststart tasks and sidecars        when every main task has started
-//!     main tasks and one-shot hooks have ended, by themselves or because the allocation must end
+//! prestart tasks run to completion, prestart sidecars start
+//!     -> main tasks                              concurrently, each once its dependencies are met
+//!         -> poststart tasks and sidecars        once every main task has started
+//!     main tasks and one-shot hooks have exited or were stopped
 //!         -> sidecars are stopped
-//!             -> poststop tasks                  bounded: nothing that hangs can hold up a stop for ever
+//!             -> poststop tasks                  with a deadline, so they cannot block a stop
 //! ```
 //!
-//! The decision takes the states of the tasks and nothing else, so that it is the same after a death of the agent at any point.
-//! It is taken before every event, so that what must end starts nothing more; only [`TaskEvent::Started`] comes first, see
-//! [`comes_first`].
-//! An allocation must end when servers say so, when it ran too long, when a task that is not a poststop task has failed for
-//! good, or when a critical task has ended for good. A task that fails alone ends nothing but itself. It must end, too, when its machine
-//! goes down; that is not its end, so poststop tasks do not run.
+//! The decision depends only on the task states, so it is the same after an agent crash at any point. It runs
+//! before every event, so a stopping allocation starts no more tasks. The exception is
+//! [`TaskEvent::Started`]; see [`comes_first`].
+//!
+//! An allocation stops when the servers request it, when it exceeds its run time, when a task other than a
+//! poststop task fails permanently, or when a critical task exits permanently. A task that is allowed to fail
+//! alone affects no other task. An allocation also stops when the node shuts down, but poststop tasks do not
+//! run in that case.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Services as keys of a tree, in the formats that Registrator's code writes, so that whoever reads them goes on.
+//! Encodes services as key-value entries in the formats that Registrator writes.
 
 use super::Facts;
 

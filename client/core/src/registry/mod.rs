@@ -1,7 +1,7 @@
-//! What registries such as Consul show of the services of one allocation.
+//! Computes the registry entries for the services of an allocation.
 //!
-//! A service is shown while its task runs: not before it has started, not while it is told to end, and not between two tries. It is as well
-//! as the checks that the agent asks, so that a registry, `status` and a rolling change say the same.
+//! A service is registered only while its task runs: not before the start, during a stop or between attempts.
+//! Its health comes from the agent's checks, so the registry, `status` and deployments agree.
 
 pub mod diff;
 pub mod key;

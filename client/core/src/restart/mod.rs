@@ -1,7 +1,7 @@
-//! The restart policy: whether a task starts again on its node, and when.
+//! Restart policy: decides whether and when a task restarts on its node.
 //!
-//! Windows and delays are counted in time since boot, which no one can set; a record that outlives a boot is brought
-//! over by [`RestartTracker::after_reboot`].
+//! Intervals and delays use the time since boot, which cannot be set. [`RestartTracker::after_reboot`]
+//! converts a record from an earlier boot.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! When all is over, and the code that whoever waits for it is given.
+//! Decides when `minijob supervise` is finished, and its exit code.
 
 use proto::model::{AllocState, AllocStatus, EndReason, TaskEnd, TaskPhase};
 

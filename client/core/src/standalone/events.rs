@@ -1,4 +1,4 @@
-//! What people and scripts are told of a task, a piece of news per change.
+//! Turns task state changes into events for users and scripts.
 
 use std::time::Duration;
 

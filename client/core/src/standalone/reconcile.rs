@@ -1,7 +1,7 @@
-//! What to do so that what runs becomes what the files ask for.
+//! Computes the steps that make the running allocations match the job files.
 //!
-//! Level-triggered: the same facts give the same steps, and once they are done none are left. What stays as it is described is
-//! never touched, whatever else changes.
+//! It is level-triggered: the same input gives the same steps, and no steps remain once they are applied.
+//! Unchanged allocations are never touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Job files as slots: one place for one allocation each, known from one reading of the files to the next.
+//! Expands job files into slots. A slot holds one allocation and keeps its identity across reloads.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
-//! One task of one allocation: what happens to it, and what follows from that.
+//! State machine of one task.
 //!
-//! `step` is the only way a task changes. It never restarts what was stopped, never loses an end, and never starts an
-//! attempt whose number is not saved first: in every answer [`Effect::Save`] precedes [`Effect::Start`].
+//! Only `step` changes a task. It never restarts a stopped task, never loses an exit, and never starts an
+//! attempt before its number is saved: [`Effect::Save`] always precedes [`Effect::Start`].
 
 use std::time::Duration;
 

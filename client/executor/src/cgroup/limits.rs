@@ -1,5 +1,4 @@
-//! What the kernel enforces on an attempt, in the words of both versions. A limit that cannot be set fails the start: one
-//! that is only believed in is worse than none.
+//! Sets resource limits in cgroup v1 and v2. A limit that cannot be enforced fails the start.
 
 use std::fs::{self, File};
 use std::io;

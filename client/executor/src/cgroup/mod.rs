@@ -1,12 +1,13 @@
-//! Control groups: which processes belong to an attempt, how to kill all of them, what they may use and what they used.
+//! Cgroups: track, kill, limit and measure the processes of an attempt.
 //!
-//! One hierarchy, the *home*, has a group for every attempt. v2 is the home wherever it is mounted, also beside v1
-//! controllers (hybrid), because a child can be born into its group and `cgroup.kill` exists; else the v1 freezer (which
-//! can hold a fork bomb still), `pids` or `name=systemd`. Limits are set in the home if it is v2 and has the controller, else in
-//! a second group in the v1 hierarchy of that controller, made only for attempts that ask for the limit: joining a v1
-//! group costs milliseconds of waiting. The groups lie at `minijob/EXECUTOR/` directly below the root, outside any unit of the agent.
+//! Every attempt has a cgroup in the primary hierarchy (`home`). That is v2 wherever it is mounted, including
+//! hybrid systems, because it supports `CLONE_INTO_CGROUP` and `cgroup.kill`. Otherwise it is the v1 freezer
+//! (which can halt a fork bomb), `pids` or `name=systemd`.
 //!
-//! In reading order: [`mounts`] finds hierarchies, this file has the groups, [`limits`] sets, [`usage`] reads, [`stale`] sweeps up.
+//! Limits are set in the primary hierarchy if it is v2 and has the controller. Otherwise they go into a
+//! second cgroup in that controller's v1 hierarchy. It is created only for attempts with that limit, because
+//! joining a v1 cgroup takes milliseconds. All cgroups are under `minijob/<executor name>/` at the root of
+//! the hierarchy, outside the agent's systemd unit.
 
 mod limits;
 mod mounts;

@@ -1,4 +1,4 @@
-//! Where control groups are mounted on this machine, and what each hierarchy can do.
+//! Finds the mounted cgroup hierarchies and their controllers.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -1,4 +1,4 @@
-//! Groups of executors that were killed and never came back: their data directory is gone, so nobody else will remove them.
+//! Removes the cgroups of executors that were killed and never restarted.
 
 use std::collections::BTreeSet;
 use std::fs;

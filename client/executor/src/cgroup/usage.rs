@@ -1,5 +1,5 @@
-//! What an attempt used, from the counters of its groups, read when somebody asks. Where no group counts, its living
-//! processes are added up.
+//! Reads the resource usage of an attempt from its cgroups, or sums it over its processes if no cgroup counts
+//! it.
 
 use std::fs;
 

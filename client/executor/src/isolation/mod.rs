@@ -1,5 +1,7 @@
-//! What a child does to itself before it executes: limits, priorities, namespaces, privileges. All of it is prepared in the
-//! executor; the functions for the child run on the executor's memory and make system calls only.
+//! Applies resource limits, priorities, namespaces and privileges to a child before `exec`.
+//!
+//! The executor prepares everything. The functions for the child run in the executor's address space and only
+//! make system calls.
 
 mod mounts;
 pub(crate) mod pid_namespace;

@@ -1,7 +1,8 @@
-//! The mounts of a task that has its own: a `/tmp` that nobody else sees, a `/proc` of its pid namespace, its volumes.
+//! Sets up a task's mount namespace: a private `/tmp`, a `/proc` for its pid namespace, and volumes.
 //!
-//! Everything is found before the new `/tmp` hides it, and mounted through descriptors. Below folders that belong to the task
-//! no symbolic link is followed: the task before could have put it there, and this runs as root.
+//! All sources are opened before the new `/tmp` hides them, and are mounted through descriptors. Symbolic
+//! links below the task's directories are not followed: this code runs as root, and an earlier attempt could
+//! have created them.
 
 use std::ffi::{CStr, CString};
 use std::path::{Component, Path};

@@ -1,9 +1,8 @@
-//! The init of a pid namespace: a process that only reaps.
+//! Creates a pid namespace with a minimal init process that only reaps orphans.
 //!
-//! A task in a pid namespace of its own is still the reaper's child, born into the namespace beside an init that was made
-//! just before it. So its pid, its signals and its status are those of any other task, and nothing is forwarded or translated. What it
-//! leaves behind becomes the init's child. When nothing else of the attempt lives the executor kills the init; whenever
-//! the init dies the kernel kills all that is left in the namespace.
+//! The task is created in the namespace beside the init, and is still a child of the reaper. Its pid, signals
+//! and exit status therefore need no forwarding. The executor kills the init when no other process of the
+//! attempt is left. If the init dies, the kernel kills everything in the namespace.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -1,7 +1,7 @@
-//! Where output goes beside the kept files: a file of the node, the journal.
+//! Copies task output to additional destinations: a file on the node or journald.
 //!
-//! The file is opened with the rights of the task's user: whoever may submit a job could write anywhere otherwise. It is never
-//! rotated here; one that was moved away is made anew within a second.
+//! The file is opened with the permissions of the task's user; otherwise a job could write to any path. It is
+//! not rotated here. If another program moves it, it is recreated within a second.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Write};

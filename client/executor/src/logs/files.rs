@@ -1,4 +1,4 @@
-//! Names of log files, and what is kept of them.
+//! Log file names and the rotation policy.
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};

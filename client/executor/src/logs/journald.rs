@@ -1,7 +1,8 @@
-//! Output as messages of the node's journal, in journald's native protocol: one datagram per line.
+//! Sends task output to journald in its native protocol, one datagram per line.
 //!
-//! Whoever writes serves other tasks too, so nothing here ever waits: what the journal does not take at once, and lines beyond
-//! [`JOURNAL_LINES_AT_ONCE`] of one read, are dropped and counted, and the journal is told when it takes messages again.
+//! Sending never blocks, because the same thread serves other tasks. Lines that journald does not accept
+//! immediately, and lines beyond [`JOURNAL_LINES_AT_ONCE`] per read, are dropped. Their count is logged once
+//! journald accepts messages again.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;

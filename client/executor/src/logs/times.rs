@@ -1,9 +1,9 @@
-//! When the bytes of a log file were written: marks in a file beside it, `TASK.stdout.N.times`.
+//! Timestamp index of a log file, stored as `TASK.stdout.N.times`.
 //!
-//! The bytes themselves are the task's own and carry no time. A mark stands where a millisecond with output begins, so a reader finds
-//! where the last ten minutes begin without reading what came before, and puts the lines of two streams in order. In a long log
-//! that is written slowly marks are some lines apart. Marks are a help and no promise: one that cannot be written is left out, a
-//! file without marks is taken as a whole, and a clock that jumps makes a reader show more, never less.
+//! A mark records the offset at which a millisecond with output begins. Readers use marks to seek by time and
+//! to merge two streams. In a long, slowly written log, marks are several lines apart. The index is best
+//! effort: a mark that cannot be written is skipped, a file without marks is read whole, and a clock jump
+//! makes a reader return more lines, never fewer.
 
 use std::collections::VecDeque;
 use std::fs::{File, Metadata};

@@ -1,7 +1,7 @@
-//! Writes one stream into its row of files.
+//! Writes and rotates the log files of one stream.
 //!
-//! Nothing here can fail for the caller: what does not fit on the disk is counted and dropped, and the file says so as soon
-//! as it can be written again. A file is left at the end of a line where a line ends in reach.
+//! Writes never fail for the caller. Output that does not fit on the disk is dropped and counted, and a note
+//! is added once the file is writable again. Files are rotated at a line boundary where possible.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Small services for the processes that this module forks: signals, standard streams, limits, names.
+//! Process setup for the reaper and the executor: signals, standard streams, limits and names.
 
 pub(crate) mod pidfd;
 pub(crate) mod tree;

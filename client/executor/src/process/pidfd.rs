@@ -1,4 +1,4 @@
-//! Handles of processes that are not our children.
+//! Uses pidfds to observe processes that are not children of the reaper.
 
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 

@@ -1,8 +1,8 @@
-//! Finds the processes of an attempt through `/proc`, where no control group holds them.
+//! Finds the processes of an attempt through `/proc` when cgroups are unavailable.
 //!
-//! The reaper is the subreaper, so whatever a task leaves behind becomes a child of the reaper: an orphan belongs to the
-//! attempt whose session, process group or mark it carries, and with it all of its descendants. A process that starts
-//! its own session, scrubs its environment and loses its parents cannot be attributed; control groups have no such gap.
+//! The reaper is a subreaper, so orphans become its children. An orphan and its descendants belong to the
+//! attempt whose session, process group or environment mark it carries. A process that starts a new session,
+//! clears its environment and loses its parents cannot be attributed. Cgroups do not have this gap.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Frames: a length of four bytes, little end first, then one message.
+//! Message framing: a four-byte little-endian length, then one protobuf message.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! The part of a start that says how it is confined.
+//! The isolation settings of a start request.
 
 /// How an attempt is confined.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,7 +1,7 @@
-//! What agent and executor say to each other.
+//! Messages between the agent and the executor.
 //!
-//! Every frame from the agent is an [`Request`], every frame to it an [`Answer`]; `seq` 0 in an answer means that it
-//! was not asked for (an end). Fields are only ever added; a change of meaning raises [`VERSION`].
+//! The agent sends [`Request`] frames and receives [`Answer`] frames. An answer with `seq` 0 is an
+//! unsolicited exit notification.
 
 pub mod frame;
 pub mod isolation;

@@ -1,4 +1,4 @@
-//! One attempt as the executor holds it, and the decision what to do with it next.
+//! The executor's state for one attempt, and the decision of its next step.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One agent's connection as the executor sees it: bytes in, bytes out, both bounded.
+//! One agent connection, with bounded input and output buffers.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,8 +1,8 @@
-//! A main process that somebody else has started: the init of a container, whose parent is the engine.
+//! Supervises a main process that another program started, such as the init of a Docker container.
 //!
-//! The executor does for it what needs no parent: it sees its end, sends its signals, and holds its deadlines, also while agent and
-//! engine are dead. What it cannot know is the exit status, so the end says only what the executor did itself; the engine
-//! knows the rest. A container's other processes end with its init.
+//! The executor detects its exit, signals it and enforces its deadlines, even while the agent and Docker are
+//! down. The exit status is unavailable because the process is not a child, so the report covers only the
+//! executor's own actions. The other processes of a container exit with its init.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! When the executor may go: the decision, apart from the doing.
+//! Decides when an idle executor exits.
 
 use std::time::Duration;
 

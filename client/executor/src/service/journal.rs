@@ -1,9 +1,8 @@
-//! The journal: starts, ends and collections on disk, so that ends outlive executor and reaper together.
+//! On-disk journal of starts, exits and collections. It preserves exits if both executor and reaper die.
 //!
-//! Entries are written before the agent hears of them and never synced one by one: what a killed process wrote is in the
-//! kernel and safe. A power cut may lose the last seconds; attempts whose end is lost with them are reported as lost, for
-//! after a reboot nothing of them runs. The whole file is rewritten (temporary, fsync, rename) when an executor
-//! starts and when it is mostly history.
+//! Entries are written before the agent is notified, but are not synced individually. They survive a process
+//! crash. A power failure may lose the last few seconds, and the affected attempts are then reported as lost.
+//! The file is rewritten atomically at startup and when most entries are obsolete.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! The life of attempts in the executor: start, stop, the end of the main process, the end of all of it.
+//! Starts and stops attempts, and handles the exit of their main and remaining processes.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! The executor's loop: one thread, one epoll, one buffer.
+//! The executor's single-threaded epoll loop.
 //!
-//! A wake-up reads at most a fixed share of each stream that is ready, so a task that never stops printing gets its turn
-//! like everybody; it never waits for an agent, whose answers are queued within a bound.
+//! Each wake-up reads a bounded amount from every ready stream, so a very verbose task cannot starve the
+//! others. The loop never waits for an agent: responses go into bounded queues.
 
 mod attempt;
 mod connection;

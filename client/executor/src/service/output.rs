@@ -1,4 +1,4 @@
-//! The output of tasks, from their pipes to their files.
+//! Copies task output from pipes to log files.
 
 use std::time::{Duration, UNIX_EPOCH};
 

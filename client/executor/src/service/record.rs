@@ -1,4 +1,4 @@
-//! What is remembered of an attempt beyond the executor that serves it: by the reaper, and in the journal.
+//! The persistent record of an attempt, kept by the reaper and in the journal.
 
 use crate::isolation::pid_namespace::Init;
 use crate::protocol::{Also, Cause, Ended, Id, Usage, User};

@@ -1,4 +1,4 @@
-//! Answers to the agent's requests.
+//! Handles the agent's requests.
 
 use std::io;
 

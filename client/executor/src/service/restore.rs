@@ -1,4 +1,4 @@
-//! From executor to executor: what the next one takes over, and what it gives up when its reaper has died.
+//! Restores state in a new executor, and hands it over when the reaper dies.
 
 use prost::Message as _;
 

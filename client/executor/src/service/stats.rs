@@ -1,4 +1,4 @@
-//! What an attempt uses, measured when it is asked for and once more at its end.
+//! Measures the resource usage of an attempt, on request and at its exit.
 
 use super::Executor;
 use crate::protocol::Usage;

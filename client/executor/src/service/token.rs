@@ -1,4 +1,4 @@
-//! What an epoll event is about.
+//! Identifies the source of an epoll event.
 
 /// What an epoll event is about: the kind in the top byte, a number below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

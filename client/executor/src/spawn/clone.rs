@@ -1,8 +1,8 @@
-//! Makes a child like `vfork` does, as a sibling: memory shared until it executes, its parent is ours.
+//! Creates a sibling process with `vfork` semantics: it shares memory with the caller until `exec`.
 //!
-//! Three things that `posix_spawn` cannot: the child's parent is the reaper (`CLONE_PARENT`), it is born into its control
-//! group (`CLONE_INTO_CGROUP`, which spares the grace period of a migration), and it says its pid before `exec`.
-//! `clone3` is tried first; where it is missing or filtered, glibc's `clone` does all but the control group.
+//! `posix_spawn` cannot make the reaper the parent (`CLONE_PARENT`), create the child inside its cgroup
+//! (`CLONE_INTO_CGROUP`, which avoids a slow migration), or let the child report its pid before `exec`. If
+//! `clone3` is missing or filtered, libc's `clone` provides everything except the cgroup.
 
 use std::ffi::c_void;
 use std::io;

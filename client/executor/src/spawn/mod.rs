@@ -1,9 +1,9 @@
-//! Starts a program: everything is prepared in the executor, the child only makes system calls.
+//! Spawns a task. The executor prepares everything, and the child only makes system calls.
 //!
-//! The child, in this order: own session; control groups (v1); oom score; its pid to the reaper; stdio; umask 022; namespaces
-//! and mounts; limits; capabilities, groups, gid, uid, no new privileges; working directory; signals; descriptors closed; exec.
-//! What a job asks for of that is in `isolation` and `mounts`.
-//! The environment is exactly the given one plus the mark by which a tree is found where no control group holds it.
+//! The child's steps, in order: new session; v1 cgroups; OOM score; pid to the reaper; stdio; umask 022;
+//! namespaces and mounts; limits; capabilities, groups, gid, uid and no-new-privileges; working directory;
+//! signals; close descriptors; `exec`. The environment is exactly the requested one plus a mark that
+//! identifies the process tree when cgroups are unavailable.
 
 pub(crate) mod clone;
 

@@ -1,5 +1,7 @@
-//! What machines have left in Consul's catalog that died together with their Consul agent: nobody there takes it out any more, and Consul itself
-//! keeps it for three days. Any agent of ours that sees it does; twice does no harm, and a machine that comes back puts its services in again.
+//! Deregisters the services of nodes that died together with their Consul agent.
+//!
+//! Consul would keep them in the catalog for three days. Any minijob agent may remove them. Removal is
+//! idempotent, and a node that returns registers its services again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

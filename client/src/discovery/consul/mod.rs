@@ -1,11 +1,12 @@
-//! Consul, through the agent of it that runs on this machine.
+//! Registers services with the local Consul agent.
 //!
-//! The checks of a service are asked by our agent; here they are of the type TTL, with a time that never runs out, and change when the verdict
-//! does. That somebody still asks says one service per node: its only check must be renewed every few seconds, and every other service has a
-//! check that is an alias of it. So when the agent is dead, or its machine stands still, nothing of the node is passing any more, and Consul
-//! takes the entries out by itself.
+//! The minijob agent runs the health checks. In Consul they are TTL checks that never expire and are updated
+//! when the result changes. One extra service per node has a short TTL check that the agent renews every few
+//! seconds, and every other service has an alias of that check. If the agent or the node hangs, all of its
+//! services stop passing and Consul removes them.
 //!
-//! Containers that others have started live and end without our agent: they are registered as Registrator registers them, with checks that Consul makes.
+//! Unmanaged containers do not depend on the agent. They are registered as Registrator would register them,
+//! with checks that Consul runs.
 
 mod dead_nodes;
 mod wire;

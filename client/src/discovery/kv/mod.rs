@@ -1,7 +1,7 @@
-//! Registries that are trees of keys: etcd, and what reads it such as SkyDNS, Consul's, and ZooKeeper.
+//! Key-value registries: etcd (also for SkyDNS), Consul KV and ZooKeeper.
 //!
-//! They know nothing of health: a service is there while all of its checks pass. What is there hangs on something that only a living agent renews, so
-//! that it goes by itself when agent and tasks are gone.
+//! These have no health model, so a service's key exists only while all of its checks pass. Keys are tied to
+//! a lease or session that the agent renews, and expire when the agent is gone.
 
 mod store;
 mod zookeeper;

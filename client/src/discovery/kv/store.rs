@@ -1,4 +1,4 @@
-//! What is asked of those who keep trees of keys and speak HTTP, as their documentation has it.
+//! Clients for the HTTP APIs of etcd and Consul KV.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

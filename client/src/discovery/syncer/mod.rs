@@ -1,5 +1,5 @@
-//! The one who writes to a registry. It goes by what the board says and by what the registry showed when it was last asked, so that what stays
-//! as it is costs nothing but a sign of life.
+//! Keeps one registry in sync with the desired services. It remembers the registry's last known contents, so
+//! unchanged services cost only a keep-alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

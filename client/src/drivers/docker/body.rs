@@ -1,4 +1,4 @@
-//! From a start to what the engine is asked for. Nothing is decided here that the job did not say.
+//! Builds the Docker request that creates the container of an attempt.
 
 use std::collections::HashMap;
 

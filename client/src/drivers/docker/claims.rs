@@ -1,5 +1,5 @@
-//! Volumes that containers of docker-compose still write to. Two databases with the same files destroy them, and who comes from docker-compose
-//! easily starts a project twice.
+//! Detects volumes that docker-compose containers still write to. Two databases on the same files would
+//! corrupt them.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! What an agent is told of its container engine.
+//! Configuration of the Docker driver.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Removes what interrupted starts have left: the agent or the engine was killed between the making of a container and its start, and the
-//! next attempt has another name. Nothing else would: such a container has never run, so it has no end that anybody asks for.
+//! Removes containers that were created but never started because the agent or Docker was killed in between.
+//! They never exit, so the normal cleanup does not see them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The engine as it comes and goes. Nobody waits long for one that is away.
+//! Connection to the Docker daemon and tracking of its availability.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! Why the engine did not do what it was asked for, and whether it will another time.
+//! Classifies Docker errors as transient or permanent.
 
 use super::engine::{Away, Refusal};
 use crate::drivers::StartFailure;

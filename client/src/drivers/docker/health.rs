@@ -1,4 +1,4 @@
-//! What a container says of itself: its engine runs the health check of its image, or of its job, and counts the answers.
+//! Reads the result of a container's own health check, which Docker runs.
 
 use std::sync::Arc;
 

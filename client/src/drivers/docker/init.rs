@@ -1,4 +1,5 @@
-//! Whether the program of a container could be executed. Where a small init runs it, the engine has started that, and says nothing of the rest.
+//! Detects whether a container's init could execute the task's program. Docker reports only that the init
+//! started.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! Labels by which containers are ours, and their names.
+//! Names and labels that identify the agent's containers.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,5 +1,7 @@
-//! Ends what still runs of a container that is gone. An engine that dies in the middle of a start knows afterwards only that the container was made:
-//! it removes that, and leaves the program running beside the next attempt (seen with Docker 20.10).
+//! Kills the leaked processes of a removed container.
+//!
+//! If Docker dies during a start, it forgets that the container runs and later removes it without stopping
+//! it. The program would then run beside the next attempt (seen with Docker 20.10).
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,10 +1,8 @@
-//! Runs containers. An engine makes and removes them; between that they are as processes are: the executor holds their main process, so that
-//! signals, stops, fences and ends are the same, also while agent or engine are away.
+//! The Docker driver.
 //!
-//! In reading order: `config` is what the agent is told of it; `engine` is there or not; `body` says what a container is made of, `label`
-//! by what it is ours; `start` makes and starts one, unless docker-compose `claims` what it needs, with `images`, `networks` and `sandbox` (which runs `pause`), `init` sees whether its
-//! program runs, `error` is why not; `health` is what one says of itself; `state` is how one ended, `watch` finds out and finds them
-//! again; `output` reads what they say; `usage` measures; `sweep`, `dangling` and `leaked` clean up. `unmanaged` are containers that somebody else started. `local` is for people's commands.
+//! Docker creates, starts and removes containers. In between, the executor supervises a container's main
+//! process like any other task. Signals, stops, fences and exit detection therefore work even while the agent
+//! or Docker is down.
 
 mod body;
 mod claims;

@@ -1,4 +1,4 @@
-//! What the containers of an allocation share: the network on which they find each other by name. It is there while one of them is.
+//! The per-allocation network on which containers reach each other by name. It exists while one of them does.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The output of a container: read from the engine, which keeps it while the agent is away, and written where that of every task is.
+//! Copies container output from Docker to the task's log files. Docker buffers it while the agent is down.
 
 use std::collections::HashMap;
 use std::fs::File;

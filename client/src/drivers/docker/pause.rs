@@ -1,4 +1,5 @@
-//! The smallest program there is: it waits until it is killed. A container that holds an address for others runs it, whatever its image has.
+//! A minimal executable that sleeps until it is killed. The sandbox container runs it, so that it works with
+//! any image.
 
 /// What waits, in the machine's own words; none: nobody has written it for this kind of machine.
 #[cfg(target_arch = "x86_64")]

@@ -1,5 +1,5 @@
-//! The container that holds the address which several of an allocation have in common (`network: shared`): it lives as long as one of them does,
-//! whichever ends first.
+//! The sandbox container that holds the network namespace for `network: shared`. It lives as long as any
+//! container that uses it.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Makes a container and starts it, once per attempt whatever happens in between: its name says which attempt it is.
+//! Creates and starts a container. The name identifies the attempt, which makes the start idempotent.
 
 use std::net::IpAddr;
 use std::sync::Arc;

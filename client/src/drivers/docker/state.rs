@@ -1,4 +1,4 @@
-//! What became of a container: the engine's word and the executor's, put together.
+//! Combines the reports of Docker and the executor into the exit result of a container.
 
 use bollard::models::ContainerState;
 use proto::time::Timestamp;

@@ -1,4 +1,4 @@
-//! Removes what nobody will ask for any more. What bears no label of ours is never touched.
+//! Removes Docker objects that are no longer needed. Objects without the agent's labels are never touched.
 
 use std::collections::HashMap;
 use std::path::Path;

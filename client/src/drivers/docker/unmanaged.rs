@@ -1,4 +1,4 @@
-//! Containers that no agent has started, as they come and go.
+//! Watches containers that no agent started.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! What a container uses, as the engine counts it.
+//! Reads the resource usage of a container from Docker.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds out how containers end, and finds them again after the agent, the executor or the engine was away.
+//! Detects container exits, and reattaches to containers after the agent, the executor or Docker restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,4 @@
-//! What every driver promises, as checks that run against any of them.
-//!
-//! They panic with what they saw. A subject brings the driver and says how to make a task behave.
+//! Conformance tests that every driver must pass. A [`Subject`] supplies the driver and the task programs.
 
 use std::path::PathBuf;
 use std::sync::Arc;

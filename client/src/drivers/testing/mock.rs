@@ -1,9 +1,10 @@
-//! A driver that plays scripts, for tests of the layers above: no processes, and time that can be paused.
+//! A scripted driver for tests. It starts no processes and works with paused time.
 //!
-//! The script is the arguments joined by `;`, one statement each: `run DURATION` (`50ms`, `3s`, `forever`), `print TEXT`, `exit CODE`, `die
-//! SIGNAL`, `oom`, `ignore-term` (a stop has to kill), `fail-start ENOENT` (or another errno name; only as the first statement), `use
-//! MEMORY_BYTES CPU_MS PROCESSES` (what it uses from then on; the peak is the largest so far). A script that ends without one of the ends
-//! exits with 0. One with `health WORD` (`starting`, `good`, `bad`) has a health check, which says that from then on.
+//! The script is the task's arguments joined by `;`. The statements are `run DURATION` (`50ms`, `3s`,
+//! `forever`), `print TEXT`, `exit CODE`, `die SIGNAL`, `oom`, `ignore-term`, `fail-start ERRNO_NAME` (only
+//! as the first statement), `use MEMORY_BYTES CPU_MS PROCESSES` (sets the reported usage) and `health
+//! starting|good|bad` (sets the result of the task's own health check). A script that reaches its end exits
+//! with 0.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What this machine is, read by hand from `/proc`, `/etc` and the kernel.
+//! Detects the node's attributes and capacity from `/proc`, `/etc` and the kernel.
 
 pub mod networks;
 

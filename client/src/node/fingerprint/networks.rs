@@ -1,4 +1,4 @@
-//! Which address of this machine is meant by the name of an interface, a network or an address.
+//! Resolves an interface name, a network or an address to one of the node's addresses.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Shows beside each service what its running task says of it itself, within a second.
+//! Polls each running task's `service.json` and applies it to the task's registered services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The actor of one allocation. It alone owns the record; everything that happens to the allocation passes through here, one
-//! event after another.
+//! The actor of one allocation. It owns the record and handles the allocation's events sequentially.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Does what `core` asks for. Nothing that depends on the record happens before it is on disk: while it cannot be written,
-//! what needs it waits, and only stopping goes on. A start waits for [`SAVE_TIMEOUT`] and has failed then.
+//! Performs the effects that the task state machine returns.
+//!
+//! Effects that depend on the record wait until it is on disk; only stops proceed without it. A start fails
+//! after waiting for [`SAVE_TIMEOUT`].
 
 use std::time::Duration;
 

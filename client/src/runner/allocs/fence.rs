@@ -1,4 +1,4 @@
-//! The fence of an allocation: nothing of it starts without a deadline, and its deadlines move with what servers confirm.
+//! Applies an allocation's fence: tasks start only with a deadline, and confirmed heartbeats extend it.
 
 use client_core::fence;
 use client_core::task_machine::{Phase, TaskState};

@@ -1,4 +1,4 @@
-//! What is left of ended allocations goes when its time is over, or when the disk needs the room.
+//! Removes terminal allocations when their retention expires or disk space is low.
 
 use client_core::retention::{self, Remains, Space};
 use proto::ids::AllocId;

@@ -1,5 +1,4 @@
-//! Asks the tasks of an allocation whether they are well, as long as they run. When, and what an answer means, is decided in
-//! `core::checks`.
+//! Runs the health checks of an allocation's tasks as [`client_core::checks`] schedules them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

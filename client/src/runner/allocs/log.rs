@@ -1,4 +1,4 @@
-//! What the agent's log says of tasks.
+//! Writes task events to the agent's log.
 
 use client_core::task_machine::{AttemptEnd, TaskEvent};
 use proto::ids::AllocId;

@@ -1,4 +1,4 @@
-//! Knows all allocations of this node. It alone decides about orders of servers, and remembers the newest position.
+//! Owns all allocations of the node, applies assignments, and tracks the newest position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,9 +1,4 @@
-//! All allocations of this node: one actor each, and one that knows them all.
-//!
-//! Reading order: `outbox` is what servers have still to learn; `view` what others may know of an allocation; `alloc` is the actor of one;
-//! `effects` does what `core` asks for; `manager` starts and finds them; `fence` is until when they may run, `health` asks whether their
-//! tasks are well, `services` tells others of them and `additions` what their tasks add, `templates` keeps their files true and `template_restarts` are those that a restart alone would tell of it, `shutdown` ends them all, `gc` how it forgets them, `reattach` its first act, `orphans` what has no record, `log` what
-//! is said of it all.
+//! Allocation runners: one actor per allocation ([`alloc`]) and a [`manager`] that owns them.
 
 mod additions;
 pub mod alloc;

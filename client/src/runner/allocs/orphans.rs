@@ -1,4 +1,4 @@
-//! What runs under the number of an allocation that has no record.
+//! Handles running tasks whose allocation has no record.
 
 use std::sync::Arc;
 use std::time::Duration;

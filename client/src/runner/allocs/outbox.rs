@@ -1,6 +1,5 @@
-//! What servers have still to learn: the latest status of every allocation that changed, until they acknowledge it.
-//!
-//! Bounded by the number of allocations here, since only the latest of each is kept.
+//! Allocation statuses that the servers have not acknowledged. Only the latest status of each allocation is
+//! kept.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,5 @@
-//! What happened to the tasks of a record while the agent was away. Nothing is started anew by this: what runs is found,
-//! what ended is waited for from the driver, which keeps ends until they are collected.
+//! Reconciles a saved record with the driver after an agent restart. It starts nothing: running tasks are
+//! reattached, and the driver delivers the exits that happened in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! Shows others what an allocation offers, and nothing of it any more before a task is told to end. What is shown is decided in
-//! `core::registry`.
+//! Registers an allocation's services, and deregisters them before their task is stopped.
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! The end of everything that runs on this node.
+//! Stops all allocations on the node.
 
 use tokio::sync::oneshot;
 

@@ -1,4 +1,4 @@
-//! Tasks that would read another file than they did when they started, and may only learn of it by a restart: servers give out the turns.
+//! Tracks allocations that need a restart because a template changed. The servers schedule these restarts.
 
 use std::collections::BTreeSet;
 

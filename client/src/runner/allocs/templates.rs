@@ -1,4 +1,4 @@
-//! Keeps the files true that templates make, for as long as their task runs.
+//! Re-renders a task's templates while it runs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What others may know of an allocation at any moment.
+//! A read-only snapshot of an allocation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

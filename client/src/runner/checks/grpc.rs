@@ -1,4 +1,4 @@
-//! The health service of gRPC, on a connection of its own.
+//! gRPC health check. Each check opens a new connection.
 
 use proto::wire::health::HealthCheckRequest;
 use proto::wire::health::health_check_response::ServingStatus;

@@ -1,4 +1,4 @@
-//! One request of HTTP on a connection of its own.
+//! HTTP health check. Each check opens a new connection.
 
 use std::pin::Pin;
 

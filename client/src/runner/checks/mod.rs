@@ -1,7 +1,6 @@
-//! Asks a task whether it is well. What its answers mean is decided in [`client_core::checks`], when to ask too.
+//! Executes health checks. [`client_core::checks`] schedules them and interprets the results.
 //!
-//! Every question is a future: nothing waits on a thread but scripts, of which few run at one time. `http` and `grpc` call a server, `script` runs a
-//! program beside the task; a connection is made here, and what a container says of itself its driver knows.
+//! Checks are futures. Only script checks occupy a thread, and few of them run concurrently.
 
 mod grpc;
 mod http;

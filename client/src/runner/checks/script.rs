@@ -1,4 +1,4 @@
-//! A program that says by its exit code whether a task is well. It runs as `minijob exec` would run it.
+//! Script health check. It runs like `minijob exec`, and its exit code is the result.
 
 use std::os::fd::OwnedFd;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! All that a command takes over from a running process.
+//! Captures the context that a command inherits from a task's main process.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,5 @@
-//! What the child does to itself before it executes: system calls only, no allocation, because it is the copy of one thread of many.
+//! Enters a task's context between `fork` and `exec`. The parent has several threads, so this code only makes
+//! system calls and does not allocate.
 
 use std::ffi::CString;
 use std::io;

@@ -1,4 +1,4 @@
-//! Ends a command whose caller has gone: SIGHUP to what it is about, then SIGKILL to all of its session.
+//! Terminates a command whose caller disconnected: first SIGHUP, then SIGKILL to its whole session.
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getsid};

@@ -1,12 +1,8 @@
-//! Commands beside a running task: `minijob exec`.
+//! Runs commands in the context of a running task (`minijob exec`).
 //!
-//! The agent starts them itself, as its own children, so that the executor stays small and a command ends with the agent. What a
-//! command must have of the task is read from the task's main process at that moment, not from the job: also what an older version of
-//! the file or of this program gave it is right then.
-//!
-//! Reading order: `proc` reads what the kernel says of a process; `context` is all that a command takes over from one; `enter` is what
-//! the child does to itself before it executes; `spawn` starts it on a thread of its own; `wire` moves bytes to and from it; `hang_up`
-//! ends it.
+//! The commands are children of the agent, so the executor stays small and they exit with the agent. The
+//! context is read from the task's main process instead of the job, so it is correct even if the job has
+//! changed since the task started.
 
 pub mod context;
 mod enter;

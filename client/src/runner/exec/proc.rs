@@ -1,4 +1,4 @@
-//! What the kernel says of a process, read from texts of `/proc`.
+//! Parses process information from `/proc`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Bytes to and from a command, over a pipe or a terminal, without a thread that waits for them.
+//! Asynchronous I/O on a command's pipe or terminal.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

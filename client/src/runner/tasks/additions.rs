@@ -1,6 +1,7 @@
-//! What a running task says of its services in `service.json` of its directory.
+//! Reads `service.json`, in which a running task adds to its own service registrations.
 //!
-//! The directory is the task's, so the file is read as a stranger's: no link is followed, and no more of it is read than it may have.
+//! The task controls the directory, so the file is untrusted: symbolic links are not followed and its size is
+//! limited.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! What a container is given beside what every task is: what of the machine it sees, and where.
+//! Prepares the container-specific parts of a task, such as its mounts.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! Environment files of the node, read before each start.
+//! Reads environment files from the node before each start.
 //!
-//! An agent that runs as root could read every file of the machine, and a task would find in its environment what its user may
-//! not read. So such an agent reads for a task only what the task's user may read, unless its owner allows tasks to be root.
+//! An agent that runs as root reads only files that the task's user may read, unless tasks may run as root.
+//! Otherwise a job could read any file on the node through its environment.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};

@@ -1,7 +1,7 @@
-//! Files that travel with the job, written into the task's directory before each start.
+//! Writes a job's embedded files into the task directory before each start.
 //!
-//! The directory belongs to the task's user, who may have put symbolic links into it, and the agent may be root: every part of a
-//! path is opened below the one before it and no link is followed, so that nothing outside of the directory is ever written.
+//! The agent may be root, and the task's user may have placed symbolic links in the directory. Each path
+//! component is therefore opened relative to its parent without following links.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};

@@ -1,5 +1,7 @@
-//! The folders of an allocation, below `DATA_DIR/allocs/<id>`: `tasks/<task>` is where a task works, `shared` what its
-//! siblings see too, `logs` their output, `files` what containers find elsewhere. Tasks have a folder of their own, so that one named `logs` harms nobody.
+//! Directory layout of an allocation under `DATA_DIR/allocs/<id>`.
+//!
+//! `tasks/<task>` is a task's working directory, `shared` is visible to all tasks, `logs` holds their output,
+//! and `files` holds files that are mounted into containers.
 
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};

@@ -1,4 +1,4 @@
-//! What the owner of this node says of it.
+//! The node's settings that affect how tasks start.
 
 use super::user::UserPolicy;
 use super::variables::NodeVariables;

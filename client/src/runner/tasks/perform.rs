@@ -1,4 +1,5 @@
-//! Asks the driver until it answers. Every request names its attempt, so that asking twice does no harm.
+//! Sends requests to the driver and retries until it answers. Every request names its attempt, so retries are
+//! safe.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! From what was assigned to what the driver starts.
+//! Builds a driver's start request from an allocation's specification.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Files that are made on the node: rendered as often as it takes until all is known that they ask for.
+//! Renders a task's templates, repeating until all of their lookups are resolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

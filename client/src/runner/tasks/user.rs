@@ -1,4 +1,4 @@
-//! Whom a task runs as.
+//! Resolves the user that a task runs as.
 
 use std::ffi::CString;
 use std::path::PathBuf;

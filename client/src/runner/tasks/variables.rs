@@ -1,4 +1,4 @@
-//! What a task is told of itself: its environment, and the names that its arguments may use.
+//! A task's environment and the variables that its arguments may interpolate.
 
 use std::collections::BTreeMap;
 use std::path::Path;

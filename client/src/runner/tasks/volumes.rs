@@ -1,4 +1,4 @@
-//! Which places of this machine the volumes of a group are, and whether its owner lets jobs have them.
+//! Resolves a group's volumes to host paths and enforces the node's volume policy.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What is to be done where a registry shows something else than it should. What is as it should be costs nothing.
+//! Computes the steps that make a registry's contents match the desired services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

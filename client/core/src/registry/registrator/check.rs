@@ -1,4 +1,4 @@
-//! The check that Registrator has Consul make of a service, as its code has it (`consul/consul.go`).
+//! Builds the Consul check that Registrator would register for a service (see its `consul/consul.go`).
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! What Registrator makes of a container that somebody else has started: its services, under the same names and ids, so that an agent takes its
-//! place and nobody who reads the registry notices.
+//! Derives services from an unmanaged container, with the same names and ids as Registrator.
 //!
-//! The rules are those of its code (`bridge/bridge.go`, `bridge/util.go`, version 7.4 and after), also where its documentation says something
-//! else: labels come after the environment and so win over it, what names a port wins over what does not, and the order of tags is turned round.
+//! The rules follow Registrator's code (`bridge/bridge.go` and `bridge/util.go`, version 7.4 and later), even
+//! where its documentation differs: labels override environment variables, port-specific settings override
+//! general ones, and the order of tags is reversed.
 
 mod check;
 

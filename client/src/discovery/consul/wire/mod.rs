@@ -1,4 +1,4 @@
-//! What is said to Consul and what it answers, as its documentation has it.
+//! Request and response bodies of the Consul API.
 
 use std::collections::BTreeMap;
 

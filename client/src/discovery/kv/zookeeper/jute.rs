@@ -1,4 +1,4 @@
-//! Values as ZooKeeper writes them: numbers with their highest byte first, texts behind their length.
+//! Jute, the serialization format of ZooKeeper: big-endian numbers and length-prefixed strings.
 
 use crate::discovery::RegistryError;
 

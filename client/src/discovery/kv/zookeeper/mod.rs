@@ -1,6 +1,7 @@
-//! ZooKeeper: a session over one connection, and nodes that go with it.
+//! Minimal ZooKeeper client: one session with ephemeral nodes.
 //!
-//! Five requests of its protocol are all that this takes; the clients that there are bring a runtime of their own, and three dozen crates.
+//! Only five request types are needed. The available client libraries add their own async runtime and about
+//! three dozen crates.
 
 mod jute;
 

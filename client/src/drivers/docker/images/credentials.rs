@@ -1,4 +1,4 @@
-//! Who the agent is to a registry: what its own file says, else Docker's `config.json`, both in Docker's format.
+//! Finds registry credentials in the agent's own file or in Docker's `config.json`. Both use Docker's format.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What a tag means now, asked of its registry; nothing is pulled.
+//! Resolves an image tag to a digest without pulling the image.
 
 use bollard::Docker;
 use bollard::auth::DockerCredentials;

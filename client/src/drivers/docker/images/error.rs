@@ -1,4 +1,4 @@
-//! Why an image is not to be had, and whether another try may do better.
+//! Classifies failed image pulls as transient or permanent.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Asks a program for credentials, as Docker does: `docker-credential-NAME get` reads the registry and answers with a secret.
+//! Runs a Docker credential helper (`docker-credential-NAME get`).
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::process::CommandExt as _;

@@ -1,9 +1,5 @@
-//! Images of the node: each is pulled once however many ask for it, and removed when nobody has used it for long. What others pulled is never
-//! touched.
-//!
-//! In reading order: `pull` has the engine get one, with the `credentials` that its registry wants, some from a `helper`; `progress` is what people see
-//! of that, `error` why it came to nothing; `digest` asks what a tag means now; `record` knows which images are ours, `sweep` removes them. `build` makes one, `push` gives it to a registry: both at a
-//! person's order, never an agent's.
+//! Manages the node's images. Concurrent requests share one pull, and long-unused images are removed. Images
+//! that the agent did not pull are never removed.
 
 mod build;
 mod credentials;

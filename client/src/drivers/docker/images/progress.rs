@@ -1,4 +1,4 @@
-//! How far a pull is, from what the engine says of each layer.
+//! Computes the progress of a pull from Docker's per-layer events.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! One pull, and all who wait for it.
+//! One image pull, shared by all requests for that image.
 
 use std::sync::PoisonError;
 

@@ -1,4 +1,4 @@
-//! Gives an image to its registry, from where nodes fetch it.
+//! Pushes an image to its registry.
 
 use bollard::Docker;
 use bollard::query_parameters::PushImageOptions;

@@ -1,6 +1,7 @@
-//! Which images are ours: those that the engine did not have before we pulled them. It is a file, so that the next agent knows, too.
+//! Persistent list of the images that the agent pulled and may therefore remove.
 //!
-//! An agent that is killed between the end of a pull and this file leaves an image that nobody removes: better than one that is not ours.
+//! If the agent is killed between a pull and the update of this file, the image is never removed. That is
+//! safer than removing an image that belongs to someone else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

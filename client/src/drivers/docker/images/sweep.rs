@@ -1,4 +1,4 @@
-//! Removes images that nobody uses any more.
+//! Removes unused images.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,6 +1,4 @@
-//! The engine of this machine at a person's order, without an agent: what the command line does there itself.
-//!
-//! `project` are the containers of a docker-compose project, which a job takes over; images are pulled, built and pushed as `images` does it.
+//! Operations that the CLI performs directly on the local Docker daemon: image builds and take-over.
 
 mod project;
 

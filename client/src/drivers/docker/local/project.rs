@@ -1,7 +1,7 @@
-//! The containers of a docker-compose project: found by the labels that compose gives them, stopped, and started again.
+//! Finds, stops and restores the containers of a docker-compose project.
 //!
-//! How they were is noted at the engine before the first of them is touched, as labels of a volume that is otherwise empty: who comes after a command that
-//! was killed finds it there, whoever they are.
+//! Their original state is first saved in the labels of an empty Docker volume, so any user can recover after
+//! an interrupted command.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Starts a command on a thread of its own.
+//! Spawns a command from a dedicated thread.
 //!
-//! The thread is needed thrice: a namespace of processes is entered by a thread for the children that it makes; the kernel ends a
-//! child with the thread that made it (so a command does not outlive the agent); and somebody has to wait for the end without reaping,
-//! because a number that is reaped may be another's when its session is killed.
+//! The thread is needed for three reasons. Entering a pid namespace affects only the calling thread's
+//! children. The parent-death signal is tied to the creating thread. And the exit must be awaited without
+//! reaping, so that the pid cannot be reused before the session is killed.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

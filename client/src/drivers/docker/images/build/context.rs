@@ -1,4 +1,4 @@
-//! The files that an image is made of, as the archive that an engine takes.
+//! Packs a build context into a tar stream.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! `.dockerignore`: what of a folder is not part of an image's context.
+//! Matches paths against `.dockerignore`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Builds images: the `context` is sent to the engine, but for what it says is `ignored`, and the engine's own builder does the rest.
+//! Builds images with the Docker daemon's builder.
 
 mod context;
 mod ignored;
