@@ -13,7 +13,7 @@ use nix::unistd::{ForkResult, fork};
 use rustix::fs::FlockOperation;
 
 use crate::cgroup::{Choice, Groups};
-use crate::protocol::{Answer, Ask, Hello, Leave, Request, Say, VERSION, VERSION_OLDEST, Welcome, frame};
+use crate::protocol::{Answer, Ask, Hello, Leave, Request, Say, VERSION, Welcome, frame};
 use crate::service::{Removal, Shared};
 use crate::{process, reaper};
 
@@ -84,15 +84,13 @@ pub enum EnsureError {
         /// The lock file.
         lock: PathBuf,
     },
-    /// The running executor is of another age and still holds tasks.
+    /// The running executor has another protocol version and still has tasks.
     #[error(
-        "the running keeper speaks protocol {oldest} to {newest} and has {attempts} tasks, this program speaks {VERSION}"
+        "the running keeper speaks protocol {version} and has {attempts} tasks, this program speaks {VERSION}"
     )]
     Incompatible {
-        /// The oldest version it speaks.
-        oldest: u32,
-        /// The newest.
-        newest: u32,
+        /// Its protocol version.
+        version: u32,
         /// Attempts it holds.
         attempts: u32,
     },
@@ -134,12 +132,12 @@ pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
         if let Some(welcome) = greet(&socket, false) {
             // An empty executor of another program makes room for one of this; a busy one is used if it can be.
             let replaced = welcome.attempts == 0 && welcome.image != image && greet(&socket, true).is_some();
-            if !replaced && speaks(&welcome) {
+            if !replaced && welcome.version == VERSION {
                 return Ok(connector(socket, &welcome, true));
             }
             if !replaced {
-                let Welcome { version, version_oldest, attempts, .. } = welcome;
-                return Err(EnsureError::Incompatible { oldest: version_oldest, newest: version, attempts });
+                let Welcome { version, attempts, .. } = welcome;
+                return Err(EnsureError::Incompatible { version, attempts });
             }
         }
         if let Some(lock) = try_lock(&lock_path)? {
@@ -155,10 +153,6 @@ pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
 
 fn directory(what: &'static str, path: &Path, source: io::Error) -> EnsureError {
     EnsureError::Directory { what, path: path.to_owned(), source }
-}
-
-fn speaks(welcome: &Welcome) -> bool {
-    welcome.version >= VERSION_OLDEST && welcome.version_oldest <= VERSION
 }
 
 fn connector(socket: PathBuf, welcome: &Welcome, found: bool) -> Connector {

@@ -55,7 +55,7 @@ pub(super) fn message_of(spec: StartSpec) -> Result<protocol::Start, StartFailur
         stop_timeout_ms: spec.stop_timeout.as_millis() as u64,
         deadline_boot_ms: spec.deadline_boot_ms.unwrap_or(0),
         fence_grace_ms: spec.fence_grace.as_millis() as u64,
-        isolation: Some(isolation_of(spec.limits, spec.isolation, binds, folders)),
+        isolation: isolation_of(spec.limits, spec.isolation, binds, folders),
         external: None,
     })
 }

@@ -10,10 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use executor::protocol::frame::FRAME_BYTES_MAX;
-use executor::protocol::{
-    self, Answer, Ask, Hello, Request, Say, VERSION, VERSION_CONFINES, VERSION_OLDEST, VERSION_TAKES_IN,
-    frame,
-};
+use executor::protocol::{self, Answer, Ask, Hello, Request, Say, VERSION, frame};
 use executor::{Connector, with_short_path};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -97,15 +94,8 @@ impl Processes {
         let (requests, queue) = mpsc::channel(REQUEST_QUEUE);
         let boards = Boards::default();
         let (status, watched) = watch::channel(Status::Away { why: "not tried yet".into() });
-        let worker = Worker {
-            socket,
-            queue,
-            boards: boards.clone(),
-            status,
-            waiting: HashMap::new(),
-            next_seq: 1,
-            version: 0,
-        };
+        let worker =
+            Worker { socket, queue, boards: boards.clone(), status, waiting: HashMap::new(), next_seq: 1 };
         tokio::spawn(worker.run());
         Processes { requests, boards, status: watched, externals: false }
     }
@@ -120,7 +110,7 @@ impl Processes {
     /// Has the executor look after a process that runs: its signals, its stop, its fence, and its end.
     ///
     /// # Errors
-    /// When the process has ended, or the executor is too old to take anything in.
+    /// When the process has exited.
     pub async fn take_in(&self, start: protocol::Start) -> Reply<Started, StartFailure> {
         self.begin(start).await
     }
@@ -272,8 +262,6 @@ struct Worker {
     /// Sent and not answered, bounded like the queue.
     waiting: HashMap<u64, Call>,
     next_seq: u64,
-    /// The protocol that the connected executor speaks.
-    version: u32,
 }
 
 impl Worker {
@@ -316,10 +304,9 @@ impl Worker {
             }
         };
         let Some(Say::Welcome(welcome)) = answer.say else { return Err(io::Error::other("no welcome")) };
-        if welcome.version < VERSION_OLDEST || welcome.version_oldest > VERSION {
+        if welcome.version != VERSION {
             return Err(io::Error::other(format!("the keeper speaks protocol {}", welcome.version)));
         }
-        self.version = welcome.version;
         self.status
             .send_replace(Status::Connected { executor_pid: welcome.executor_pid, deaths: welcome.deaths });
         Ok((stream, buffer))
@@ -329,7 +316,6 @@ impl Worker {
     async fn serve(&mut self, stream: UnixStream, mut buffer: BytesMut) -> io::Result<()> {
         let (mut reader, mut writer) = stream.into_split();
         let mut out = Vec::new();
-        // Another executor may speak another protocol than the one that these were meant for.
         for (seq, call) in std::mem::take(&mut self.waiting) {
             self.send(seq, call, &mut out);
         }
@@ -378,11 +364,6 @@ impl Worker {
     }
 
     fn send(&mut self, seq: u64, call: Call, out: &mut Vec<u8>) {
-        if let Some(say) = beyond(self.version, &call.ask) {
-            // The caller may have given up.
-            let _ = call.reply.send(Ok(say));
-            return;
-        }
         match encode(seq, &call.ask) {
             Ok(bytes) => {
                 out.extend(bytes);
@@ -404,25 +385,6 @@ impl Worker {
             None => {}
         }
     }
-}
-
-/// Answers in the place of an executor that is too old to do all that is asked, and would leave out what it does not know.
-fn beyond(version: u32, ask: &Ask) -> Option<Say> {
-    let Ask::Start(start) = ask else { return None };
-    let confines = start.isolation.as_ref().is_some_and(protocol::Isolation::asks_for_anything);
-    let is_beyond =
-        (confines && version < VERSION_CONFINES) || (start.external.is_some() && version < VERSION_TAKES_IN);
-    is_beyond.then(|| {
-        Say::StartFailed(protocol::StartFailed {
-            step: "keeper".into(),
-            errno: 0,
-            message: "keeper: the one that runs is of an older release and cannot enforce limits, confine a task or look \
-                      after a container; it is replaced when the agent is restarted while no task runs on this node"
-                .into(),
-            // Another node, or this one after that.
-            hopeless: false,
-        })
-    })
 }
 
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
@@ -455,19 +417,6 @@ mod tests {
         assert!(begun.elapsed() >= CONNECT_TIMEOUT);
         let Status::Away { why } = driver.status().borrow().clone() else { panic!("it cannot be connected") };
         assert!(why.contains("No such file"), "{why}");
-    }
-
-    #[test]
-    fn an_executor_of_an_older_protocol_is_not_asked_for_what_it_would_leave_out() {
-        let id = AttemptId { alloc: 1, task: "web".into(), attempt: 1 };
-        let plain = StartSpec::new(id, "/bin/true", "/logs");
-        let mut limited = plain.clone();
-        limited.limits.pids = Some(5);
-        let ask = |spec: &StartSpec| Ask::Start(Box::new(message_of(spec.clone()).expect("UTF-8")));
-        assert_eq!(beyond(1, &ask(&plain)), None, "what it has always done");
-        assert_eq!(beyond(VERSION_CONFINES, &ask(&limited)), None);
-        let Some(Say::StartFailed(failed)) = beyond(1, &ask(&limited)) else { panic!("it must be refused") };
-        assert!(failed.message.contains("older release") && !failed.hopeless, "{failed:?}");
     }
 
     #[tokio::test]

@@ -15,8 +15,8 @@ use proto::wire::{BadMessage, status, v1};
 /// The first bytes of every record.
 const MAGIC: &[u8; 4] = b"MJAL";
 
-/// The version that is written; older ones are read. Every version begins with the magic word, the version and the checksum
-/// of all that follows, so that an older agent can tell a newer record from a damaged one.
+/// The format version. Every version starts with the magic bytes, the version and a checksum of the rest, so
+/// that a downgraded agent can distinguish a newer record from a corrupt one.
 pub(super) const VERSION: u32 = 1;
 
 /// Everything the agent knows of one allocation.
@@ -118,7 +118,7 @@ impl Record {
     /// Reads it back.
     ///
     /// # Errors
-    /// For every text that is not a whole record of this version or an older one; never panics.
+    /// If the bytes are not a complete record, or its version is newer than this agent supports.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(RecordError::NoRecord)?;
         let (version, rest) = rest.split_first_chunk::<4>().ok_or(RecordError::NoRecord)?;
@@ -136,7 +136,7 @@ impl Record {
     }
 }
 
-/// The body. Fields are only ever added; numbers are never used again.
+/// The protobuf body of a record.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Stored {
     #[prost(uint64, tag = "1")]

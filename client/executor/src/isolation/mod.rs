@@ -53,7 +53,7 @@ pub(crate) fn check(result: i64, step: Step) -> Result<(), Halt> {
 }
 
 /// A [`Isolation`] in the form that the kernel wants.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PreparedIsolation {
     /// Whether it is born into a pid namespace of its own.
     pub(crate) pid: bool,
@@ -68,12 +68,11 @@ pub(crate) struct PreparedIsolation {
 }
 
 impl PreparedIsolation {
-    /// Prepares what `isolation` asks for; nothing without it.
+    /// Converts `isolation` to the form that system calls take.
     ///
     /// # Errors
     /// With the value that no kernel takes.
-    pub(crate) fn new(isolation: Option<&Isolation>) -> Result<PreparedIsolation, StartFailed> {
-        let Some(isolation) = isolation else { return Ok(PreparedIsolation::default()) };
+    pub(crate) fn new(isolation: &Isolation) -> Result<PreparedIsolation, StartFailed> {
         let bound = |value: Option<u64>| value.unwrap_or(libc::RLIM_INFINITY);
         let mut rlimits = Vec::new();
         for limit in &isolation.rlimits {
@@ -185,7 +184,7 @@ impl PreparedIsolation {
     /// Says in the executor why a child did not get through, for what is prepared here.
     pub(crate) fn explain(&self, start: &Start, halt: Halt) -> StartFailed {
         let what = nix::errno::Errno::from_raw(halt.errno).desc();
-        let isolation = start.isolation.clone().unwrap_or_default();
+        let isolation = &start.isolation;
         let (step, object) = match halt.step {
             Step::OomScore => ("oom_score_adj", isolation.oom_score_adj.unwrap_or(0).to_string()),
             Step::Nice => ("nice", isolation.nice.unwrap_or(0).to_string()),
@@ -303,7 +302,7 @@ mod tests {
     #[test]
     fn a_soft_limit_above_the_hard_one_is_refused_before_anything_starts() {
         let rlimits = vec![Rlimit { resource: 7, soft: Some(10), hard: Some(5) }];
-        let error = PreparedIsolation::new(Some(&Isolation { rlimits, ..<_>::default() })).unwrap_err();
+        let error = PreparedIsolation::new(&Isolation { rlimits, ..<_>::default() }).unwrap_err();
         assert!(error.hopeless && error.message.contains("nofile"), "{error:?}");
     }
 
@@ -311,8 +310,8 @@ mod tests {
     fn refusals_name_what_was_refused() {
         let rlimits = vec![Rlimit { resource: 8, soft: Some(10), hard: None }];
         let isolation = Isolation { rlimits, capabilities: Some(1 << 12 | 1), ..<_>::default() };
-        let isolated = PreparedIsolation::new(Some(&isolation)).unwrap();
-        let start = Start { isolation: Some(isolation), ..<_>::default() };
+        let isolated = PreparedIsolation::new(&isolation).unwrap();
+        let start = Start { isolation, ..<_>::default() };
         let says = |step| isolated.explain(&start, Halt { step, errno: libc::EINVAL }).message;
         assert_eq!(says(Step::Rlimit(0)), "rlimits memlock 10:unlimited: Invalid argument");
         assert_eq!(says(Step::Capabilities), "capabilities [chown, net_admin]: Invalid argument");

@@ -80,15 +80,4 @@ impl Isolation {
     pub fn has_own_mounts(&self) -> bool {
         self.mount || !self.binds.is_empty()
     }
-
-    /// Whether an older executor would leave out something that was asked for. That new privileges are not forbidden there
-    /// is how every attempt was started before.
-    pub fn asks_for_anything(&self) -> bool {
-        *self
-            != Isolation {
-                folders: self.folders.clone(),
-                new_privileges: self.new_privileges,
-                ..<_>::default()
-            }
-    }
 }

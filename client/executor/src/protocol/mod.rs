@@ -31,18 +31,12 @@ pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
     StartFailed { step: step.into(), errno, message: message.into(), hopeless }
 }
 
-/// The version of the protocol this program speaks.
-pub const VERSION: u32 = 3;
-
-/// Since this version an executor confines what it starts. One before it ignores [`Start::isolation`], so nothing that asks
-/// for more than the defaults may be sent to it.
-pub const VERSION_CONFINES: u32 = 2;
-
-/// Since this version an executor takes in what others have started ([`Start::external`]). One before it would start a program without a name.
-pub const VERSION_TAKES_IN: u32 = 3;
-
-/// The oldest version of the protocol this program still understands, on either side.
-pub const VERSION_OLDEST: u32 = 1;
+/// The protocol version. An agent uses only an executor with the same version, so raise it for every change
+/// that an executor of the previous release would misread or ignore.
+///
+/// [`Hello`], [`Welcome`] and [`Leave`] must stay compatible across versions: an upgraded agent uses them to
+/// replace an idle executor.
+pub const VERSION: u32 = 1;
 
 /// Names one attempt to run one task of one allocation.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
@@ -104,7 +98,7 @@ pub enum Ask {
 /// Opens a connection.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
-    /// The newest version the agent speaks.
+    /// The agent's [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// Whether ends shall be pushed on this connection: all that are not collected, then each new one.
@@ -179,10 +173,10 @@ pub struct Start {
     /// How long before the deadline of its fence it is told to stop, in milliseconds. An executor that does not know it only kills.
     #[prost(uint64, tag = "31")]
     pub fence_grace_ms: u64,
-    /// How it is confined; missing in what agents of protocol 1 send, which confine nothing.
-    #[prost(message, optional, tag = "13")]
-    pub isolation: Option<Isolation>,
-    /// Where output goes beside the log files. An executor that does not know it leaves it out.
+    /// Limits, namespaces and privileges.
+    #[prost(message, required, tag = "13")]
+    pub isolation: Isolation,
+    /// Where output goes beside the log files.
     #[prost(message, optional, tag = "30")]
     pub also: Option<Also>,
     /// What runs already: nothing is started, and command, environment and confinement say nothing.
@@ -322,12 +316,9 @@ pub enum Say {
 /// Who answers.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Welcome {
-    /// The newest version the executor speaks.
+    /// The executor's [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// The oldest version the executor speaks.
-    #[prost(uint32, tag = "2")]
-    pub version_oldest: u32,
     /// The executor's process.
     #[prost(uint32, tag = "3")]
     pub executor_pid: u32,

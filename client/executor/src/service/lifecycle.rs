@@ -78,10 +78,9 @@ impl Executor {
                 failed(step, error.raw_os_error().unwrap_or(0), &format!("{step}: {error}"))
             }
         };
-        let isolation = start.isolation.clone().unwrap_or_default();
         let (stdout, stdout_write) = pipe().map_err(io("stdio"))?;
         let (stderr, stderr_write) = pipe().map_err(io("stdio"))?;
-        let groups = self.shared.cgroups.create(record.slot, &isolation).map_err(|error| {
+        let groups = self.shared.cgroups.create(record.slot, &start.isolation).map_err(|error| {
             let (errno, hopeless) = error.nature();
             StartFailed { hopeless, ..failed("cgroup", errno, &format!("cgroup: {error}")) }
         })?;

@@ -5,8 +5,7 @@ use std::io;
 use super::Executor;
 use crate::clock;
 use crate::protocol::{
-    Answer, Ask, Done, Hello, Id, Item, Listing, Refused, Request, Say, Signal, Start, Stop, VERSION,
-    VERSION_OLDEST, Welcome,
+    Answer, Ask, Done, Hello, Id, Item, Listing, Refused, Request, Say, Signal, Start, Stop, VERSION, Welcome,
 };
 
 /// Maximum number of running and uncollected attempts: twice the 10,000 allocations of the largest group.
@@ -30,7 +29,8 @@ impl Executor {
             let greeted = connection.greeted;
             let say = match ask {
                 Some(Ask::Hello(hello)) => self.greet(number, &hello),
-                Some(ask) if greeted => self.answer(ask),
+                // An agent with another protocol version may still replace an idle executor.
+                Some(ask) if greeted || matches!(ask, Ask::Leave(_)) => self.answer(ask),
                 Some(_) => refuse("invalid", "the first request must be a hello"),
                 None => refuse("invalid", "this keeper does not know the request"),
             };
@@ -45,7 +45,7 @@ impl Executor {
     }
 
     fn greet(&mut self, number: u64, hello: &Hello) -> Say {
-        let compatible = hello.version >= VERSION_OLDEST;
+        let compatible = hello.version == VERSION;
         if let Some(connection) = self.connections.get_mut(&number) {
             connection.greeted = compatible;
             connection.watches = compatible && hello.watch;
@@ -53,7 +53,6 @@ impl Executor {
         self.idle.note_agents(self.agents(), clock::boot_ms());
         Say::Welcome(Welcome {
             version: VERSION,
-            version_oldest: VERSION_OLDEST,
             executor_pid: std::process::id(),
             reaper_pid: self.shared.reaper_pid,
             attempts: self.attempts.len() as u32,

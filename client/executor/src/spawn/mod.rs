@@ -88,7 +88,7 @@ impl Prepared {
         env.push(text("env", &format!("{MARK}={mark}"))?);
         let workdir = if start.workdir.is_empty() { "/" } else { &start.workdir };
         let programs = candidates(start).iter().map(|path| text("args", path)).collect::<Result<_, _>>()?;
-        let isolated = PreparedIsolation::new(start.isolation.as_ref())?;
+        let isolated = PreparedIsolation::new(&start.isolation)?;
         Ok(Prepared { programs, argv, env, workdir: text("workdir", workdir)?, isolated })
     }
 
