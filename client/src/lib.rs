@@ -5,9 +5,11 @@
 //! [`standalone`] runs the same parts without servers. Decisions are in the [`client_core`] crate, and task
 //! processes are owned by the [`executor`].
 
+#![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
 pub mod agent;
+mod async_fd;
 pub mod clock;
 pub mod config;
 pub mod discovery;

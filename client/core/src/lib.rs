@@ -4,6 +4,7 @@
 //! task, and [`lifecycle`] orders the tasks of an allocation. The `client` crate performs the effects that
 //! these modules return.
 
+#![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
 pub mod alloc_lifecycle;

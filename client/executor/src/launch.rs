@@ -231,11 +231,12 @@ fn make(
     let name = own_name(&dir)?;
     let listener = bind(&socket).map_err(|source| directory("listen on", &socket, source))?;
     let (mut told, ready) = io::pipe().map_err(EnsureError::Fork)?;
-    // SAFETY: this process has one thread.
+    // SAFETY: `ensure` verified that this process has one thread, so the child inherits no held locks and may
+    // run any code.
     match unsafe { fork() }.map_err(|errno| EnsureError::Fork(errno.into()))? {
         ForkResult::Child => {
             // Once more, so that the reaper is nobody's child who would have to reap it.
-            // SAFETY: as above.
+            // SAFETY: A forked child has one thread.
             match unsafe { fork() } {
                 Ok(ForkResult::Child) => {}
                 Ok(ForkResult::Parent { .. }) => process::exit(0),

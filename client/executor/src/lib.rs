@@ -36,15 +36,19 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
+#[forbid(unsafe_code)]
 mod cgroup;
 pub mod clock;
 mod isolation;
 mod launch;
 mod link;
+#[forbid(unsafe_code)]
 pub mod logs;
 mod process;
+#[forbid(unsafe_code)]
 pub mod protocol;
 mod reaper;
+#[forbid(unsafe_code)]
 mod service;
 mod spawn;
 

@@ -153,7 +153,8 @@ impl Link {
                     let mut pipes = Vec::new();
                     for message in received.cmsgs().map_err(io::Error::from)? {
                         if let ControlMessageOwned::ScmRights(fds) = message {
-                            // SAFETY: the kernel has just made these descriptors for this process alone.
+                            // SAFETY: `recvmsg` has just created these descriptors, and nothing else owns
+                            // them.
                             pipes.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                         }
                     }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, fork};
+use rustix::process::WaitOptions;
 
 use crate::link::{Held, Link, Message};
 use crate::process::pidfd;
@@ -91,7 +91,7 @@ impl Reaper {
                 std::thread::sleep(RESTART_BACKOFF_MAX);
                 continue;
             };
-            // SAFETY: this process has one thread.
+            // SAFETY: The reaper has one thread, so the child inherits no held locks and may run any code.
             match unsafe { fork() } {
                 Ok(ForkResult::Child) => {
                     drop(mine);
@@ -200,12 +200,8 @@ impl Reaper {
     fn reap(&mut self) -> Option<i32> {
         let mut executor = None;
         loop {
-            let mut status = 0;
-            // SAFETY: `status` is valid; every child of this process is ours to reap.
-            let pid = unsafe { libc::waitpid(-1, &mut status, WaitPidFlag::WNOHANG.bits()) };
-            if pid <= 0 {
-                return executor;
-            }
+            let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) else { return executor };
+            let (pid, status) = (pid.as_raw_nonzero().get(), status.as_raw());
             if pid == self.executor.as_raw() {
                 executor = Some(status);
                 continue;

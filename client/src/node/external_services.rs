@@ -1,7 +1,6 @@
 //! Monitors systemd units. It polls every few seconds, and immediately when a unit's main process exits.
 
 use std::convert::Infallible;
-use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use futures::future::{pending, select_all};
 use proto::model::{Neighbour, NeighbourKind, NeighbourState};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::time::{sleep, timeout};
 
 use super::Observations;
+use crate::async_fd::watched;
 
 /// How often units are polled while no main process exits. Each poll runs `systemctl`.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,8 +72,7 @@ async fn look(units: &[String]) -> Result<Vec<Unit>, String> {
 async fn any_end(units: &[Unit]) {
     let handle = |unit: &Unit| {
         let handle = pidfd_open(Pid::from_raw(unit.main?)?, PidfdFlags::NONBLOCK).ok()?;
-        // SAFETY: the descriptor is owned by what is registered and closed with it, never before and by nobody else.
-        unsafe { AsyncFd::<OwnedFd>::register_with_interest(handle, Interest::READABLE) }.ok()
+        watched(handle, Interest::READABLE).ok()
     };
     let handles: Vec<_> = units.iter().filter_map(handle).collect();
     if handles.is_empty() {

@@ -21,11 +21,12 @@ use tonic::Streaming;
 
 use super::dial::Way;
 use super::reach::{Reach, does_not_run, refused};
+use crate::async_fd::watched;
 use crate::drivers::{Known, KnownState};
 use crate::runner::exec::EXEC_QUIET;
 use crate::runner::exec::context::{ExecContext, ExecContextError, hold};
 use crate::runner::exec::spawn::{Ended, Running, SpawnError, Spec, Wires, spawn};
-use crate::runner::exec::wire::{Wire, watched};
+use crate::runner::exec::wire::Wire;
 use crate::runner::tasks::user;
 
 /// Capacity of one command's outgoing queue. The command blocks when it is full.

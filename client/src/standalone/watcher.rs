@@ -8,9 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
+use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::async_fd::watched;
 
 /// Watches folders.
 #[derive(Debug, Clone)]
@@ -31,10 +34,7 @@ impl Watcher {
     /// Makes one and lets it ring until its last copy is gone. Must be called within a runtime.
     pub(super) fn new() -> Self {
         let kernel = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC);
-        let kernel = kernel.map_err(std::io::Error::from).and_then(|kernel| {
-            // SAFETY: the descriptor is owned by what is registered and closed with it, never before and by nobody else.
-            Ok(unsafe { AsyncFd::register(kernel) }?)
-        });
+        let kernel = kernel.map_err(std::io::Error::from).and_then(|fd| watched(fd, Interest::READABLE));
         let inner = match kernel {
             Ok(kernel) => Arc::new(Inner { kernel, ropes: Mutex::default() }),
             Err(error) => {

@@ -48,8 +48,7 @@ pub(crate) struct Halt {
 
 /// Turns the result of a system call into an outcome.
 pub(crate) fn check(result: i64, step: Step) -> Result<(), Halt> {
-    // SAFETY: errno of the one thread whose memory this is.
-    if result >= 0 { Ok(()) } else { Err(Halt { step, errno: unsafe { *libc::__errno_location() } }) }
+    if result >= 0 { Ok(()) } else { Err(Halt { step, errno: nix::errno::Errno::last_raw() }) }
 }
 
 /// A [`Isolation`] in the form that the kernel wants.
@@ -100,13 +99,15 @@ impl PreparedIsolation {
     }
 
     /// Child: sets how gladly the kernel kills it. Without a wish of its own it gets back what the agent had, if it may.
-    pub(crate) unsafe fn set_oom_score(&self, origin: (*const u8, usize)) -> Result<(), Halt> {
-        let wanted = self.oom_score.as_ref().map(|score| (score.as_ptr().cast(), score.as_bytes().len()));
-        let (text, length) = wanted.unwrap_or(origin);
-        // SAFETY: a path and a text that outlive the calls.
+    pub(crate) fn set_oom_score(&self, origin: &[u8]) -> Result<(), Halt> {
+        let wanted = self.oom_score.as_ref().map(CString::as_bytes);
+        let text = wanted.unwrap_or(origin);
+        // SAFETY: The path is a static C string, the pointer and length come from one slice, and only the
+        // descriptor that was just opened is closed.
         let result = unsafe {
             let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
-            let written = if file >= 0 { libc::write(file, text.cast(), length) as i64 } else { -1 };
+            let written =
+                if file >= 0 { libc::write(file, text.as_ptr().cast(), text.len()) as i64 } else { -1 };
             let outcome = check(written, Step::OomScore);
             libc::close(file);
             outcome
@@ -115,33 +116,31 @@ impl PreparedIsolation {
     }
 
     /// Child: leaves the namespaces of the machine, but for that of pids, which it was born into.
-    pub(crate) unsafe fn isolate(&mut self) -> Result<(), Halt> {
+    pub(crate) fn isolate(&mut self) -> Result<(), Halt> {
         let own = |wanted: bool, flag| {
-            // SAFETY: a system call on a number; this process shares no file system state with the executor.
+            // SAFETY: The call takes no pointers.
             if wanted { check(unsafe { libc::unshare(flag) }.into(), Step::Isolate(flag)) } else { Ok(()) }
         };
         own(self.ipc, libc::CLONE_NEWIPC)?;
         own(self.network, libc::CLONE_NEWNET)?;
         if self.network {
-            // SAFETY: system calls on values of this frame.
-            unsafe { raise_loopback()? };
+            raise_loopback()?;
         }
         if let Some(mounts) = &mut self.mounts {
             own(true, libc::CLONE_NEWNS)?;
-            // SAFETY: this process has just got its own mounts.
-            unsafe { mounts.enter()? };
+            mounts.enter()?;
         }
         Ok(())
     }
 
     /// Child: sets limits and priority, while it still may raise them.
-    pub(crate) unsafe fn limit(&self) -> Result<(), Halt> {
+    pub(crate) fn limit(&self) -> Result<(), Halt> {
         for (number, (resource, limit)) in (0..).zip(&self.rlimits) {
-            // SAFETY: `limit` is valid.
+            // SAFETY: `limit` is a valid `rlimit`.
             check(unsafe { libc::setrlimit(*resource as _, limit) }.into(), Step::Rlimit(number))?;
         }
         if let Some(nice) = self.nice {
-            // SAFETY: a system call on numbers.
+            // SAFETY: The call takes no pointers.
             check(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }.into(), Step::Nice)?;
         }
         Ok(())
@@ -149,8 +148,9 @@ impl PreparedIsolation {
 
     /// Child: takes its user and exactly its capabilities. The plain system calls: the wrappers of libc would tell "all
     /// threads", which here are the executor's.
-    pub(crate) unsafe fn take_identity(&self, user: Option<&User>, is_root: bool) -> Result<(), Halt> {
-        // SAFETY: system calls on numbers and on lists that outlive them.
+    pub(crate) fn take_identity(&self, user: Option<&User>, is_root: bool) -> Result<(), Halt> {
+        // SAFETY: `groups` points to `count` group ids. The other calls, including these `prctl` options,
+        // take only integers.
         unsafe {
             if let Some(set) = self.capabilities {
                 bound_capabilities(set)?;
@@ -241,15 +241,17 @@ fn capability_names(set: u64) -> String {
     format!("[{}]", names.join(", "))
 }
 
+/// # Safety
+/// `option` must take only integer arguments.
 unsafe fn prctl(option: i32, second: u64, third: u64) -> i64 {
-    // SAFETY: the caller passes numbers that the option understands.
+    // SAFETY: The caller guarantees that no argument is interpreted as a pointer.
     unsafe { libc::syscall(libc::SYS_prctl, option, second, third, 0u64, 0u64) }
 }
 
 /// Takes all but `set` out of what may ever be gained.
-unsafe fn bound_capabilities(set: u64) -> Result<(), Halt> {
+fn bound_capabilities(set: u64) -> Result<(), Halt> {
     for number in (0..64).filter(|number| set >> number & 1 == 0) {
-        // SAFETY: numbers.
+        // SAFETY: `PR_CAPBSET_DROP` takes only an integer.
         match check(unsafe { prctl(libc::PR_CAPBSET_DROP, number, 0) }, Step::Capabilities) {
             // The kernel's last one has passed.
             Err(Halt { errno: libc::EINVAL, .. }) => break,
@@ -260,18 +262,19 @@ unsafe fn bound_capabilities(set: u64) -> Result<(), Halt> {
 }
 
 /// Makes `set` what is effective, permitted and inheritable.
-unsafe fn set_capabilities(set: u64) -> Result<(), Halt> {
+fn set_capabilities(set: u64) -> Result<(), Halt> {
     /// The kernel's third version: two words of 32 bits each.
     const VERSION: u32 = 0x2008_0522;
-    let head = [VERSION, 0];
+    let mut head = [VERSION, 0];
     let (low, high) = (set as u32, (set >> 32) as u32);
     let sets = [[low, low, low], [high, high, high]];
-    // SAFETY: a header and two triples, as this version wants them.
-    check(unsafe { libc::syscall(libc::SYS_capset, head.as_ptr(), sets.as_ptr()) }, Step::Capabilities)
+    // SAFETY: Version 3 of `capset` reads a header of two words and two sets of three words. The kernel
+    // writes to the header only if it does not support the version.
+    check(unsafe { libc::syscall(libc::SYS_capset, head.as_mut_ptr(), sets.as_ptr()) }, Step::Capabilities)
 }
 
 /// Brings up `lo`, which a new network namespace has and leaves down.
-unsafe fn raise_loopback() -> Result<(), Halt> {
+fn raise_loopback() -> Result<(), Halt> {
     /// `struct ifreq`.
     #[repr(C)]
     struct Request {
@@ -283,7 +286,8 @@ unsafe fn raise_loopback() -> Result<(), Halt> {
         Request { name: [0; 16], flags: (libc::IFF_UP | libc::IFF_RUNNING) as i16, rest: [0; 22] };
     request.name[0] = b'l';
     request.name[1] = b'o';
-    // SAFETY: `request` is what the call expects, and outlives it.
+    // SAFETY: `request` has the size and layout of `struct ifreq`, and only the socket that was just opened
+    // is closed.
     unsafe {
         let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
         check(socket.into(), Step::Loopback)?;

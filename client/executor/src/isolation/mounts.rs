@@ -84,72 +84,67 @@ impl Mounts {
     }
 
     /// Child: makes the mounts in the mount namespace that it has just got.
-    pub(crate) unsafe fn enter(&mut self) -> Result<(), Halt> {
-        // SAFETY: system calls on strings that outlive them.
-        unsafe {
-            // What the machine mounts or unmounts later shows here too; nothing of this shows there.
-            mount(None, c"/", None, libc::MS_REC | libc::MS_SLAVE, None, Step::Isolate(libc::CLONE_NEWNS))?;
-            for folder in &mut self.kept {
-                folder.fd = open(libc::AT_FDCWD, &folder.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
-            }
-            for (number, bind) in (0..).zip(&mut self.binds) {
-                bind.source_fd = open(libc::AT_FDCWD, &bind.source, OPEN, Step::Bind(number, true))?;
-            }
-            if self.tmp {
-                let flags = libc::MS_NOSUID | libc::MS_NODEV;
-                mount(Some(c"tmpfs"), c"/tmp", Some(c"tmpfs"), flags, Some(c"mode=1777"), Step::Tmp)?;
-            }
-            for folder in &self.kept {
-                let target = folder.walk(true, Step::Tmp)?;
-                bind(folder.fd, target, libc::MS_REC, Step::Tmp)?;
-            }
-            if self.proc {
-                let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
-                mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, None, Step::Proc)?;
-            }
-            for (number, bind) in (0..).zip(&self.binds) {
-                bind.mount(Step::Bind(number, false))?;
-            }
+    pub(crate) fn enter(&mut self) -> Result<(), Halt> {
+        // What the machine mounts or unmounts later shows here too; nothing of this shows there.
+        mount(None, c"/", None, libc::MS_REC | libc::MS_SLAVE, None, Step::Isolate(libc::CLONE_NEWNS))?;
+        for folder in &mut self.kept {
+            folder.fd = open(libc::AT_FDCWD, &folder.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
+        }
+        for (number, bind) in (0..).zip(&mut self.binds) {
+            bind.source_fd = open(libc::AT_FDCWD, &bind.source, OPEN, Step::Bind(number, true))?;
+        }
+        if self.tmp {
+            let flags = libc::MS_NOSUID | libc::MS_NODEV;
+            mount(Some(c"tmpfs"), c"/tmp", Some(c"tmpfs"), flags, Some(c"mode=1777"), Step::Tmp)?;
+        }
+        for folder in &self.kept {
+            let target = folder.walk(true, Step::Tmp)?;
+            bind(folder.fd, target, libc::MS_REC, Step::Tmp)?;
+        }
+        if self.proc {
+            let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+            mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, None, Step::Proc)?;
+        }
+        for (number, bind) in (0..).zip(&self.binds) {
+            bind.mount(Step::Bind(number, false))?;
         }
         Ok(())
     }
 }
 
 impl Planned {
-    unsafe fn mount(&self, step: Step) -> Result<(), Halt> {
-        // SAFETY: system calls on descriptors of this process and strings that outlive them.
-        unsafe {
-            let is_dir = kind(self.source_fd, step)? == libc::S_IFDIR;
-            let target = self.target.walk(is_dir, step)?;
-            bind(self.source_fd, target, libc::MS_REC, step)?;
-            if !self.read_only {
-                return Ok(());
-            }
-            // Once more: the first descriptor is of what lies beneath.
-            let mounted = self.target.walk(is_dir, step)?;
-            let errno = match set_read_only(mounted, step) {
-                Ok(()) => return Ok(()),
-                Err(halt) => halt.errno,
-            };
-            if errno != libc::ENOSYS {
-                return Err(Halt { step, errno });
-            }
-            // Before Linux 5.12 only one mount at a time: those below it are left out rather than left writable.
-            let path = FdPath::new(mounted);
-            check(libc::umount2(path.as_ptr(), libc::MNT_DETACH).into(), step)?;
-            bind(self.source_fd, target, 0, step)?;
-            let mounted = self.target.walk(is_dir, step)?;
-            let kept = flags(mounted, step)?;
-            let remount = libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY | kept;
-            mount(None, FdPath::new(mounted).as_c_str(), None, remount, None, step)
+    fn mount(&self, step: Step) -> Result<(), Halt> {
+        let is_dir = kind(self.source_fd, step)? == libc::S_IFDIR;
+        let target = self.target.walk(is_dir, step)?;
+        bind(self.source_fd, target, libc::MS_REC, step)?;
+        if !self.read_only {
+            return Ok(());
         }
+        // Once more: the first descriptor is of what lies beneath.
+        let mounted = self.target.walk(is_dir, step)?;
+        let errno = match set_read_only(mounted, step) {
+            Ok(()) => return Ok(()),
+            Err(halt) => halt.errno,
+        };
+        if errno != libc::ENOSYS {
+            return Err(Halt { step, errno });
+        }
+        // Before Linux 5.12 only one mount at a time: those below it are left out rather than left writable.
+        let path = FdPath::new(mounted);
+        // SAFETY: The path is a valid C string.
+        check(unsafe { libc::umount2(path.as_c_str().as_ptr(), libc::MNT_DETACH) }.into(), step)?;
+        bind(self.source_fd, target, 0, step)?;
+        let mounted = self.target.walk(is_dir, step)?;
+        let kept = flags(mounted, step)?;
+        let remount = libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY | kept;
+        mount(None, FdPath::new(mounted).as_c_str(), None, remount, None, step)
     }
 }
 
 impl Place {
     /// Child: opens it, making what is missing of its parts; the last as a directory or as a file.
-    unsafe fn walk(&self, is_dir: bool, step: Step) -> Result<i32, Halt> {
-        // SAFETY: system calls on strings that outlive them.
+    fn walk(&self, is_dir: bool, step: Step) -> Result<i32, Halt> {
+        // SAFETY: `part` is a valid C string, and only descriptors that this function opened are closed.
         unsafe {
             let mut at = open(libc::AT_FDCWD, &self.root, OPEN, step)?;
             for (number, part) in self.parts.iter().enumerate() {
@@ -199,14 +194,14 @@ fn text(path: &str) -> Result<CString, StartFailed> {
     CString::new(path).map_err(|_| failed("mount", libc::EINVAL, &format!("mount {path:?} holds a NUL")))
 }
 
-unsafe fn open(at: i32, path: &CStr, flags: i32, step: Step) -> Result<i32, Halt> {
-    // SAFETY: `path` outlives the call.
+fn open(at: i32, path: &CStr, flags: i32, step: Step) -> Result<i32, Halt> {
+    // SAFETY: `path` is a valid C string, and the flags do not include `O_CREAT`, which would need a mode.
     let fd = unsafe { libc::openat(at, path.as_ptr(), flags) };
     check(fd.into(), step).map(|()| fd)
 }
 
-unsafe fn kind(fd: i32, step: Step) -> Result<libc::mode_t, Halt> {
-    // SAFETY: `found` is valid, and read only when it was filled.
+fn kind(fd: i32, step: Step) -> Result<libc::mode_t, Halt> {
+    // SAFETY: All-zero bytes are a valid `stat`, and the pointer refers to that local.
     unsafe {
         let mut found: libc::stat = std::mem::zeroed();
         check(libc::fstat(fd, &raw mut found).into(), step)?;
@@ -214,7 +209,7 @@ unsafe fn kind(fd: i32, step: Step) -> Result<libc::mode_t, Halt> {
     }
 }
 
-unsafe fn mount(
+fn mount(
     source: Option<&CStr>,
     target: &CStr,
     kind: Option<&CStr>,
@@ -223,25 +218,25 @@ unsafe fn mount(
     step: Step,
 ) -> Result<(), Halt> {
     let pointer = |text: Option<&CStr>| text.map_or(std::ptr::null(), CStr::as_ptr);
-    // SAFETY: the strings outlive the call.
+    // SAFETY: Each pointer is null or a valid C string, and `mount` accepts null for the optional ones.
     let result =
         unsafe { libc::mount(pointer(source), target.as_ptr(), pointer(kind), flags, pointer(data).cast()) };
     check(result.into(), step)
 }
 
-unsafe fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Result<(), Halt> {
+fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Result<(), Halt> {
     let (source, target) = (FdPath::new(source), FdPath::new(target));
-    // SAFETY: the strings outlive the call.
-    unsafe { mount(Some(source.as_c_str()), target.as_c_str(), None, libc::MS_BIND | recursive, None, step) }
+    mount(Some(source.as_c_str()), target.as_c_str(), None, libc::MS_BIND | recursive, None, step)
 }
 
 /// Makes a mount and all below it read-only (`mount_setattr`, Linux 5.12).
-unsafe fn set_read_only(mounted: i32, step: Step) -> Result<(), Halt> {
+fn set_read_only(mounted: i32, step: Step) -> Result<(), Halt> {
     // `struct mount_attr`: what to set, to clear, the propagation, a user namespace.
     let attributes: [u64; 4] = [1, 0, 0, 0];
     const MOUNT_SETATTR: libc::c_long = 442;
     const AT_RECURSIVE: i32 = 0x8000;
-    // SAFETY: the attributes outlive the call, and their size is told.
+    // SAFETY: The path is a static C string, and `attributes` has the layout of `struct mount_attr` and the
+    // size that is passed.
     let result = unsafe {
         libc::syscall(
             MOUNT_SETATTR,
@@ -256,8 +251,8 @@ unsafe fn set_read_only(mounted: i32, step: Step) -> Result<(), Halt> {
 }
 
 /// Returns the flags of a mount that a remount would take away.
-unsafe fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, Halt> {
-    // SAFETY: `found` is valid, and read only when it was filled.
+fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, Halt> {
+    // SAFETY: All-zero bytes are a valid `statvfs`, and the pointer refers to that local.
     let found = unsafe {
         let mut found: libc::statvfs = std::mem::zeroed();
         check(libc::fstatvfs(mounted, &raw mut found).into(), step)?;
@@ -296,13 +291,9 @@ impl FdPath {
         FdPath(bytes)
     }
 
-    fn as_ptr(&self) -> *const libc::c_char {
-        self.0.as_ptr().cast()
-    }
-
     fn as_c_str(&self) -> &CStr {
-        // SAFETY: at most 24 of the 32 bytes are written, so a NUL follows.
-        unsafe { CStr::from_ptr(self.as_ptr()) }
+        // At most 24 of the 32 bytes are written, so there is always a NUL.
+        CStr::from_bytes_until_nul(&self.0).unwrap_or_default()
     }
 }
 

@@ -99,8 +99,8 @@ fn namespace_of(pid: u32) -> Option<u64> {
 
 /// Forks a child of this process' parent; 0 in the child. This process has one thread.
 fn fork_sibling() -> io::Result<u32> {
-    // SAFETY: without a stack and without shared memory this is fork(2); all registers behind the flags are zero, so their
-    // order does not matter. The exit signal is that of this process.
+    // SAFETY: Without `CLONE_VM` and a stack this acts like `fork`, and the executor has one thread. All
+    // other arguments are zero, so their architecture-specific order does not matter.
     let pid = unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT, 0, 0, 0, 0) };
     if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(pid as u32) }
 }
@@ -121,8 +121,7 @@ fn serve<'a>(mut line: UnixStream, mut groups: impl Iterator<Item = &'a File>) -
     // Blocked, as all are: the kernel keeps it until it is waited for.
     let children: SigSet = [Signal::SIGCHLD].into_iter().collect();
     loop {
-        // SAFETY: nobody wants to know the status.
-        while unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } > 0 {}
+        while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
         let _ = children.wait();
     }
 }

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::path::Path;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 
 /// Size above which the executor's own log is truncated at startup.
@@ -34,7 +35,8 @@ pub(crate) fn block_all_signals<const N: usize>(read: [Signal; N]) -> SigSet {
 
 /// Ends this process without running anything of the agent it was forked from.
 pub(crate) fn exit(code: i32) -> ! {
-    // SAFETY: ends the process; buffers and destructors of the parent's copy must not run here.
+    // SAFETY: `_exit` has no preconditions. It skips the exit handlers that this process inherited from the
+    // agent.
     unsafe { libc::_exit(code) }
 }
 
@@ -64,13 +66,9 @@ pub(crate) fn detach(log: &Path) -> io::Result<()> {
         fs::remove_file(log)?;
     }
     let log = fs::OpenOptions::new().create(true).append(true).open(log);
-    let error = log.as_ref().map_or(null.as_raw_fd(), |log| log.as_raw_fd());
-    for (target, source) in [(0, null.as_raw_fd()), (1, null.as_raw_fd()), (2, error)] {
-        // SAFETY: the numbers 0 to 2 are replaced on purpose.
-        if unsafe { libc::dup2(source, target) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-    }
+    nix::unistd::dup2_stdin(&null)?;
+    nix::unistd::dup2_stdout(&null)?;
+    nix::unistd::dup2_stderr(log.as_ref().unwrap_or(&null))?;
     Ok(())
 }
 
@@ -81,7 +79,8 @@ pub(crate) fn close_all_but(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
         .collect();
     for fd in open {
         if fd > 2 && !kept.iter().any(|kept| kept.as_raw_fd() == fd) {
-            // SAFETY: this process was forked for one purpose; whoever owned the descriptor in it never runs again.
+            // SAFETY: This is a freshly forked process that never returns to the code that owns the
+            // descriptor, so it is neither used nor closed again.
             unsafe { libc::close(fd) };
         }
     }
@@ -90,9 +89,8 @@ pub(crate) fn close_all_but(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
 
 /// Returns what a task gets back, as this process has it before [`take_protection`].
 pub(crate) fn origin() -> Origin {
-    let mut nofile = libc::rlimit { rlim_cur: 1024, rlim_max: 4096 };
-    // SAFETY: `nofile` is a valid rlimit.
-    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut nofile) };
+    let (rlim_cur, rlim_max) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 4096));
+    let nofile = libc::rlimit { rlim_cur, rlim_max };
     let text = fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
     // An agent may be protected, its tasks are not with it.
     let oom_score = text.trim().parse().unwrap_or(0).max(0i32);
@@ -101,8 +99,7 @@ pub(crate) fn origin() -> Origin {
 
 /// Returns how many descriptors this process may have.
 pub(crate) fn files_max() -> usize {
-    nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)
-        .map_or(1024, |(soft, _)| soft as usize)
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft as usize)
 }
 
 /// Takes the reaper's own protection and limits as far as permitted.
@@ -111,9 +108,7 @@ pub(crate) fn take_protection(origin: &Origin) {
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
     let most = origin.nofile.rlim_max;
     for hard in [most.max(FILES_WANTED), most] {
-        let wanted = libc::rlimit { rlim_cur: hard, rlim_max: hard };
-        // SAFETY: `wanted` is a valid rlimit.
-        if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &wanted) } == 0 {
+        if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() {
             break;
         }
     }
@@ -135,7 +130,8 @@ pub(crate) fn rename(name: &std::ffi::CStr) {
     if let Some((start, length)) = argument_area() {
         let bytes = name.to_bytes();
         let used = bytes.len().min(length.saturating_sub(1));
-        // SAFETY: the kernel names this writable area of the stack; nobody reads the arguments in this process.
+        // SAFETY: The kernel reports this writable range as the argument strings, and `used` is less than its
+        // length. The process has one thread and holds no reference into the range.
         unsafe {
             std::ptr::write_bytes(start as *mut u8, 0, length);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), start as *mut u8, used);

@@ -1,18 +1,16 @@
 //! Uses pidfds to observe processes that are not children of the reaper.
 
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 /// Stands for a wait status that is not known; no process ends with it.
 pub(crate) const STATUS_LOST: i32 = i32::MIN;
 
 /// Opens the process `pid`; `None` when it does not exist.
 pub(crate) fn open(pid: u32) -> Option<OwnedFd> {
-    // SAFETY: a system call on numbers.
-    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid as libc::pid_t, 0) };
-    // SAFETY: the kernel has just made this descriptor for us alone; it is closed on exec by itself.
-    (fd >= 0).then(|| unsafe { OwnedFd::from_raw_fd(fd as i32) })
+    pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()
 }
 
 /// Returns the wait status of a process that has ended, [`STATUS_LOST`] when the kernel does not tell, and
@@ -37,7 +35,7 @@ fn exit_status(pidfd: &OwnedFd) -> Option<i32> {
     // _IOWR(0xFF, 11, struct pidfd_info)
     const GET_INFO: u64 = 3 << 30 | (size_of::<Info>() as u64) << 16 | 0xff << 8 | 11;
     let mut info = Info { mask: INFO_EXIT, ..Info::default() };
-    // SAFETY: `info` is writable and of the size that the request names.
+    // SAFETY: `info` is writable and has the size that is encoded in the request number.
     let failed = unsafe { libc::ioctl(pidfd.as_raw_fd(), GET_INFO as _, &mut info) } != 0;
     (!failed && info.mask & INFO_EXIT != 0).then_some(info.exit_code)
 }

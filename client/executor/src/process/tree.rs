@@ -56,14 +56,14 @@ pub(crate) fn marked(mark: &str) -> Vec<u32> {
 pub(crate) fn signal(pid: u32, signal: i32) {
     // 0 and 1 would mean "my group" and init, and can only come from a broken reading.
     if pid > 1 {
-        // SAFETY: a system call on numbers.
+        // SAFETY: The call takes no pointers. `nix` cannot be used because it has no real-time signals.
         unsafe { libc::kill(pid as i32, signal) };
     }
 }
 
 /// Sends `signal` to a process group; `false` when it has no member.
 pub(crate) fn signal_group(group: u32, signal: i32) -> bool {
-    // SAFETY: a system call on numbers.
+    // SAFETY: The call takes no pointers. `nix` cannot be used because it has no real-time signals.
     group > 1 && unsafe { libc::kill(-(group as i32), signal) } == 0
 }
 

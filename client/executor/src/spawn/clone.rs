@@ -48,7 +48,7 @@ impl Stack {
         cgroup: Option<RawFd>,
         before_fallback: impl FnOnce(),
     ) -> io::Result<Born> {
-        // SAFETY: the caller's promises are those of `clone3`.
+        // SAFETY: `clone3` has the same requirements as this function.
         match unsafe { self.clone3(body, argument, cgroup) } {
             Ok(pid) => return Ok(Born { pid, in_cgroup: cgroup.is_some() }),
             Err(error) if may_be_unsupported(&error) => {}
@@ -56,7 +56,8 @@ impl Stack {
         }
         before_fallback();
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_PARENT | libc::SIGCHLD;
-        // SAFETY: the stack is ours, aligned, and unused while the parent is suspended by CLONE_VFORK.
+        // SAFETY: The stack is exclusively borrowed and 16-byte aligned, and `CLONE_VFORK` suspends this
+        // process while the child uses it. The caller guarantees that `argument` suits `body`.
         let pid = unsafe {
             let top = self.memory.as_mut_ptr_range().end.cast::<c_void>();
             libc::clone(body, top, flags, argument)
@@ -64,6 +65,8 @@ impl Stack {
         if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(Born { pid: pid as u32, in_cgroup: false }) }
     }
 
+    /// # Safety
+    /// Same requirements as [`Stack::run`].
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     unsafe fn clone3(&mut self, body: Body, argument: *mut c_void, cgroup: Option<RawFd>) -> io::Result<u32> {
         /// `struct clone_args` of the kernel, version 2 (88 bytes).
@@ -94,13 +97,15 @@ impl Stack {
             arguments.flags |= INTO_CGROUP;
             arguments.cgroup = fd as u64;
         }
-        // SAFETY: the arguments live through the call; the child runs on its own stack, calls `body` and never comes
-        // back, so this frame is left alone while the parent is suspended.
+        // SAFETY: `arguments` is a valid `clone_args` with `CLONE_VM`, `CLONE_VFORK` and an exclusively
+        // borrowed, aligned stack. The caller guarantees that `argument` suits `body`.
         let result =
             unsafe { raw_clone3(&raw mut arguments as usize, size_of::<Arguments>(), body, argument) };
         if result < 0 { Err(io::Error::from_raw_os_error(-result as i32)) } else { Ok(result as u32) }
     }
 
+    /// # Safety
+    /// Same requirements as [`Stack::run`].
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     unsafe fn clone3(&mut self, _: Body, _: *mut c_void, _: Option<RawFd>) -> io::Result<u32> {
         Err(io::Error::from_raw_os_error(libc::ENOSYS))
@@ -115,11 +120,14 @@ fn may_be_unsupported(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|errno| known.contains(&errno))
 }
 
+/// # Safety
+/// `arguments` must point to a `clone_args` of `size` bytes with `CLONE_VFORK` and an unused, 16-byte aligned
+/// stack. The requirements of [`Stack::run`] also apply.
 #[cfg(target_arch = "x86_64")]
 unsafe fn raw_clone3(arguments: usize, size: usize, body: Body, argument: *mut c_void) -> isize {
     let result: isize;
-    // SAFETY: the child starts behind `syscall` on its own 16-byte aligned stack with the parent's registers; r12 and
-    // r13 are preserved by the kernel. It never leaves the call.
+    // SAFETY: The child resumes after `syscall` on its own stack, with r12 and r13 preserved, and calls
+    // `body`, which never returns. In the parent only rax, rcx and r11 change.
     unsafe {
         std::arch::asm!(
             "syscall",
@@ -142,10 +150,14 @@ unsafe fn raw_clone3(arguments: usize, size: usize, body: Body, argument: *mut c
     result
 }
 
+/// # Safety
+/// `arguments` must point to a `clone_args` of `size` bytes with `CLONE_VFORK` and an unused, 16-byte aligned
+/// stack. The requirements of [`Stack::run`] also apply.
 #[cfg(target_arch = "aarch64")]
 unsafe fn raw_clone3(arguments: usize, size: usize, body: Body, argument: *mut c_void) -> isize {
     let result: isize;
-    // SAFETY: as for x86_64; x20 and x21 are preserved by the kernel.
+    // SAFETY: The child resumes after `svc` on its own stack, with x20 and x21 preserved, and calls `body`,
+    // which never returns. In the parent only x0 changes.
     unsafe {
         std::arch::asm!(
             "svc 0",

@@ -49,8 +49,7 @@ struct Child {
     join_cgroup: bool,
     cgroup_others: *const [File],
     pid_message: [u8; HEAD_BYTES + 4],
-    oom_score: *const u8,
-    oom_score_bytes: usize,
+    oom_score: *const [u8],
     nofile: libc::rlimit,
     user: *const User,
     is_root: bool,
@@ -125,8 +124,7 @@ impl Prepared {
             join_cgroup: wires.cgroup_dir.is_none(),
             cgroup_others: wires.cgroup_others,
             pid_message,
-            oom_score: origin.oom_score.as_ptr(),
-            oom_score_bytes: origin.oom_score.len(),
+            oom_score: origin.oom_score.as_bytes(),
             nofile: origin.nofile,
             user: user.map_or(std::ptr::null(), std::ptr::from_ref),
             is_root: user.map_or_else(|| nix::unistd::geteuid().is_root(), |user| user.uid == 0),
@@ -135,9 +133,11 @@ impl Prepared {
         };
         let shared = &raw mut child;
         let dir = wires.cgroup_dir.map(|fd| fd.as_raw_fd());
-        // SAFETY: `child` and all it points to outlive the call; the executor has one thread and blocks all signals.
+        // SAFETY: `in_child` expects a `Child`, and `child` and everything it points to outlive the call. The
+        // executor has one thread and blocks all signals.
         let born = unsafe { stack.run(in_child, shared.cast(), dir, || (*shared).join_cgroup = true) };
-        // SAFETY: the child has executed or ended, so nobody else writes to it; the reads must see its writes.
+        // SAFETY: `shared` points to `child`, and the child process has executed or exited, so nothing else
+        // accesses it. The read is volatile because the compiler does not know that the child wrote to it.
         let halt = unsafe { (&raw const (*shared).halt).read_volatile() };
         match born {
             Err(error) => {
@@ -210,9 +210,9 @@ fn pointers(strings: &[CString]) -> Vec<*const c_char> {
 
 /// Runs in the child, on the executor's memory: system calls only, no allocation, no panic, no return.
 extern "C" fn in_child(argument: *mut c_void) -> i32 {
-    // SAFETY: `run` passes a Child that outlives this process' use of it; the parent is suspended meanwhile.
+    // SAFETY: `Prepared::run` passes a valid `Child` and is suspended until this process executes or exits.
     let child = unsafe { &mut *argument.cast::<Child>() };
-    // SAFETY: system calls on pointers that `Prepared` and `run` keep valid.
+    // SAFETY: This is the cloned child, and `Prepared::run` keeps the pointers in `child` valid.
     unsafe {
         let halt = enter(child).err().unwrap_or_else(|| execute(child));
         // Written last: the parent reads it to learn whether there is an error at all.
@@ -221,8 +221,12 @@ extern "C" fn in_child(argument: *mut c_void) -> i32 {
     }
 }
 
+/// # Safety
+/// Call this only in the cloned child, while the pointers in `child` are valid.
 unsafe fn enter(child: &mut Child) -> Result<(), Halt> {
-    // SAFETY: as in `in_child`.
+    // SAFETY: The caller guarantees that the pointers in `child` are valid. All other pointers refer to
+    // locals of the types and sizes that the calls expect. The descriptor table is a private copy, so
+    // replacing and closing descriptors does not affect the executor.
     unsafe {
         let isolated = &mut *child.isolated;
         libc::setsid();
@@ -232,7 +236,7 @@ unsafe fn enter(child: &mut Child) -> Result<(), Halt> {
         for group in &*child.cgroup_others {
             join_group(group.as_raw_fd())?;
         }
-        isolated.set_oom_score((child.oom_score, child.oom_score_bytes))?;
+        isolated.set_oom_score(&*child.oom_score)?;
         let pid = if isolated.pid { pid_outside()? } else { libc::getpid() as u32 };
         child.pid_message[HEAD_BYTES..].copy_from_slice(&pid.to_le_bytes());
         let (bytes, length) = (child.pid_message.as_ptr().cast(), child.pid_message.len());
@@ -268,25 +272,28 @@ unsafe fn enter(child: &mut Child) -> Result<(), Halt> {
     Ok(())
 }
 
-unsafe fn join_group(procs: RawFd) -> Result<(), Halt> {
-    // SAFETY: a system call on a text that outlives it.
+fn join_group(procs: RawFd) -> Result<(), Halt> {
+    // SAFETY: The buffer is a static string of at least one byte.
     check(unsafe { libc::write(procs, c"0".as_ptr().cast(), 1) } as i64, Step::Cgroup)
 }
 
 /// Returns the child's own pid as the executor sees it, from the `/proc` that both still share.
-unsafe fn pid_outside() -> Result<u32, Halt> {
+fn pid_outside() -> Result<u32, Halt> {
     let mut text = [0u8; 16];
-    // SAFETY: the buffer is as long as is told.
+    // SAFETY: The path is a static C string, and the length is that of the buffer.
     let length = unsafe { libc::readlink(c"/proc/self".as_ptr(), text.as_mut_ptr().cast(), text.len()) };
     check(length as i64, Step::Proc)?;
     let digits = text.iter().take(length as usize).filter(|byte| byte.is_ascii_digit());
     Ok(digits.fold(0u32, |pid, digit| pid.wrapping_mul(10).wrapping_add(u32::from(digit - b'0'))))
 }
 
+/// # Safety
+/// Call this only in the cloned child, while the pointers in `child` are valid.
 unsafe fn execute(child: &mut Child) -> Halt {
     let mut remembered = libc::ENOENT;
     let mut program = child.programs;
-    // SAFETY: `programs` ends with a null pointer.
+    // SAFETY: The caller guarantees that `programs`, `argv` and `envp` are null-terminated arrays of C
+    // strings. The loop stops at the terminator.
     unsafe {
         while !(*program).is_null() {
             libc::execve(*program, child.argv, child.envp);

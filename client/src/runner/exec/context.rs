@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use nix::sched::CloneFlags;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, getpriority_process, pidfd_open};
 
 use super::proc::{self, Status};
 use crate::drivers::UserIds;
@@ -132,7 +132,8 @@ impl ExecContext {
             namespaces,
             pid_namespace: foreign_namespace(pid, "pid")?,
             rlimits: proc::rlimits(&text("limits")?),
-            nice: nice(pid),
+            // This fails only if the process has exited, which is checked below.
+            nice: getpriority_process(Pid::from_raw(pid as i32)).unwrap_or(0),
             oom_score: text("oom_score_adj")?.trim().to_owned(),
             pidfd,
         };
@@ -178,11 +179,6 @@ fn foreign_namespace(pid: u32, name: &'static str) -> Result<Option<File>, ExecC
     let theirs = fs::metadata(&path).map_err(&fail)?;
     let ours = fs::metadata(format!("/proc/self/ns/{name}")).map_err(&fail)?;
     if theirs.ino() == ours.ino() { Ok(None) } else { File::open(path).map(Some).map_err(fail) }
-}
-
-fn nice(pid: u32) -> i32 {
-    // SAFETY: a system call on numbers. An error is -1 too; then the process has ended, which is found out afterwards.
-    unsafe { libc::getpriority(libc::PRIO_PROCESS, pid) }
 }
 
 #[cfg(test)]

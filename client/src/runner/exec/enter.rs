@@ -1,11 +1,15 @@
 //! Enters a task's context between `fork` and `exec`. The parent has several threads, so this code only makes
 //! system calls and does not allocate.
 
-use std::ffi::CString;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use nix::sched::CloneFlags;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::{Errno, write};
+use rustix::process::{self, Gid, Signal, Uid};
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 use super::context::ExecContext;
 
@@ -78,143 +82,128 @@ impl Step {
     }
 }
 
-/// All that the child needs, made before it exists.
+/// Everything that the child needs. It is prepared before the fork.
 pub(super) struct Entry {
-    place: ExecContext,
-    oom_score: CString,
+    context: ExecContext,
+    groups: Vec<Gid>,
     has_terminal: bool,
     is_root: bool,
-    /// Takes the number of the step that failed; the agent has the other end, and it alone.
-    said: OwnedFd,
+    /// Write end of a pipe for the number of the failed step. Only the agent holds the read end.
+    report: OwnedFd,
 }
 
+/// A failed step and its cause.
+type Failure = (Step, Errno);
+
 impl Entry {
-    pub(super) fn new(place: ExecContext, has_terminal: bool, said: OwnedFd) -> Self {
-        let oom_score = CString::new(place.oom_score.as_str()).unwrap_or_default();
+    pub(super) fn new(context: ExecContext, has_terminal: bool, report: OwnedFd) -> Self {
+        let groups = context.user.groups.iter().copied().map(Gid::from_raw).collect();
         let is_root = nix::unistd::geteuid().is_root();
-        Self { place, oom_score, has_terminal, is_root, said }
+        Self { context, groups, has_terminal, is_root, report }
     }
 
     /// Runs in the child, after its standard streams are in place.
     ///
     /// # Errors
-    /// The error of the step whose number was sent.
+    /// Returns the error of the first failed step, and writes that step's number to the report pipe.
     pub(super) fn enter(&self) -> io::Result<()> {
-        self.steps().map_err(|step| {
-            let error = io::Error::last_os_error();
-            // SAFETY: one byte of this frame.
-            unsafe { libc::write(self.said.as_raw_fd(), (&raw const step).cast(), 1) };
-            error
+        self.steps().map_err(|(step, errno)| {
+            let _ = write(&self.report, &[step as u8]);
+            errno.into()
         })
     }
 
-    fn steps(&self) -> Result<(), Step> {
-        // SAFETY: system calls on numbers and on values that outlive them.
-        unsafe {
-            check(libc::setsid(), Step::Session)?;
-            if self.has_terminal {
-                check(libc::ioctl(0, libc::TIOCSCTTY, 0), Step::Terminal)?;
-            }
-            for group in &self.place.groups {
-                check(libc::write(group.as_raw_fd(), c"0".as_ptr().cast(), 1) as i64, Step::Group)?;
-            }
-            self.take_limits()?;
-            for (flag, namespace) in &self.place.namespaces {
-                check(libc::setns(namespace.as_raw_fd(), flag.bits()), Step::of_namespace(*flag))?;
-            }
-            check(libc::fchdir(self.place.workdir.as_raw_fd()), Step::Workdir)?;
-            if self.is_root {
-                self.take_identity()?;
-            }
-            if self.place.no_new_privileges {
-                check(prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0), Step::Privileges)?;
-            }
-            libc::umask(0o022);
-            self.stay_with_agent()
+    fn steps(&self) -> Result<(), Failure> {
+        let context = &self.context;
+        process::setsid().map_err(at(Step::Session))?;
+        if self.has_terminal {
+            // SAFETY: `TIOCSCTTY` takes an integer, not a pointer.
+            check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map_err(at(Step::Terminal))?;
         }
+        for group in &context.groups {
+            write(group, b"0").map_err(at(Step::Group))?;
+        }
+        self.take_limits().map_err(at(Step::Limits))?;
+        for (flag, namespace) in &context.namespaces {
+            let failed = |errno| (Step::of_namespace(*flag), Errno::from_raw_os_error(errno as i32));
+            nix::sched::setns(namespace, *flag).map_err(failed)?;
+        }
+        process::fchdir(&context.workdir).map_err(at(Step::Workdir))?;
+        if self.is_root {
+            self.take_identity()?;
+        }
+        if context.no_new_privileges {
+            thread::set_no_new_privs(true).map_err(at(Step::Privileges))?;
+        }
+        process::umask(Mode::from_raw_mode(0o022));
+        self.exit_with_agent().map_err(at(Step::Agent))
     }
 
-    unsafe fn take_limits(&self) -> Result<(), Step> {
-        // SAFETY: as in `steps`.
-        unsafe {
-            let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
-            if file >= 0 {
-                // An agent that is not root may not lower it, and has not raised it.
-                libc::write(file, self.oom_score.as_ptr().cast(), self.oom_score.as_bytes().len());
-                libc::close(file);
-            }
-            for (resource, limit) in &self.place.rlimits {
-                check(libc::setrlimit(*resource as _, limit), Step::Limits)?;
-            }
-            check(libc::setpriority(libc::PRIO_PROCESS, 0, self.place.nice), Step::Limits)
+    fn take_limits(&self) -> Result<(), Errno> {
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        if let Ok(file) = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty()) {
+            // An unprivileged agent may not lower the score, but then it has not raised it either.
+            let _ = write(file, self.context.oom_score.as_bytes());
         }
+        for (resource, limit) in &self.context.rlimits {
+            // SAFETY: `limit` is a valid `rlimit`.
+            check(unsafe { libc::setrlimit(*resource as _, limit) })?;
+        }
+        process::setpriority_process(None, self.context.nice)
     }
 
-    /// Becomes the user with at most what the task may have. The plain system calls: the wrappers of libc would tell all threads, which
-    /// this copy does not have.
-    unsafe fn take_identity(&self) -> Result<(), Step> {
-        let place = &self.place;
-        let (uid, gid) = (place.user.uid, place.user.gid);
-        let (groups, count) = (place.user.groups.as_ptr(), place.user.groups.len());
-        // SAFETY: as in `steps`.
-        unsafe {
-            for number in (0..64).filter(|number| place.bounding >> number & 1 == 0) {
-                if prctl(libc::PR_CAPBSET_DROP, number, 0) < 0 {
-                    // The kernel's last one has passed.
-                    break;
-                }
-            }
-            if place.ambient != 0 {
-                check(prctl(libc::PR_SET_KEEPCAPS, 1, 0), Step::Capabilities)?;
-            }
-            check(libc::syscall(libc::SYS_setgroups, count, groups), Step::User)?;
-            check(libc::syscall(libc::SYS_setresgid, gid, gid, gid), Step::User)?;
-            check(libc::syscall(libc::SYS_setresuid, uid, uid, uid), Step::User)?;
-            if place.ambient == 0 {
-                return Ok(());
-            }
-            set_capabilities(place.ambient)?;
-            for number in (0..64).filter(|number| place.ambient >> number & 1 == 1) {
-                let raise = libc::PR_CAP_AMBIENT_RAISE as u64;
-                check(prctl(libc::PR_CAP_AMBIENT, raise, number), Step::Capabilities)?;
+    /// Switches to the user, with at most the task's capabilities. It uses the per-thread system calls,
+    /// because libc's wrappers would try to signal the agent's other threads.
+    fn take_identity(&self) -> Result<(), Failure> {
+        let context = &self.context;
+        let (uid, gid) = (Uid::from_raw(context.user.uid), Gid::from_raw(context.user.gid));
+        for capability in capabilities(!context.bounding) {
+            // This fails after the last capability that the kernel supports.
+            if thread::remove_capability_from_bounding_set(capability).is_err() {
+                break;
             }
         }
-        Ok(())
+        if context.ambient != 0 {
+            thread::set_keep_capabilities(true).map_err(at(Step::Capabilities))?;
+        }
+        thread::set_thread_groups(&self.groups).map_err(at(Step::User))?;
+        thread::set_thread_res_gid(gid, gid, gid).map_err(at(Step::User))?;
+        thread::set_thread_res_uid(uid, uid, uid).map_err(at(Step::User))?;
+        if context.ambient == 0 {
+            return Ok(());
+        }
+        let set = CapabilitySet::from_bits_retain(context.ambient);
+        thread::set_capabilities(None, CapabilitySets { effective: set, permitted: set, inheritable: set })
+            .map_err(at(Step::Capabilities))?;
+        capabilities(context.ambient)
+            .try_for_each(|capability| thread::configure_capability_in_ambient_set(capability, true))
+            .map_err(at(Step::Capabilities))
     }
 
-    /// Ends with the thread that made this child, which lives until the child has ended or the agent has. After the change of user,
-    /// which takes this back.
-    unsafe fn stay_with_agent(&self) -> Result<(), Step> {
-        // SAFETY: as in `steps`.
-        unsafe {
-            check(prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as u64, 0), Step::Agent)?;
-            let mut other_end = libc::pollfd { fd: self.said.as_raw_fd(), events: 0, revents: 0 };
-            let broken = libc::poll(&raw mut other_end, 1, 0) > 0 && other_end.revents & libc::POLLERR != 0;
-            if broken { Err(Step::Agent) } else { Ok(()) }
-        }
+    /// Has the kernel kill this process when the spawning thread exits. Switching users clears that setting,
+    /// so this must be the last step.
+    fn exit_with_agent(&self) -> Result<(), Errno> {
+        process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        // The agent may have exited before the signal was set. Its end of the pipe is closed in that case.
+        let mut report = [PollFd::new(&self.report, PollFlags::empty())];
+        let _ = poll(&mut report, Some(&Timespec::default()));
+        if report[0].revents().contains(PollFlags::ERR) { Err(Errno::PIPE) } else { Ok(()) }
     }
 }
 
-fn check(result: impl Into<i64>, step: Step) -> Result<(), Step> {
-    if result.into() >= 0 { Ok(()) } else { Err(step) }
+fn at(step: Step) -> impl Fn(Errno) -> Failure {
+    move |errno| (step, errno)
 }
 
-unsafe fn prctl(option: i32, second: u64, third: u64) -> i64 {
-    // SAFETY: the caller passes numbers that the option understands.
-    unsafe { libc::syscall(libc::SYS_prctl, option, second, third, 0u64, 0u64) }
+/// Converts the result of a libc call.
+fn check(result: i32) -> Result<(), Errno> {
+    if result >= 0 { Ok(()) } else { Err(Errno::from_raw_os_error(nix::errno::Errno::last_raw())) }
 }
 
-/// Makes `set` what is effective, permitted and inheritable.
-unsafe fn set_capabilities(set: u64) -> Result<(), Step> {
-    /// The kernel's third version: two words of 32 bits each.
-    const VERSION: u32 = 0x2008_0522;
-    let head = [VERSION, 0];
-    let (low, high) = (set as u32, (set >> 32) as u32);
-    let sets = [[low, low, low], [high, high, high]];
-    // SAFETY: a header and two triples, as this version wants them.
-    check(unsafe { libc::syscall(libc::SYS_capset, head.as_ptr(), sets.as_ptr()) }, Step::Capabilities)
+/// Splits a bit mask into single capabilities, in ascending order.
+fn capabilities(mask: u64) -> impl Iterator<Item = CapabilitySet> {
+    (0..64).map(|number| 1 << number).filter(move |bit| mask & bit != 0).map(CapabilitySet::from_bits_retain)
 }
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@
 //! changed since the task started.
 
 pub mod context;
+#[expect(unsafe_code, reason = "two system calls have no suitable safe wrapper")]
 mod enter;
 mod hang_up;
 mod proc;

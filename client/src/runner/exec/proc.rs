@@ -118,6 +118,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(unsafe_code, reason = "no safe wrapper takes a resource by number")]
     fn limits_are_read_as_the_kernel_writes_them() {
         let text = std::fs::read_to_string("/proc/self/limits").expect("every process has them");
         let read = rlimits(&text);
@@ -127,7 +128,7 @@ mod tests {
         );
         for (resource, limit) in read {
             let mut known = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-            // SAFETY: writes a value of this frame.
+            // SAFETY: `known` is a valid, writable `rlimit`.
             assert_eq!(unsafe { libc::getrlimit(resource as _, &raw mut known) }, 0);
             assert_eq!((limit.rlim_cur, limit.rlim_max), (known.rlim_cur, known.rlim_max), "{resource}");
         }

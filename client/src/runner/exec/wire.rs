@@ -6,14 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Watches a descriptor. Only in a runtime.
-///
-/// # Errors
-/// When the kernel cannot watch it.
-pub fn watched(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: it is owned by what is returned, stays open as long, and is not replaced in it.
-    Ok(unsafe { AsyncFd::register_with_interest(fd, interest) }?)
-}
+use crate::async_fd::watched;
 
 /// One way to or from a command.
 #[derive(Debug)]

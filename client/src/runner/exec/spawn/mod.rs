@@ -207,6 +207,7 @@ fn wait(
     child.wait().ok();
 }
 
+#[expect(unsafe_code, reason = "`pre_exec` runs code between fork and exec")]
 fn start(spec: &Spec, place: ExecContext) -> Result<(Child, Ends), SpawnError> {
     let fail = |what| move |source: io::Error| SpawnError::Enter { what, source };
     if let Some(namespace) = &place.pid_namespace {
@@ -228,7 +229,8 @@ fn start(spec: &Spec, place: ExecContext) -> Result<(Child, Ends), SpawnError> {
     let ends = streams.map_err(fail("make its standard streams"))?;
     let seen = candidates(&place, program);
     let entry = Entry::new(place, spec.terminal.is_some(), said);
-    // SAFETY: `enter` makes system calls only, on what was made before the child exists.
+    // SAFETY: `enter` is async-signal-safe: it only makes system calls on data that was prepared before the
+    // fork, and neither allocates nor takes locks.
     unsafe { command.pre_exec(move || entry.enter()) };
     let spawned = command.spawn();
     // Our copies of its ends go with this, so that the end of its output is seen.
