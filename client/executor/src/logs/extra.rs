@@ -194,10 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_is_root_writes_only_where_the_tasks_user_may() {
-        if !Uid::effective().is_root() {
-            return;
-        }
+    #[ignore = "needs root"]
+    fn the_file_is_opened_with_the_permissions_of_the_tasks_user_as_root() {
+        assert!(Uid::effective().is_root(), "this test needs root");
         let dir = tempfile::tempdir().expect("a scratch folder");
         let set = |mode| {
             use std::os::unix::fs::PermissionsExt;

@@ -54,8 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(
+        not(any(target_arch = "x86_64", target_arch = "aarch64")),
+        ignore = "unsupported architecture"
+    )]
     fn it_waits_until_it_is_killed() {
-        let Some(program) = program() else { return };
+        let program = program().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pause");
         std::fs::write(&path, program).unwrap();

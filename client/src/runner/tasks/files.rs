@@ -145,24 +145,29 @@ mod tests {
         TaskFile { to: to.into(), content: content.to_owned().into(), mode: 0o640 }
     }
 
-    fn nobody() -> Option<UserIds> {
-        nix::unistd::Uid::effective().is_root().then(|| UserIds { uid: 65534, gid: 65534, groups: vec![] })
+    #[test]
+    #[ignore = "needs root"]
+    fn files_and_their_directories_belong_to_the_tasks_user_as_root() {
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+        let dir = tempfile::tempdir().expect("a scratch folder");
+        let user = UserIds { uid: 65534, gid: 65534, groups: vec![] };
+        for content in ["old", "new"] {
+            write_all(dir.path(), &[file("etc/app/x.conf", content)], Some(&user)).expect("it is written");
+        }
+        let meta = |path| dir.path().join(path).metadata().expect("it is there");
+        assert_eq!((meta("etc/app/x.conf").uid(), meta("etc").uid()), (user.uid, user.uid));
+        assert_eq!(meta("etc/app/x.conf").mode() & 0o7777, 0o640);
     }
 
     #[test]
-    fn a_file_is_there_with_its_mode_owner_and_folders_and_the_next_start_replaces_it() {
+    fn a_file_is_there_with_its_mode_and_folders_and_the_next_start_replaces_it() {
         let dir = tempfile::tempdir().expect("a scratch folder");
-        let user = nobody();
-        write_all(dir.path(), &[file("etc/app/x.conf", "old")], user.as_ref()).expect("it is written");
-        write_all(dir.path(), &[file("./etc/app/x.conf", "new")], user.as_ref()).expect("it is written");
+        write_all(dir.path(), &[file("etc/app/x.conf", "old")], None).expect("it is written");
+        write_all(dir.path(), &[file("./etc/app/x.conf", "new")], None).expect("it is written");
         let path = dir.path().join("etc/app/x.conf");
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), "new");
         let meta = path.metadata().expect("it is there");
         assert_eq!(meta.permissions().mode() & 0o7777, 0o640);
-        if let Some(user) = user {
-            let folder = dir.path().join("etc").metadata().expect("it is there");
-            assert_eq!((meta.uid(), folder.uid()), (user.uid, user.uid));
-        }
         let names = std::fs::read_dir(dir.path().join("etc/app")).expect("it is there").count();
         assert_eq!(names, 1, "nothing else is left");
     }

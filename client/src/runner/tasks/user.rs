@@ -201,19 +201,29 @@ mod tests {
     fn root_is_refused_unless_allowed() {
         let closed = UserPolicy { allow_root: false, ..OPEN };
         assert!(matches!(resolve(Some("root"), &closed), Err(UserError::RootNotAllowed { .. })));
-        if Uid::effective().is_root() {
-            assert_eq!(resolve(Some("root"), &OPEN), Ok(None));
-        }
     }
 
     #[test]
-    fn root_becomes_nobody_and_another_user_cannot() {
-        let nobody = resolve(Some("nobody"), &OPEN);
-        if Uid::effective().is_root() {
-            assert_ne!(nobody.expect("it is found").expect("it is another").user.uid, 0);
-        } else {
-            assert!(matches!(nobody, Err(UserError::NotRoot { .. })));
-        }
+    fn an_unprivileged_agent_cannot_switch_users() {
+        // The raw system call changes only the calling thread.
+        let unprivileged = std::thread::spawn(|| {
+            if Uid::effective().is_root() {
+                rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534))
+                    .expect("root may switch");
+            }
+            for wanted in ["daemon", "daemon:12"] {
+                assert!(matches!(resolve(Some(wanted), &OPEN), Err(UserError::NotRoot { .. })), "{wanted}");
+            }
+        });
+        unprivileged.join().expect("the assertions hold");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_task_runs_under_root_or_another_user_as_root() {
+        assert!(Uid::effective().is_root(), "this test needs root");
+        assert_eq!(resolve(Some("root"), &OPEN), Ok(None));
+        assert_ne!(ids("nobody").uid, 0);
     }
 
     fn ids(wanted: &str) -> drivers::UserIds {
@@ -221,10 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_names_mean_the_same_and_a_group_takes_the_place_of_the_users_own() {
-        if !Uid::effective().is_root() {
-            return assert!(matches!(resolve(Some("nobody:12"), &OPEN), Err(UserError::NotRoot { .. })));
-        }
+    #[ignore = "needs root"]
+    fn ids_and_names_are_equivalent_and_a_group_overrides_the_primary_one_as_root() {
+        assert!(Uid::effective().is_root(), "this test needs root");
         let named = ids("daemon");
         assert_eq!(ids(&named.uid.to_string()), named);
         let grouped = ids("daemon:4711");
@@ -236,11 +245,15 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_nobody_has_needs_a_group() {
-        if Uid::effective().is_root() {
-            let error = resolve(Some("471100"), &OPEN).expect_err("which group?");
-            assert!(error.to_string().contains("write `471100:GROUP`"), "{error}");
-        }
+    #[ignore = "needs root"]
+    fn an_unknown_uid_needs_a_group_as_root() {
+        assert!(Uid::effective().is_root(), "this test needs root");
+        let error = resolve(Some("471100"), &OPEN).expect_err("which group?");
+        assert!(error.to_string().contains("write `471100:GROUP`"), "{error}");
+    }
+
+    #[test]
+    fn an_unknown_group_is_named() {
         let error = resolve(Some("nobody:no-such-group"), &OPEN).expect_err("there is none");
         assert_eq!(error.to_string(), "no group `no-such-group` on this node");
     }
@@ -258,8 +271,13 @@ mod tests {
                 "{wanted}"
             );
         }
-        if Uid::effective().is_root() {
-            assert!(matches!(resolve(Some("nobody:0"), &closed), Err(UserError::RootNotAllowed { .. })));
-        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_root_group_is_refused_unless_root_is_allowed_as_root() {
+        assert!(Uid::effective().is_root(), "this test needs root");
+        let closed = UserPolicy { allow_root: false, ..OPEN };
+        assert!(matches!(resolve(Some("nobody:0"), &closed), Err(UserError::RootNotAllowed { .. })));
     }
 }

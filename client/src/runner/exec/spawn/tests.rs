@@ -135,3 +135,19 @@ async fn what_ignores_that_is_killed_with_all_of_its_session() {
     until_gone(pid).await;
     until_gone(job).await;
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_command_gets_the_user_and_privileges_of_its_context_as_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+    let task = Task::new();
+    let mut context = task.place();
+    context.user = crate::drivers::UserIds { uid: 65534, gid: 65533, groups: vec![7] };
+    (context.bounding, context.ambient, context.no_new_privileges) = (0x401, 0x400, true);
+    context.nice = 19;
+    let script = "id -u; id -G; nice; grep -E '^(CapEff|CapBnd|NoNewPrivs)' /proc/self/status";
+    let spec = Spec { argv: ["sh", "-c", script].map(String::from).into(), stdin: false, terminal: None };
+    let running = spawn(spec, context).await.unwrap();
+    let wanted = "65534\n65533 7\n19\nCapEff:\t0000000000000400\nCapBnd:\t0000000000000401\nNoNewPrivs:\t1\n";
+    assert_eq!(all(&running.stdout).await, wanted);
+}

@@ -1,14 +1,14 @@
-//! What the executor costs, printed: `cargo test -p client --test executor_measure -- --ignored --nocapture`.
+//! Prints the executor's resource use. Run it as root with
+//! `cargo test -p client --test integration measure -- --ignored --nocapture`.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement prints, and fails by panicking")]
-
-mod support;
+#![allow(clippy::print_stdout, reason = "measurements print their results")]
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use client::drivers::{Driver, Program, StartSpec};
-use support::Host;
+
+use crate::support::{self, Host};
 
 fn pss_kb(pid: u32) -> u64 {
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
@@ -31,7 +31,7 @@ fn sleeper(host: &Host) -> StartSpec {
 }
 
 #[tokio::test]
-#[ignore = "a measurement, not a promise"]
+#[ignore = "a measurement without assertions"]
 async fn start_latency_and_density() {
     for cgroups in ["v2", "v1", "off"] {
         let host = Host::new(cgroups);
@@ -52,7 +52,7 @@ async fn start_latency_and_density() {
         latencies.sort();
         let after = [pss_kb(host.executor), pss_kb(host.reaper)];
         println!(
-            "{cgroups}: start p50 {:?} p99 {:?} max {:?}, 1000 in {all:?}, keeper cpu {} ms, threads {}",
+            "{cgroups}: start p50 {:?} p99 {:?} max {:?}, 1000 in {all:?}, executor cpu {} ms, threads {}",
             latencies[500],
             latencies[990],
             latencies[999],
@@ -60,7 +60,7 @@ async fn start_latency_and_density() {
             threads.unwrap().count(),
         );
         println!(
-            "{cgroups}: PSS keeper {} -> {} kB, guard {} -> {} kB",
+            "{cgroups}: PSS executor {} -> {} kB, reaper {} -> {} kB",
             before[0], after[0], before[1], after[1]
         );
         let (cpu, idle) = (cpu_ms(host.executor) + cpu_ms(host.reaper), Duration::from_secs(5));
@@ -78,7 +78,7 @@ async fn start_latency_and_density() {
         support::kill(host.executor);
         let begun = Instant::now();
         let known = host.connect().list().await.unwrap().len();
-        println!("{cgroups}: {known} after the keeper's death in {:?}", begun.elapsed());
+        println!("{cgroups}: {known} after the executor's death in {:?}", begun.elapsed());
         let driver = host.connect();
         let begun = Instant::now();
         for known in driver.list().await.unwrap() {
@@ -96,7 +96,7 @@ async fn start_latency_and_density() {
 }
 
 #[tokio::test]
-#[ignore = "a measurement, not a promise"]
+#[ignore = "a measurement without assertions"]
 async fn a_loud_task_and_its_neighbours() {
     let host = Host::new("auto");
     let driver = host.connect();
@@ -121,7 +121,7 @@ async fn a_loud_task_and_its_neighbours() {
     let rate = (read(host.executor) - bytes) as f64 / begun.elapsed().as_secs_f64() / 1e6;
     latencies.sort();
     println!(
-        "loud: {rate:.0} MB/s, keeper cpu {} ms in 5 s, neighbours start p50 {:?} max {:?}, keeper PSS {} kB",
+        "loud: {rate:.0} MB/s, executor cpu {} ms in 5 s, neighbours start p50 {:?} max {:?}, executor PSS {} kB",
         cpu_ms(host.executor) - cpu,
         latencies[latencies.len() / 2],
         latencies.last().unwrap(),

@@ -1,86 +1,65 @@
-//! What a task gets from the executor, and what is left of it afterwards: nothing.
-
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
+//! The environment that a task starts in, its output, and the cleanup after it.
 
 use std::fs;
 use std::time::Duration;
 
-use client::drivers::testing::conformance::end_of;
-use client::drivers::{Driver, EndCause, Ended, Program, StartSpec, Started, UserIds};
+use client::drivers::{Driver, EndCause, Limits, Program, StartSpec, UserIds};
 use executor::logs::{Policy, Stream};
-use support::{Host, alive, children, wait_for};
 
-async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
-    driver.start(spec.clone()).await.expect("reached").expect("started")
+use crate::support::{self, Host, alive, assert_root, children, ended, start, wait_for};
+
+test_cgroup_modes!(a_daemon_that_left_its_session_dies_with_the_stop: v2, v1, off);
+async fn a_daemon_that_left_its_session_dies_with_the_stop(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let script = "(setsid sh -c 'trap \"\" TERM; echo daemon $$; while :; do sleep 0.02; done' &) ; \
+                      exec sleep 1000";
+    let spec = host.script(script);
+    start(&driver, &spec).await;
+    host.printed(&spec, "daemon").await;
+    let daemon: u32 = host.stdout(&spec).split_whitespace().nth(1).unwrap().parse().unwrap();
+    assert!(alive(daemon));
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(300)).await.unwrap().unwrap();
+    let end = ended(&driver, &spec).await;
+    assert_eq!(end.cause, EndCause::Signal(libc::SIGTERM), "{cgroups}: the main process obeyed");
+    assert!(end.stopped_by_us && end.ran_ms >= 290);
+    assert!(!alive(daemon), "{cgroups}: the attempt ends when all are gone");
 }
 
-async fn ended(driver: &impl Driver, spec: &StartSpec) -> Ended {
-    end_of(&mut driver.ends(), &spec.id).await
+test_cgroup_modes!(what_a_main_process_leaves_behind_is_ended_too: v2, off);
+async fn what_a_main_process_leaves_behind_is_ended_too(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let spec = host.script("sleep 1000 & echo $!; exit 0");
+    start(&driver, &spec).await;
+    let end = ended(&driver, &spec).await;
+    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Exit(0), false));
+    let left: u32 = end.tail.trim().parse().unwrap();
+    assert!(!alive(left), "{cgroups}");
 }
 
-#[tokio::test]
-async fn a_daemon_that_left_its_session_dies_with_the_stop() {
-    for cgroups in ["v2", "v1", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let script = "(setsid sh -c 'trap \"\" TERM; echo daemon $$; while :; do sleep 0.02; done' &) ; \
-                      while ! kill -0 1; do :; done; exec sleep 1000";
-        let spec = host.script(script);
-        start(&driver, &spec).await;
-        host.printed(&spec, "daemon").await;
-        let daemon: u32 = host.stdout(&spec).split_whitespace().nth(1).unwrap().parse().unwrap();
-        assert!(alive(daemon));
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(300)).await.unwrap().unwrap();
-        let end = ended(&driver, &spec).await;
-        assert_eq!(end.cause, EndCause::Signal(libc::SIGTERM), "{cgroups}: the main process obeyed");
-        assert!(end.stopped_by_us && end.ran_ms >= 290);
-        assert!(!alive(daemon), "{cgroups}: the attempt ends when all are gone");
+test_cgroup_modes!(two_hundred_quick_starts_leave_no_zombie: v2, off);
+async fn two_hundred_quick_starts_leave_no_zombie(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let mut ends = driver.ends();
+    let specs: Vec<StartSpec> =
+        (0..200).map(|number| host.script(&format!("exit {}", number % 100))).collect();
+    for spec in &specs {
+        start(&driver, spec).await;
     }
-}
-
-#[tokio::test]
-async fn what_a_main_process_leaves_behind_is_ended_too() {
-    for cgroups in ["v2", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let spec = host.script("sleep 1000 & echo $!; exit 0");
-        start(&driver, &spec).await;
-        let end = ended(&driver, &spec).await;
-        assert_eq!((end.cause, end.stopped_by_us), (EndCause::Exit(0), false));
-        let left: u32 = end.tail.trim().parse().unwrap();
-        assert!(!alive(left), "{cgroups}");
+    for (number, spec) in specs.iter().enumerate() {
+        let end = ended(&driver, spec).await;
+        assert_eq!(end.cause, EndCause::Exit(number as i32 % 100));
+        driver.collect(spec.id.clone()).await.unwrap().unwrap();
     }
-}
-
-#[tokio::test]
-async fn two_hundred_quick_starts_leave_no_zombie() {
-    for cgroups in ["v2", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let mut ends = driver.ends();
-        let specs: Vec<StartSpec> =
-            (0..200).map(|number| host.script(&format!("exit {}", number % 100))).collect();
-        for spec in &specs {
-            start(&driver, spec).await;
-        }
-        for (number, spec) in specs.iter().enumerate() {
-            let end = ended(&driver, spec).await;
-            assert_eq!(end.cause, EndCause::Exit(number as i32 % 100));
-            driver.collect(spec.id.clone()).await.unwrap().unwrap();
-        }
-        assert!(driver.list().await.unwrap().is_empty());
-        let left = wait_for("only the keeper beneath the guard", || {
-            let children = children(host.reaper);
-            (children.len() == 1).then_some(children)
-        });
-        assert_eq!(left.await[0].0, host.executor);
-        assert!(
-            tokio::time::timeout(Duration::from_millis(50), ends.next()).await.is_err(),
-            "all are collected"
-        );
-    }
+    assert!(driver.list().await.unwrap().is_empty());
+    let left = wait_for("only the executor beneath the reaper", || {
+        let children = children(host.reaper);
+        (children.len() == 1).then_some(children)
+    });
+    assert_eq!(left.await[0].0, host.executor);
+    assert!(tokio::time::timeout(Duration::from_millis(50), ends.next()).await.is_err(), "all are collected");
 }
 
 #[tokio::test]
@@ -111,24 +90,35 @@ async fn a_task_that_prints_without_end_disturbs_nobody() {
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok())
         .unwrap();
-    assert!(anonymous < 8192, "the keeper grew to {anonymous} kB");
+    assert!(anonymous < 8192, "the executor grew to {anonymous} kB");
 }
 
 #[tokio::test]
 async fn a_task_gets_what_is_given_and_nothing_else() {
+    check_task_environment(None, "id -u", &nix::unistd::geteuid().to_string()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_task_gets_its_user_and_groups_as_root() {
+    assert_root();
+    let user = UserIds { uid: 65534, gid: 65533, groups: vec![65533, 7] };
+    check_task_environment(Some(user), "id -u; id -G", "65534\n65533 7").await;
+}
+
+/// Checks everything that a task inherits. The script `print_ids` must print `ids`.
+async fn check_task_environment(user: Option<UserIds>, print_ids: &str, ids: &str) {
     let host = Host::new("auto");
     let driver = host.connect();
-    let script = "pwd; umask; id -u | grep -c 65534; id -G | grep -cE '65533 7|^65534'; ls /proc/self/fd | wc -l; readlink /proc/self/fd/0; \
-                  grep -E 'SigBlk|SigIgn' /proc/self/status; cat /proc/self/oom_score_adj; ulimit -n; env | sort";
+    let script = format!(
+        "pwd; umask; {print_ids}; ls /proc/self/fd | wc -l; readlink /proc/self/fd/0; \
+         grep -E 'SigBlk|SigIgn' /proc/self/status; cat /proc/self/oom_score_adj; ulimit -n; env | sort"
+    );
     let spec = StartSpec {
         env: vec![("PATH".into(), "/usr/bin:/bin".into()), ("GREETING".into(), "hello world".into())],
         workdir: Some("/usr".into()),
-        user: nix::unistd::geteuid().is_root().then(|| UserIds {
-            uid: 65534,
-            gid: 65533,
-            groups: vec![65533, 7],
-        }),
-        ..host.script(script)
+        user,
+        ..host.script(&script)
     };
     // The log directory belongs to the executor; the task needs none of it.
     start(&driver, &spec).await;
@@ -137,7 +127,7 @@ async fn a_task_gets_what_is_given_and_nothing_else() {
     let limit = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).unwrap().0;
     let oom = own("oom_score_adj");
     let wanted = format!(
-        "/usr\n0022\n1\n1\n4\n/dev/null\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n{oom}{limit}\n"
+        "/usr\n0022\n{ids}\n4\n/dev/null\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n{oom}{limit}\n"
     );
     let (head, env) = end.tail.split_at(wanted.len().min(end.tail.len()));
     assert_eq!(head, wanted);
@@ -171,26 +161,24 @@ async fn a_start_that_fails_says_which_step_and_why() {
     assert_eq!(none, ());
 }
 
-#[tokio::test]
-async fn a_tree_that_forks_while_it_is_killed_ends_too() {
-    for cgroups in ["v2", "v1", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        // Every process replaces itself by a new one as fast as it can.
-        let hydra =
-            "trap '' TERM; echo ready; hop() { sh -c \"$HOP\" & }; for i in 1 2 3; do hop; done; sleep 1000";
-        let mut spec = host.script(hydra);
-        let hop = "trap '' TERM; sleep 0.01; sh -c \"$HOP\" & exit";
-        spec.env = vec![("HOP".into(), hop.into()), ("PATH".into(), "/usr/bin:/bin".into())];
-        let pid = start(&driver, &spec).await.pid;
-        host.printed(&spec, "ready").await;
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(100)).await.unwrap().unwrap();
-        let end = ended(&driver, &spec).await;
-        assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
-        assert!(!alive(pid));
-        wait_for("only the keeper beneath the guard", || (children(host.reaper).len() == 1).then_some(()))
-            .await;
-    }
+test_cgroup_modes!(a_tree_that_forks_while_it_is_killed_ends_too: v2, v1, off);
+async fn a_tree_that_forks_while_it_is_killed_ends_too(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    // Every process replaces itself by a new one as fast as it can.
+    let hydra =
+        "trap '' TERM; echo ready; hop() { sh -c \"$HOP\" & }; for i in 1 2 3; do hop; done; sleep 1000";
+    let mut spec = host.script(hydra);
+    let hop = "trap '' TERM; sleep 0.01; sh -c \"$HOP\" & exit";
+    spec.env = vec![("HOP".into(), hop.into()), ("PATH".into(), "/usr/bin:/bin".into())];
+    let pid = start(&driver, &spec).await.pid;
+    host.printed(&spec, "ready").await;
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(100)).await.unwrap().unwrap();
+    let end = ended(&driver, &spec).await;
+    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
+    assert!(!alive(pid));
+    wait_for("only the executor beneath the reaper", || (children(host.reaper).len() == 1).then_some(()))
+        .await;
 }
 
 #[tokio::test]
@@ -226,7 +214,7 @@ async fn output_also_goes_to_a_file_of_the_node_beyond_the_executors_death() {
     wait_for("both streams", || (read().contains("out\n") && read().contains("err\n")).then_some(())).await;
     support::kill(host.executor);
     fs::write(&go, "").unwrap();
-    wait_for("what came after the keeper's death", || read().contains("later\n").then_some(())).await;
+    wait_for("what came after the executor's death", || read().contains("later\n").then_some(())).await;
     assert!(read().starts_with("before\n"));
     assert_eq!(ended(&driver, &spec).await.dropped_bytes, 0);
 
@@ -235,4 +223,21 @@ async fn output_also_goes_to_a_file_of_the_node_beyond_the_executors_death() {
     let failure = driver.start(refused.clone()).await.unwrap().expect_err("it cannot be written");
     assert_eq!(failure.step, "logs.file");
     assert!(failure.message.contains("/no/such/folder/x.log"), "{failure}");
+}
+
+#[tokio::test]
+async fn a_limit_that_nothing_can_enforce_fails_the_start_and_says_which() {
+    let host = Host::new("off");
+    let driver = host.connect();
+    for (limits, name) in [
+        (Limits { memory_bytes: Some(1 << 20), ..Limits::default() }, "memory"),
+        (Limits { cpu_millis: Some(100), ..Limits::default() }, "cpu"),
+        (Limits { pids: Some(9), ..Limits::default() }, "pids"),
+    ] {
+        let spec = StartSpec { limits, ..host.script("exit 0") };
+        let failure = driver.start(spec).await.unwrap().expect_err("it must not start");
+        assert_eq!((failure.step.as_str(), failure.hopeless), ("cgroup", true));
+        assert!(failure.message.contains(&format!("cannot limit {name}")), "{failure}");
+    }
+    assert!(driver.list().await.unwrap().is_empty());
 }

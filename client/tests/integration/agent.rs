@@ -1,16 +1,14 @@
-//! Goal: an agent runs real processes for servers, and its own end touches none of them.
-//! Method: a real executor, an agent, and a server in this process that wants the same set in every session.
+//! An agent runs real processes for a scripted server, and they survive a restart of the agent.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::agent::{Agent, Handle};
 use client::config::Config;
-use client::drivers::process::Processes;
 use client::runner::allocs::view::View;
 use client::runner::tasks::user::DefaultUser;
-use executor::Choice;
 use proto::ids::AllocId;
 use proto::model::{AllocState, EndReason, Group, JobType, LogPolicy, Restart, Task};
 use proto::wire::v1::agent_server::{Agent as Service, AgentServer};
@@ -20,23 +18,28 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::{Host, TIMEOUT, assert_root};
 
-fn main() {
-    let dir = tempfile::tempdir().expect("a scratch folder");
-    // Before any thread exists; it ends what it runs soon after this process.
-    let executor = executor::ensure(&executor::Config {
-        data_dir: dir.path().to_owned(),
-        end_with_agent: Some(Duration::from_millis(500)),
-        cgroups: Choice::Auto,
-        remove_at_end: Vec::new(),
-    })
-    .expect("a keeper starts");
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("a runtime").block_on(story(dir.path(), &executor));
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_task_runs_under_its_own_user_as_root() {
+    assert_root();
+    let host = Host::new("auto");
+    std::fs::set_permissions(host.dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    let script = "id -un >whoami && echo shared >$MINIJOB_ALLOC_DIR/x";
+    let task = Task { user: Some("nobody".into()), ..shell(script) };
+    let server = serve(vec![assignment(5, JobType::Batch, task)]).await;
+    let agent = start(&host, &server).await;
+    let nobody = until(&agent, 5, |view| view.status.state.has_ended()).await;
+    assert_eq!(nobody.status.state, AllocState::Complete, "{:?}", nobody.status);
+    let folder = host.data().join("allocs").join(AllocId(5).to_string());
+    assert_eq!(std::fs::read_to_string(folder.join("tasks/main/whoami")).expect("written"), "nobody\n");
+    agent.stop().await;
 }
 
-async fn story(dir: &Path, executor: &executor::Connector) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_run_and_survive_an_agent_restart() {
+    let host = Host::new("auto");
     let server = serve(vec![
         assignment(
             1,
@@ -46,22 +49,14 @@ async fn story(dir: &Path, executor: &executor::Connector) {
         assignment(2, JobType::Batch, shell("echo no database >&2; exit 7")),
         assignment(3, JobType::Service, Task::new("/no/such/program")),
         assignment(4, JobType::Service, shell("trap '' TERM; while :; do sleep 1; done")),
-        assignment(
-            5,
-            JobType::Batch,
-            Task {
-                user: Some("nobody".into()),
-                ..shell("id -un >whoami && echo shared >$MINIJOB_ALLOC_DIR/x")
-            },
-        ),
     ])
     .await;
-    let agent = start(dir, executor, &server).await;
+    let agent = start(&host, &server).await;
 
     let first = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
     let pid = first.status.tasks[0].pid;
     assert_eq!(first.status.tasks[0].attempt, 1);
-    let log = dir.join("allocs").join(AllocId(1).to_string()).join("logs");
+    let log = host.data().join("allocs").join(AllocId(1).to_string()).join("logs");
     until_text(&log, "up 3 20001\n").await;
     let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("it runs");
     let foreign = environment.split(|byte| *byte == 0).filter(|one| one.starts_with(b"CARGO"));
@@ -76,21 +71,14 @@ async fn story(dir: &Path, executor: &executor::Connector) {
     let reason = missing.status.tasks[0].last_end.as_ref().expect("it ended").reason.to_string();
     assert!(reason.contains("/no/such/program"), "{reason}");
 
-    if is_root() {
-        let nobody = until(&agent, 5, |view| view.status.state.has_ended()).await;
-        assert_eq!(nobody.status.state, AllocState::Complete, "{:?}", nobody.status);
-        let folder = dir.join("allocs").join(AllocId(5).to_string());
-        assert_eq!(std::fs::read_to_string(folder.join("tasks/main/whoami")).expect("written"), "nobody\n");
-    }
-
     // The agent goes and comes back: nobody noticed.
     until(&agent, 4, |view| view.status.state == AllocState::Running).await;
     agent.stop().await;
-    let agent = start(dir, executor, &server).await;
+    let agent = start(&host, &server).await;
     let again = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
     assert_eq!((again.status.tasks[0].pid, again.status.tasks[0].attempt), (pid, 1));
 
-    tokio::time::timeout(PATIENCE, agent.stop_tasks()).await.expect("all ends").expect("it runs");
+    tokio::time::timeout(TIMEOUT, agent.stop_tasks()).await.expect("all ends").expect("it runs");
     let status = agent.status().await.expect("it runs");
     for id in [1, 4] {
         assert_eq!(status.allocs[&AllocId(id)].status.state, AllocState::Stopped);
@@ -99,19 +87,19 @@ async fn story(dir: &Path, executor: &executor::Connector) {
     agent.stop().await;
 }
 
-async fn start(dir: &Path, executor: &executor::Connector, server: &str) -> Handle {
+async fn start(host: &Host, server: &str) -> Handle {
     let config = Config {
         name: Some("vm7".into()),
         servers: vec![server.to_owned()],
         default_user: DefaultUser::SameAsAgent,
         allow_root: true,
-        ..Config::new(dir.to_owned())
+        ..Config::new(host.data())
     };
-    Agent::start(config, Arc::new(Processes::new(executor))).await.expect("it starts")
+    Agent::start(config, Arc::new(host.connect())).await.expect("it starts")
 }
 
 async fn until(agent: &Handle, id: u64, holds: impl Fn(&View) -> bool) -> View {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = agent.status().await.expect("it runs");
         let view = status.allocs.get(&AllocId(id));
@@ -124,7 +112,7 @@ async fn until(agent: &Handle, id: u64, holds: impl Fn(&View) -> bool) -> View {
 }
 
 async fn until_text(folder: &Path, wanted: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let text = std::fs::read_to_string(folder.join("main.stdout.0")).unwrap_or_default();
         if text == wanted {
@@ -159,10 +147,6 @@ fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
         ..Default::default()
     };
     v1::Assignment { alloc_id: id, order: v1::Order::Run.into(), spec: Some(spec) }
-}
-
-fn is_root() -> bool {
-    nix::unistd::Uid::effective().is_root()
 }
 
 struct Wanting(Vec<v1::Assignment>);

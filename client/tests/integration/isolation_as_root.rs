@@ -1,30 +1,16 @@
-//! What a job asks to be limited or set apart is, and what cannot be fails the start. These need root, as agents have it.
-
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
-mod support;
+//! The executor enforces limits and isolation, and fails the start if it cannot.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use client::drivers::isolation::Rlimit;
-use client::drivers::testing::conformance::end_of;
-use client::drivers::{
-    Bind, Driver, EndCause, Ended, Limits, Program, StartFailure, StartSpec, Started, UserIds,
-};
+use client::drivers::{Bind, Driver, EndCause, Limits, Program, StartFailure, StartSpec, UserIds};
 use proto::model::Isolate;
-use support::{Host, alive, kill, wait_for};
 
-async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
-    driver.start(spec.clone()).await.expect("reached").expect("started")
-}
+use crate::support::{self, Host, alive, assert_root, ended, kill, start, wait_for};
 
 async fn refused(driver: &impl Driver, spec: &StartSpec) -> StartFailure {
     driver.start(spec.clone()).await.expect("reached").expect_err("it must not start")
-}
-
-async fn ended(driver: &impl Driver, spec: &StartSpec) -> Ended {
-    end_of(&mut driver.ends(), &spec.id).await
 }
 
 /// Runs a script that shall succeed and returns what it printed.
@@ -51,101 +37,79 @@ fn memory(bytes: u64) -> Limits {
 /// Grows without end, in this process.
 const HOG: &str = "exec tail /dev/zero";
 
-#[tokio::test]
-async fn beyond_its_memory_a_task_ends_with_oom() {
-    for cgroups in ["v2", "v1"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let spec = StartSpec { limits: memory(24 << 20), ..host.script(HOG) };
-        start(&driver, &spec).await;
-        let end = ended(&driver, &spec).await;
-        assert_eq!((end.cause, end.stopped_by_us), (EndCause::Oom, false), "{cgroups}");
-        let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
-        let peak = used.memory_peak_bytes.unwrap();
-        assert!((20 << 20..=24 << 20).contains(&peak), "{cgroups}: {used:?}");
-        // A child that dies so is the task's own affair.
-        let spec = StartSpec { limits: memory(24 << 20), ..host.script("tail /dev/zero; exit 3") };
-        start(&driver, &spec).await;
-        assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(3), "{cgroups}");
-    }
-}
-
-#[tokio::test]
-async fn a_kill_by_others_or_by_us_is_no_oom_however_much_memory_is_limited() {
-    for cgroups in ["v2", "v1"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let spec = StartSpec { limits: memory(64 << 20), ..host.script("kill -9 $$") };
-        start(&driver, &spec).await;
-        assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
-        let spec = StartSpec { limits: memory(64 << 20), ..host.script(support::STUBBORN) };
-        start(&driver, &spec).await;
-        host.printed(&spec, "ready").await;
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(100)).await.unwrap().unwrap();
-        let end = ended(&driver, &spec).await;
-        assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
-    }
-}
-
-#[tokio::test]
-async fn a_fork_bomb_meets_its_limit_and_dies_with_the_stop() {
-    for cgroups in ["v2", "v1"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        // The shell says "Cannot fork" where it meets the limit.
-        let script = "b() { b & b & sleep 1000; }; b & exec sleep 1000";
-        let limits = Limits { pids: Some(20), ..Limits::default() };
-        let spec = StartSpec { limits, env: path(), ..host.script(script) };
-        start(&driver, &spec).await;
-        wait_for("the limit", || {
-            let text = host.output(&spec, executor::logs::Stream::Stderr).to_lowercase();
-            text.contains("fork").then_some(())
-        })
-        .await;
-        let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
-        assert!((1..=20).contains(&used.processes), "{cgroups}: {used:?}");
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
-        ended(&driver, &spec).await;
-        assert_eq!(driver.stats(spec.id.clone()).await.unwrap().unwrap().processes, 0, "{cgroups}");
-    }
-}
-
-#[tokio::test]
-async fn a_share_of_cpu_is_all_it_gets() {
-    for cgroups in ["v2", "v1"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let limits = Limits { cpu_millis: Some(100), ..Limits::default() };
-        let spec = StartSpec { limits, ..host.script("while :; do :; done") };
-        start(&driver, &spec).await;
-        let begun = Instant::now();
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
-        let share = used.cpu_us.unwrap() as f64 / begun.elapsed().as_micros() as f64;
-        assert!((0.02..0.25).contains(&share), "{cgroups}: {share:.2} of a core, 0.1 was given");
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(1)).await.unwrap().unwrap();
-        ended(&driver, &spec).await;
-    }
-}
-
-#[tokio::test]
-async fn a_limit_that_nothing_can_enforce_fails_the_start_and_says_which() {
-    let host = Host::new("off");
+test_cgroup_modes!(beyond_its_memory_a_task_ends_with_oom: v2, v1);
+async fn beyond_its_memory_a_task_ends_with_oom(cgroups: &'static str) {
+    let host = Host::new(cgroups);
     let driver = host.connect();
-    for (limits, name) in [
-        (memory(1 << 20), "memory"),
-        (Limits { cpu_millis: Some(100), ..Limits::default() }, "cpu"),
-        (Limits { pids: Some(9), ..Limits::default() }, "pids"),
-    ] {
-        let failure = refused(&driver, &StartSpec { limits, ..host.script("exit 0") }).await;
-        assert_eq!((failure.step.as_str(), failure.hopeless), ("cgroup", true));
-        assert!(failure.message.contains(&format!("cannot limit {name}")), "{failure}");
-    }
-    assert!(driver.list().await.unwrap().is_empty());
+    let spec = StartSpec { limits: memory(24 << 20), ..host.script(HOG) };
+    start(&driver, &spec).await;
+    let end = ended(&driver, &spec).await;
+    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Oom, false), "{cgroups}");
+    let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
+    let peak = used.memory_peak_bytes.unwrap();
+    assert!((20 << 20..=24 << 20).contains(&peak), "{cgroups}: {used:?}");
+    // A child that dies so is the task's own affair.
+    let spec = StartSpec { limits: memory(24 << 20), ..host.script("tail /dev/zero; exit 3") };
+    start(&driver, &spec).await;
+    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(3), "{cgroups}");
+}
+
+test_cgroup_modes!(a_kill_by_others_or_by_us_is_no_oom_however_much_memory_is_limited: v2, v1);
+async fn a_kill_by_others_or_by_us_is_no_oom_however_much_memory_is_limited(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let spec = StartSpec { limits: memory(64 << 20), ..host.script("kill -9 $$") };
+    start(&driver, &spec).await;
+    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
+    let spec = StartSpec { limits: memory(64 << 20), ..host.script(support::STUBBORN) };
+    start(&driver, &spec).await;
+    host.printed(&spec, "ready").await;
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(100)).await.unwrap().unwrap();
+    let end = ended(&driver, &spec).await;
+    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
+}
+
+test_cgroup_modes!(a_fork_bomb_meets_its_limit_and_dies_with_the_stop: v2, v1);
+async fn a_fork_bomb_meets_its_limit_and_dies_with_the_stop(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    // The shell says "Cannot fork" where it meets the limit.
+    let script = "b() { b & b & sleep 1000; }; b & exec sleep 1000";
+    let limits = Limits { pids: Some(20), ..Limits::default() };
+    let spec = StartSpec { limits, env: path(), ..host.script(script) };
+    start(&driver, &spec).await;
+    wait_for("the limit", || {
+        let text = host.output(&spec, executor::logs::Stream::Stderr).to_lowercase();
+        text.contains("fork").then_some(())
+    })
+    .await;
+    let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
+    assert!((1..=20).contains(&used.processes), "{cgroups}: {used:?}");
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
+    ended(&driver, &spec).await;
+    assert_eq!(driver.stats(spec.id.clone()).await.unwrap().unwrap().processes, 0, "{cgroups}");
+}
+
+test_cgroup_modes!(a_share_of_cpu_is_all_it_gets: v2, v1);
+async fn a_share_of_cpu_is_all_it_gets(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let limits = Limits { cpu_millis: Some(100), ..Limits::default() };
+    let spec = StartSpec { limits, ..host.script("while :; do :; done") };
+    start(&driver, &spec).await;
+    let begun = Instant::now();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
+    let share = used.cpu_us.unwrap() as f64 / begun.elapsed().as_micros() as f64;
+    assert!((0.02..0.25).contains(&share), "{cgroups}: {share:.2} of a core, 0.1 was given");
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(1)).await.unwrap().unwrap();
+    ended(&driver, &spec).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn groups_go_with_the_attempt_wherever_they_were() {
+    assert_root();
     let host = Host::new("auto");
     let driver = host.connect();
     let name = fs::read_to_string(host.data().join("keeper/name")).unwrap();
@@ -169,7 +133,9 @@ async fn groups_go_with_the_attempt_wherever_they_were() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn limits_of_the_kernel_are_what_was_asked_for() {
+    assert_root();
     let host = Host::new("auto");
     let mut spec = host.script(
         "ulimit -S -n; ulimit -H -n; ulimit -c; ulimit -H -c; nice; cat /proc/self/oom_score_adj; \
@@ -187,7 +153,9 @@ async fn limits_of_the_kernel_are_what_was_asked_for() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn new_privileges_are_gained_only_where_a_job_says_so() {
+    assert_root();
     let host = Host::new("auto");
     for (allowed, seen) in [(false, "NoNewPrivs:\t1\n"), (true, "NoNewPrivs:\t0\n")] {
         let mut spec = host.script("grep NoNewPrivs /proc/self/status");
@@ -198,7 +166,9 @@ async fn new_privileges_are_gained_only_where_a_job_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_has_exactly_the_capabilities_it_was_given() {
+    assert_root();
     let host = Host::new("auto");
     let net_bind = 1u64 << 10;
     for (user, capabilities, wanted) in [
@@ -229,85 +199,84 @@ async fn a_task_has_exactly_the_capabilities_it_was_given() {
     }
 }
 
-#[tokio::test]
-async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended() {
-    for cgroups in ["v2", "v1", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let isolated = |script: &str| {
-            let mut spec = StartSpec { env: path(), ..host.script(script) };
-            spec.isolation.isolate.pid = true;
-            spec
-        };
-        let spec = isolated("echo $$; ls /proc | grep -c '^[0-9]'; kill -TERM $$; sleep 10");
-        let pid = start(&driver, &spec).await.pid;
-        assert!(pid > 2, "as the machine counts");
-        let end = ended(&driver, &spec).await;
-        assert_eq!(end.cause, EndCause::Signal(libc::SIGTERM), "{cgroups}: no init has translated it");
-        let seen: Vec<u32> = end.tail.lines().map(|line| line.parse().unwrap()).collect();
-        assert_eq!(seen[0], 2, "{cgroups}: beside its init");
-        assert!(seen[1] <= 4, "{cgroups}: itself, its init, and what counts: {seen:?}");
+test_cgroup_modes!(in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended: v2, v1, off_as_root);
+async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let isolated = |script: &str| {
+        let mut spec = StartSpec { env: path(), ..host.script(script) };
+        spec.isolation.isolate.pid = true;
+        spec
+    };
+    let spec = isolated("echo $$; ls /proc | grep -c '^[0-9]'; kill -TERM $$; sleep 10");
+    let pid = start(&driver, &spec).await.pid;
+    assert!(pid > 2, "as the machine counts");
+    let end = ended(&driver, &spec).await;
+    assert_eq!(end.cause, EndCause::Signal(libc::SIGTERM), "{cgroups}: no init has translated it");
+    let seen: Vec<u32> = end.tail.lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(seen[0], 2, "{cgroups}: beside its init");
+    assert!(seen[1] <= 4, "{cgroups}: itself, its init, and what counts: {seen:?}");
 
-        // What it leaves behind gets its signal and its time, then everything is gone, the init too.
-        let spec = isolated(
-            "trap 'exit 5' TERM; (setsid sh -c 'trap \"\" TERM; sleep 1000' &) ; echo ready; while :; do sleep 0.02; done",
-        );
-        let pid = start(&driver, &spec).await.pid;
-        host.printed(&spec, "ready").await;
-        let inits =
-            || support::children(host.reaper).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
-        assert_eq!(inits().count(), 1, "{cgroups}");
-        driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
-        assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(5), "{cgroups}");
-        assert!(!alive(pid));
-        wait_for("no init", || (inits().count() == 0).then_some(())).await;
-    }
+    // What it leaves behind gets its signal and its time, then everything is gone, the init too.
+    let spec = isolated(
+        "trap 'exit 5' TERM; (setsid sh -c 'trap \"\" TERM; sleep 1000' &) ; echo ready; while :; do sleep 0.02; done",
+    );
+    let pid = start(&driver, &spec).await.pid;
+    host.printed(&spec, "ready").await;
+    let inits = || support::children(host.reaper).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
+    assert_eq!(inits().count(), 1, "{cgroups}");
+    driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
+    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(5), "{cgroups}");
+    assert!(!alive(pid));
+    wait_for("no init", || (inits().count() == 0).then_some(())).await;
 }
 
 fn comm(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned()
 }
 
-#[tokio::test]
-async fn a_pid_namespace_outlives_the_executor_and_ends_with_its_task() {
-    for cgroups in ["auto", "off"] {
-        let host = Host::new(cgroups);
-        let driver = host.connect();
-        let mut spec = StartSpec { env: path(), ..host.script("sleep 1000 & echo ready; wait; exit 4") };
-        spec.isolation.isolate.pid = true;
-        let pid = start(&driver, &spec).await.pid;
-        host.printed(&spec, "ready").await;
-        kill(host.executor);
-        let known = driver.list().await.unwrap();
-        assert_eq!(known[0].pid, pid);
-        // The next executor starts others outside of it.
-        let mut plain = StartSpec { env: path(), ..host.script("readlink /proc/self/ns/pid") };
-        plain.user = None;
-        let own = fs::read_link("/proc/self/ns/pid").unwrap().display().to_string();
-        assert_eq!(output(&host, plain).await.trim(), own);
-        kill(pid);
-        assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
-        wait_for("only the keeper beneath the guard", || {
-            (support::children(host.reaper).len() == 1).then_some(())
-        })
-        .await;
-    }
+test_cgroup_modes!(a_pid_namespace_outlives_the_executor_and_ends_with_its_task: v2, off_as_root);
+async fn a_pid_namespace_outlives_the_executor_and_ends_with_its_task(cgroups: &'static str) {
+    let host = Host::new(cgroups);
+    let driver = host.connect();
+    let mut spec = StartSpec { env: path(), ..host.script("sleep 1000 & echo ready; wait; exit 4") };
+    spec.isolation.isolate.pid = true;
+    let pid = start(&driver, &spec).await.pid;
+    host.printed(&spec, "ready").await;
+    kill(host.executor);
+    let known = driver.list().await.unwrap();
+    assert_eq!(known[0].pid, pid);
+    // The next executor starts others outside of it.
+    let mut plain = StartSpec { env: path(), ..host.script("readlink /proc/self/ns/pid") };
+    plain.user = None;
+    let own = fs::read_link("/proc/self/ns/pid").unwrap().display().to_string();
+    assert_eq!(output(&host, plain).await.trim(), own);
+    kill(pid);
+    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
+    wait_for("only the executor beneath the reaper", || {
+        (support::children(host.reaper).len() == 1).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_start_that_fails_leaves_no_init() {
+    assert_root();
     let host = Host::new("off");
     let driver = host.connect();
     let mut spec = host.script("exit 0");
     spec.program = Program::Command("/no/such/program".into());
     spec.isolation.isolate.pid = true;
     assert_eq!(refused(&driver, &spec).await.step, "exec");
-    wait_for("only the keeper", || (support::children(host.reaper).len() == 1).then_some(())).await;
+    wait_for("only the executor", || (support::children(host.reaper).len() == 1).then_some(())).await;
     assert!(alive(host.executor));
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn without_the_machines_network_only_loopback_is_left_and_works() {
+    assert_root();
     let host = Host::new("auto");
     let mut spec = host.script("cut -d: -f1 -s /proc/net/dev; cat /sys/class/net/lo/flags 2>/dev/null; cat /proc/net/fib_trie | grep -c 127.0.0.1; exit 0");
     spec.env = path();
@@ -320,7 +289,9 @@ async fn without_the_machines_network_only_loopback_is_left_and_works() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn its_own_mounts_hide_tmp_and_keep_its_folders() {
+    assert_root();
     let host = Host::new("auto");
     let folder = host.dir.path().join("alloc/tasks/web");
     fs::create_dir_all(&folder).unwrap();
@@ -346,7 +317,9 @@ async fn its_own_mounts_hide_tmp_and_keep_its_folders() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_of_another_user_reaches_its_folder_and_its_volumes_through_what_was_made_on_the_way() {
+    assert_root();
     use std::os::unix::fs::PermissionsExt;
     let host = Host::new("auto");
     let folder = host.dir.path().join("alloc/tasks/web");
@@ -369,7 +342,9 @@ async fn a_task_of_another_user_reaches_its_folder_and_its_volumes_through_what_
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
+    assert_root();
     let host = Host::new("auto");
     let folder = host.dir.path().join("alloc/tasks/web");
     let (data, fixed) = (host.dir.path().join("data-volume"), host.dir.path().join("fixed"));
@@ -416,13 +391,4 @@ async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
         );
         assert!(failure.message.contains(named), "{failure}");
     }
-}
-
-#[tokio::test]
-async fn an_executor_without_tasks_leaves_with_its_data_directory() {
-    let mut host = Host::staying();
-    host.kill_agent();
-    fs::remove_dir_all(host.data()).unwrap();
-    wait_for("guard and keeper to leave", || (!alive(host.executor) && !alive(host.reaper)).then_some(()))
-        .await;
 }

@@ -1,21 +1,57 @@
-//! An executor of its own for each test, made by a process that plays the agent.
-
-#![allow(dead_code, reason = "each test binary uses its part")]
+//! Gives each test its own executor, and inspects processes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use client::drivers::process::Processes;
-use client::drivers::testing::conformance::{Behaviour, Subject};
-use client::drivers::{AttemptId, BoxFuture, Driver, Program, StartSpec};
+use client::drivers::testing::conformance::{Behaviour, Subject, end_of};
+use client::drivers::{AttemptId, BoxFuture, Driver, Ended, Program, StartSpec, Started};
 
-/// Nothing a test waits for takes longer.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// Defines one test per cgroup mode for `async fn $test(cgroups: &'static str)`, in a module of that name.
+macro_rules! test_cgroup_modes {
+    ($test:ident: $($mode:ident),+) => {
+        mod $test {
+            $(test_cgroup_modes!(@mode $test $mode);)+
+        }
+    };
+    (@mode $test:ident v2) => { test_cgroup_modes!(@root $test cgroup_v2_as_root "v2"); };
+    (@mode $test:ident v1) => { test_cgroup_modes!(@root $test cgroup_v1_as_root "v1"); };
+    (@mode $test:ident off_as_root) => { test_cgroup_modes!(@root $test cgroup_off_as_root "off"); };
+    (@mode $test:ident $mode:ident) => {
+        #[tokio::test]
+        async fn $mode() {
+            super::$test(stringify!($mode)).await;
+        }
+    };
+    (@root $test:ident $name:ident $mode:literal) => {
+        #[tokio::test]
+        #[ignore = "needs root"]
+        async fn $name() {
+            crate::support::assert_root();
+            super::$test($mode).await;
+        }
+    };
+}
+
+pub fn assert_root() {
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+}
+
+pub async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
+    driver.start(spec.clone()).await.expect("reached").expect("started")
+}
+
+pub async fn ended(driver: &impl Driver, spec: &StartSpec) -> Ended {
+    end_of(&mut driver.ends(), &spec.id).await
+}
+
+/// Timeout of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A script that only SIGKILL ends, and says when it has come to that.
 pub const STUBBORN: &str = "trap '' TERM; echo ready; while :; do sleep 0.02; done";
@@ -33,7 +69,13 @@ pub struct Host {
 impl Host {
     /// Makes an executor that ends everything shortly after the test's last connection.
     pub fn new(cgroups: &'static str) -> Host {
-        Host::at(Arc::new(tempfile::tempdir().unwrap()), cgroups).expect("a keeper")
+        let host = Host::at(Arc::new(tempfile::tempdir().unwrap()), cgroups).expect("an executor");
+        if matches!(cgroups, "v1" | "v2") {
+            // The executor falls back to running without cgroups, which would defeat the test.
+            let log = fs::read_to_string(host.data().join("keeper/log")).unwrap();
+            assert!(log.contains(&format!(" {cgroups}\n")), "no cgroup {cgroups} here: {log}");
+        }
+        host
     }
 
     /// Plays an agent on a directory; the error is what it reported.
@@ -43,23 +85,21 @@ impl Host {
 
     /// Plays an agent with a program of its own.
     pub fn of(program: &Path, dir: Arc<tempfile::TempDir>, cgroups: &'static str) -> Result<Host, String> {
-        Host::play(program, dir, cgroups, &["1500"])
+        Host::play(program, dir, cgroups, false)
     }
 
     /// Makes an executor that stays, as that of an agent does. The test has to see to its end.
     pub fn staying() -> Host {
-        Host::play(&host_binary(), Arc::new(tempfile::tempdir().unwrap()), "auto", &[]).expect("a keeper")
+        Host::play(&host_binary(), Arc::new(tempfile::tempdir().unwrap()), "auto", true).expect("an executor")
     }
 
     fn play(
         program: &Path,
         dir: Arc<tempfile::TempDir>,
         cgroups: &'static str,
-        more: &[&str],
+        persistent: bool,
     ) -> Result<Host, String> {
-        let mut agent = Command::new(program)
-            .args([dir.path().join("data").to_str().unwrap(), cgroups])
-            .args(more)
+        let mut agent = crate::launcher::command(program, &dir.path().join("data"), cgroups, persistent)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -87,7 +127,7 @@ impl Host {
     /// Kills the agent and starts another.
     pub fn restart_agent(mut self) -> Host {
         self.kill_agent();
-        Host::at(Arc::clone(&self.dir), self.cgroups).expect("the same keeper")
+        Host::at(Arc::clone(&self.dir), self.cgroups).expect("the same executor")
     }
 
     pub fn kill_agent(&mut self) {
@@ -143,7 +183,7 @@ impl Drop for Host {
         self.kill_agent();
         if std::thread::panicking() {
             let log = fs::read_to_string(self.data().join("keeper/log")).unwrap_or_default();
-            eprintln!("keeper {} guard {}:\n{log}", self.executor, self.reaper);
+            eprintln!("executor {} reaper {}:\n{log}", self.executor, self.reaper);
         }
     }
 }
@@ -177,15 +217,12 @@ impl Subject for Host {
 
 /// The program that plays the agent.
 pub fn host_binary() -> PathBuf {
-    let tests = std::env::current_exe().unwrap();
-    let path = tests.parent().and_then(Path::parent).unwrap().join("examples/keeper_host");
-    assert!(path.exists(), "{} is missing: cargo build -p client --examples", path.display());
-    path
+    std::env::current_exe().unwrap()
 }
 
 /// Waits until `state` returns something.
 pub async fn wait_for<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = state() {
             return value;
@@ -218,6 +255,5 @@ pub fn children(pid: u32) -> Vec<(u32, String)> {
 /// Sends SIGKILL to a process of this test.
 pub fn kill(pid: u32) {
     assert!(pid > 1);
-    // SAFETY: a system call on numbers.
-    unsafe { libc::kill(pid as i32, libc::SIGKILL) };
+    let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid as i32), nix::sys::signal::SIGKILL);
 }
