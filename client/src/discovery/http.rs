@@ -1,13 +1,18 @@
 //! HTTP client for registries. It sends requests sequentially over one keep-alive connection.
+//!
+//! A lost connection is reported as an error instead of being reopened, as a connection pool would do. The
+//! syncer relies on that error to notice a restarted registry and to compare its contents again.
 
 use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::{Body, Incoming};
+use http_body_util::{BodyExt as _, Collected, Limited};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{Connection, SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pki::tls::{ExternalTls, Files, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -147,33 +152,21 @@ async fn secured(address: &str, files: Files, stream: TcpStream) -> Result<TlsSt
     outside.connect(host, stream).await.map_err(|error| format!("no TLS: {error}"))
 }
 
-async fn read(mut body: Incoming) -> Result<Bytes, String> {
-    let mut all = Vec::new();
-    while let Some(frame) = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        if let Ok(data) = frame.map_err(said)?.into_data() {
-            all.extend_from_slice(&data);
-        }
-        if all.len() > REGISTRY_ANSWER_BYTES {
-            return Err(format!("an answer of more than {REGISTRY_ANSWER_BYTES} bytes"));
-        }
-    }
-    Ok(all.into())
+async fn read(body: Incoming) -> Result<Bytes, String> {
+    let collected = Limited::new(body, REGISTRY_ANSWER_BYTES).collect().await;
+    collected.map(Collected::to_bytes).map_err(|error| match error.downcast::<hyper::Error>() {
+        Ok(error) => said(*error),
+        Err(_) => format!("an answer of more than {REGISTRY_ANSWER_BYTES} bytes"),
+    })
 }
 
 fn said(error: hyper::Error) -> String {
     format!("no answer of HTTP: {error}")
 }
 
-/// Writes what has a meaning of its own in an address, or in a form, as its number.
+/// Percent-encodes a URL path, query value or form value. `/` and `:` are kept.
 pub(super) fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'-' | b'.' | b'_' | b'~' | b':' => {
-                out.push(char::from(byte))
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
+    utf8_percent_encode(text, RESERVED).to_string()
 }

@@ -19,10 +19,8 @@ fn pss_kb(pid: u32) -> u64 {
 }
 
 fn cpu_ms(pid: u32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let fields: Vec<u64> =
-        text.rsplit_once(") ").unwrap().1.split(' ').map(|field| field.parse().unwrap_or(0)).collect();
-    (fields[11] + fields[12]) * 10
+    let stat = procfs::process::Process::new(pid as i32).unwrap().stat().unwrap();
+    (stat.utime + stat.stime) * 1000 / procfs::ticks_per_second()
 }
 
 fn sleeper(host: &Host) -> StartSpec {

@@ -239,15 +239,13 @@ pub fn alive(pid: u32) -> bool {
 
 /// State and parent of a process.
 pub fn stat(pid: u32) -> Option<(String, u32)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.to_owned(), fields.next()?.parse().ok()?))
+    let stat = procfs::process::Process::new(pid as i32).ok()?.stat().ok()?;
+    Some((stat.state.to_string(), stat.ppid as u32))
 }
 
 /// Children of a process with their states.
 pub fn children(pid: u32) -> Vec<(u32, String)> {
-    let pids =
-        fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let pids = executor::processes();
     pids.filter_map(|child| stat(child).filter(|(_, parent)| *parent == pid).map(|(state, _)| (child, state)))
         .collect()
 }

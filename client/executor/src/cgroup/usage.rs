@@ -3,19 +3,24 @@
 
 use std::fs;
 
+use procfs::FromRead as _;
+use procfs::process::Status;
+
 use super::{Groups, Hierarchy};
+use crate::process::tree;
 use crate::protocol::Usage;
 
 impl Groups {
     /// Measures a slot, whose processes are `members`.
     pub(crate) fn usage(&self, slot: u64, members: &[u32]) -> Usage {
         let counted = self.counted(slot);
-        let sum =
-            |key| (!members.is_empty()).then(|| members.iter().filter_map(|&pid| resident(pid, key)).sum());
+        let sum = |key: fn(Status) -> Option<u64>| {
+            (!members.is_empty()).then(|| members.iter().filter_map(|&pid| resident(pid, key)).sum())
+        };
         let spent = || (!members.is_empty()).then(|| members.iter().filter_map(|&pid| cpu_us(pid)).sum());
         Usage {
-            memory_bytes: counted.memory_bytes.or_else(|| sum("VmRSS:")),
-            memory_peak_bytes: counted.memory_peak_bytes.or_else(|| sum("VmHWM:")),
+            memory_bytes: counted.memory_bytes.or_else(|| sum(|status| status.vmrss)),
+            memory_peak_bytes: counted.memory_peak_bytes.or_else(|| sum(|status| status.vmhwm)),
             cpu_us: counted.cpu_us.or_else(spent),
             processes: members.len() as u32,
         }
@@ -64,19 +69,16 @@ fn field(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-/// Bytes behind a key of `/proc/PID/status`.
-fn resident(pid: u32, key: &str) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+/// Returns one of the memory sizes in `/proc/PID/status`, in bytes.
+fn resident(pid: u32, kibibytes: fn(Status) -> Option<u64>) -> Option<u64> {
+    Some(kibibytes(Status::from_file(format!("/proc/{pid}/status")).ok()?)? * 1024)
 }
 
-/// CPU time of a process and of those of its children that it has reaped.
+/// Returns the CPU time of a process and of its reaped children.
 fn cpu_us(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks: u64 = fields.get(11..15)?.iter().filter_map(|field| field.parse::<u64>().ok()).sum();
-    Some(ticks * 1_000_000 / rustix::param::clock_ticks_per_second())
+    let stat = tree::stat(pid)?;
+    let ticks = (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime);
+    Some(ticks * 1_000_000 / procfs::ticks_per_second())
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use std::path::Path;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
+use procfs::FromRead as _;
+use procfs::process::Stat;
 
 /// Size above which the executor's own log is truncated at startup.
 const LOG_BYTES_MAX: u64 = 1 << 20;
@@ -139,10 +141,9 @@ pub(crate) fn rename(name: &std::ffi::CStr) {
     }
 }
 
-/// Returns address and length of this process' argument strings (fields 48 and 49 of its stat).
+/// Returns the address and length of this process's argument strings.
 fn argument_area() -> Option<(usize, usize)> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let (start, end): (usize, usize) = (fields.get(45)?.parse().ok()?, fields.get(46)?.parse().ok()?);
+    let stat = Stat::from_file("/proc/self/stat").ok()?;
+    let (start, end) = (stat.arg_start? as usize, stat.arg_end? as usize);
     (start != 0 && end > start).then(|| (start, end - start))
 }

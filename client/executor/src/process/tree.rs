@@ -7,6 +7,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use procfs::FromRead as _;
+use procfs::process::Stat;
+
 /// The variable that marks every process of an attempt: `EXECUTOR.SLOT`.
 pub(crate) const MARK: &str = "MINIJOB_MARK";
 
@@ -43,13 +46,13 @@ pub(crate) fn members(root: Root<'_>, reaper: u32, is_other: impl Fn(u32) -> boo
         }
         next += 1;
     }
-    found.retain(|&pid| stat(pid).is_some_and(|stat| !stat.dead));
+    found.retain(|&pid| is_running(pid));
     found
 }
 
 /// Returns processes anywhere on the machine that carry `mark`; for what outlived its reaper.
 pub(crate) fn marked(mark: &str) -> Vec<u32> {
-    all().filter(|&pid| carries(pid, mark) && stat(pid).is_some_and(|stat| !stat.dead)).collect()
+    all().filter(|&pid| carries(pid, mark) && is_running(pid)).collect()
 }
 
 /// Sends `signal` to one process; that it has gone is fine.
@@ -68,7 +71,7 @@ pub(crate) fn signal_group(group: u32, signal: i32) -> bool {
 }
 
 fn belongs(pid: u32, root: Root<'_>) -> bool {
-    stat(pid).is_some_and(|stat| stat.session == root.main || stat.group == root.main)
+    stat(pid).is_some_and(|stat| [stat.session, stat.pgrp].contains(&(root.main as i32)))
         || carries(pid, root.mark)
 }
 
@@ -92,28 +95,19 @@ fn carries(pid: u32, mark: &str) -> bool {
     })
 }
 
-struct Stat {
-    dead: bool,
-    parent: u32,
-    group: u32,
-    session: u32,
+/// Reads `/proc/PID/stat`. Returns `None` if the process does not exist.
+pub(crate) fn stat(pid: u32) -> Option<Stat> {
+    Stat::from_file(format!("/proc/{pid}/stat")).ok()
 }
 
-fn stat(pid: u32) -> Option<Stat> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name may hold anything, also ") ".
-    let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let dead = matches!(fields.next()?, "Z" | "X" | "x");
-    let mut number = || fields.next()?.parse().ok();
-    Some(Stat { dead, parent: number()?, group: number()?, session: number()? })
+/// Whether the process exists and is not a zombie.
+fn is_running(pid: u32) -> bool {
+    stat(pid).is_some_and(|stat| !matches!(stat.state, 'Z' | 'X' | 'x'))
 }
 
-/// Returns when a process was born, in ticks since boot: with its number that names it for ever.
+/// Returns the start time of a process in clock ticks since boot. With the pid, it identifies the process.
 pub fn born(pid: u32) -> Option<u64> {
-    // Field 22 of proc_pid_stat(5), the 20th after the name.
-    const AT: usize = 19;
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    text.rsplit_once(") ")?.1.split(' ').nth(AT)?.parse().ok()
+    stat(pid).map(|stat| stat.starttime)
 }
 
 /// Returns the numbers of all processes that there are.
@@ -141,7 +135,7 @@ impl Table {
             let mut table: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
             for pid in all() {
                 if let Some(stat) = stat(pid) {
-                    table.entry(stat.parent).or_default().push(pid);
+                    table.entry(stat.ppid as u32).or_default().push(pid);
                 }
             }
             table

@@ -171,12 +171,8 @@ impl TemplateWatcher {
 
 /// Returns whether a process catches or ignores a signal; one that is gone needs no care.
 fn catches(pid: u32, signal: i32) -> bool {
-    let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else { return true };
-    let masks = status.lines().filter_map(|line| {
-        let mask = line.strip_prefix("SigCgt:").or_else(|| line.strip_prefix("SigIgn:"))?;
-        u64::from_str_radix(mask.trim(), 16).ok()
-    });
-    masks.fold(0, |all, mask| all | mask) >> (signal - 1) & 1 == 1
+    let status = procfs::process::Process::new(pid as i32).and_then(|process| process.status());
+    status.ok().is_none_or(|status| (status.sigcgt | status.sigign) >> (signal - 1) & 1 == 1)
 }
 
 /// Returns a moment within a time, another one each time.

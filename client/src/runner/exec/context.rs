@@ -6,9 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use nix::sched::CloneFlags;
+use procfs::FromRead as _;
+use procfs::process::Status;
 use rustix::process::{Pid, PidfdFlags, getpriority_process, pidfd_open};
 
-use super::proc::{self, Status};
+use super::proc;
 use crate::drivers::UserIds;
 
 /// Why a process cannot be entered.
@@ -105,7 +107,8 @@ impl ExecContext {
         let fail = |what| ExecContextError::unread(what, pid);
         let text = |name: &'static str| fs::read_to_string(format!("/proc/{pid}/{name}")).map_err(fail(name));
         let own = |name: &'static str| fs::read_to_string(format!("/proc/self/{name}")).map_err(fail(name));
-        let status = Status::parse(&text("status")?).ok_or(ExecContextError::Ended { pid })?;
+        let status = Status::from_read(text("status")?.as_bytes())
+            .map_err(|error| fail("status")(io::Error::other(error)))?;
         let environ = environ(pid).map_err(fail("environ"))?;
         let paths = proc::groups_to_join(&text("cgroup")?, &own("cgroup")?, &own("mountinfo")?)
             .map_err(|group| ExecContextError::Group { group })?;
@@ -122,12 +125,12 @@ impl ExecContext {
         }
         let place = Self {
             env: proc::environment(&environ),
-            user: UserIds { uid: status.uid, gid: status.gid, groups: status.groups },
+            user: UserIds { uid: status.euid, gid: status.egid, groups: status.groups },
             pid,
             workdir,
-            bounding: status.bounding,
-            ambient: status.ambient,
-            no_new_privileges: status.no_new_privileges,
+            bounding: status.capbnd.unwrap_or(0),
+            ambient: status.capamb.unwrap_or(0),
+            no_new_privileges: status.nonewprivs == Some(1),
             groups,
             namespaces,
             pid_namespace: foreign_namespace(pid, "pid")?,

@@ -14,8 +14,7 @@ pub(super) fn hang_up(leader: u32) {
 /// Sends SIGKILL to every process of the command's session, whatever group a shell has put it in. See [`hang_up`].
 pub(super) fn kill_session(leader: u32) {
     let leader = pid(leader);
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Pid::from_raw));
+    let pids = executor::processes().map(pid);
     for member in pids.filter(|one| getsid(Some(*one)) == Ok(leader)) {
         let _ = kill(member, Signal::SIGKILL);
     }

@@ -2,36 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-/// Of `/proc/PID/status` what a command takes over.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Status {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    pub(super) groups: Vec<u32>,
-    /// Capabilities it may ever gain, and those that it hands on, bit by number.
-    pub(super) bounding: u64,
-    pub(super) ambient: u64,
-    pub(super) no_new_privileges: bool,
-}
-
-impl Status {
-    /// Reads the text; none when a line is missing that every kernel writes.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        // Real, effective, saved, of the file system.
-        let effective = |name| line(name)?.split_whitespace().nth(1)?.parse().ok();
-        let set = |name| u64::from_str_radix(line(name)?.trim(), 16).ok();
-        Some(Self {
-            uid: effective("Uid")?,
-            gid: effective("Gid")?,
-            groups: line("Groups")?.split_whitespace().filter_map(|id| id.parse().ok()).collect(),
-            bounding: set("CapBnd")?,
-            ambient: set("CapAmb").unwrap_or(0),
-            no_new_privileges: line("NoNewPrivs").is_some_and(|value| value.trim() == "1"),
-        })
-    }
-}
-
 /// Returns the `cgroup.procs` of every control group that `theirs` is in and `ours` is not, or the first that is not mounted here.
 /// All three are texts of `/proc`: `PID/cgroup`, `self/cgroup`, `self/mountinfo`.
 pub(super) fn groups_to_join(theirs: &str, ours: &str, mountinfo: &str) -> Result<Vec<PathBuf>, String> {
@@ -85,16 +55,6 @@ pub(super) fn environment(bytes: &[u8]) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn identity_and_privileges_are_read() {
-        let text = "Name:\tweb\nUid:\t0\t1000\t0\t0\nGid:\t5\t50\t5\t5\nGroups:\t50 100 \nNoNewPrivs:\t1\n\
-            CapBnd:\t00000000000000c1\nCapAmb:\t0000000000000001\n";
-        let status = Status::parse(text).expect("it is whole");
-        assert_eq!((status.uid, status.gid, status.groups), (1000, 50, vec![50, 100]));
-        assert_eq!((status.bounding, status.ambient, status.no_new_privileges), (0xc1, 1, true));
-        assert_eq!(Status::parse("Name:\tweb\n"), None);
-    }
 
     const MOUNTS: &str = "30 25 0:26 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
         31 25 0:27 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\

@@ -52,8 +52,7 @@ async fn all(wire: &Wire) -> String {
 }
 
 fn lives(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-    stat.is_ok_and(|stat| !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')))
+    procfs::process::Process::new(pid as i32).is_ok_and(|process| process.is_alive())
 }
 
 async fn until_gone(pid: u32) {
