@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use nix::unistd::{ForkResult, fork};
+use proto::fs::write_atomic;
 use rustix::fs::FlockOperation;
 
 use crate::cgroup::{Choice, Groups};
@@ -322,16 +323,7 @@ fn own_name(dir: &Path) -> Result<String, EnsureError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(directory("read", &path, source)),
     }
-    let make = || {
-        let mut random = [0u8; 8];
-        File::open("/dev/urandom")?.read_exact(&mut random)?;
-        let name = format!("{:016x}", u64::from_le_bytes(random));
-        let temporary = path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(name.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        Ok(name)
-    };
-    make().map_err(|source| directory("write", &path, source))
+    let name = format!("{:016x}", proto::ids::random_u64());
+    write_atomic(&path, name.as_bytes(), 0o600).map_err(|source| directory("write", &path, source))?;
+    Ok(name)
 }

@@ -204,14 +204,14 @@ mod tests {
         assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
         std::fs::create_dir_all(store.folder(AllocId(3))).expect("it is made");
         assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
-        std::fs::write(store.folder(AllocId(3)).join("record.tmp"), b"half").expect("it is written");
+        std::fs::write(store.folder(AllocId(3)).join(".tmp123456"), b"half").expect("it is written");
         assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
 
         store.save(&new).expect("it is saved");
         let old = new.clone();
         new.course.stop_ordered = true;
         let bytes = new.encode();
-        std::fs::write(store.folder(AllocId(3)).join("record.tmp"), &bytes[..9]).expect("it is written");
+        std::fs::write(store.folder(AllocId(3)).join(".tmp123456"), &bytes[..9]).expect("it is written");
         assert_eq!(store.load(Timestamp(1)).expect("it loads").records, [old]);
         store.save(&new).expect("it is saved");
         assert_eq!(store.load(Timestamp(1)).expect("it loads").records, [new]);

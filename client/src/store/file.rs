@@ -1,15 +1,8 @@
-//! Files that are there whole or not at all.
-//!
-//! A file is written beside its place, flushed, renamed and its folder flushed: whoever dies in between leaves the old
-//! content, or none.
+//! Atomic writes and size-limited reads of state files, with errors that name the file.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-
-/// The ending of what is being written; left behind by a kill, and overwritten by the next write.
-const UNFINISHED: &str = "tmp";
 
 /// What went wrong with a file.
 #[derive(Debug, thiserror::Error)]
@@ -46,16 +39,8 @@ impl FileError {
 /// # Errors
 /// When any step fails; the file then has its old content, or (only when flushing the folder failed) maybe the new one.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let write = || {
-        let unfinished = path.with_extension(UNFINISHED);
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&unfinished, path)?;
-        flush_folder_of(path)
-    };
-    write().map_err(|source| FileError::Write { path: path.to_owned(), source })
+    proto::fs::write_atomic(path, bytes, 0o600)
+        .map_err(|source| FileError::Write { path: path.to_owned(), source })
 }
 
 /// Returns the content of a file, none when there is no such file.
@@ -80,28 +65,9 @@ pub fn read(path: &Path, most: u64) -> Result<Option<Vec<u8>>, FileError> {
     Ok(Some(bytes))
 }
 
-fn flush_folder_of(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_kill_before_the_rename_leaves_the_old_content() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let path = dir.path().join("record");
-        replace(&path, b"old").expect("it is written");
-        // What a kill between write and rename leaves behind.
-        std::fs::write(path.with_extension(UNFINISHED), b"ne").expect("it is written");
-        assert_eq!(read(&path, 10).expect("it is read"), Some(b"old".to_vec()));
-        replace(&path, b"new").expect("it is written over what was left");
-        assert_eq!(read(&path, 10).expect("it is read"), Some(b"new".to_vec()));
-    }
 
     #[test]
     fn a_file_that_is_not_there_is_no_error_and_a_huge_one_is() {

@@ -63,18 +63,12 @@ impl Journal {
     }
 
     fn create<'a>(path: &Path, records: impl Iterator<Item = &'a Record>) -> io::Result<Journal> {
-        let temporary = path.with_extension("new");
         let mut content = Vec::new();
         for record in records {
             append(&mut content, &Entry { put: Some(record.clone()), delete: 0 });
         }
-        let mut file = File::create(&temporary)?;
-        file.write_all(&content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        if let Some(parent) = path.parent() {
-            File::open(parent)?.sync_all()?;
-        }
+        proto::fs::write_atomic(path, &content, 0o600)?;
+        let file = File::options().append(true).open(path)?;
         let bytes = content.len() as u64;
         Ok(Journal {
             path: path.to_owned(),

@@ -1,7 +1,6 @@
 //! The sandbox container that holds the network namespace for `network: shared`. It lives as long as any
 //! container that uses it.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bollard::Docker;
@@ -102,8 +101,5 @@ fn write(path: &Path) -> std::io::Result<()> {
     if std::fs::read(path).is_ok_and(|there| there == program) {
         return Ok(());
     }
-    let beside = path.with_extension("new");
-    std::fs::write(&beside, program)?;
-    std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o755))?;
-    std::fs::rename(&beside, path)
+    proto::fs::write_atomic(path, &program, 0o755)
 }
