@@ -1,13 +1,19 @@
-//! Converts the files of other tools (Docker Compose, monexec) to jobs.
+//! Imports workloads from other tools. Only the CLI depends on this crate.
 //!
-//! A setting without an equivalent produces a [`Note`] and is never dropped silently. The caller supplies referenced files, so
-//! this crate does no I/O. Only the CLI depends on it.
+//! [`compose`] and [`monexec`] convert those tools' files to jobs. A setting without an equivalent produces a
+//! [`Note`] and is never dropped silently. The converters do no I/O; the caller supplies referenced files.
+//!
+//! [`docker`] is the only module with I/O. It builds the images of a Compose project and replaces its running
+//! containers as [`take_over`] plans.
 
 pub mod compose;
+pub mod docker;
 mod duration;
 mod format;
+pub mod image_build;
 pub mod monexec;
 mod printable;
+pub mod take_over;
 
 use std::collections::BTreeSet;
 use std::fmt;

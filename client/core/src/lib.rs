@@ -21,7 +21,6 @@ pub mod retention;
 pub mod spec;
 pub mod standalone;
 pub mod systemd;
-pub mod take_over;
 pub mod task_machine;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

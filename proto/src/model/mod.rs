@@ -4,7 +4,6 @@ pub mod addition;
 pub mod after;
 mod alert;
 mod alloc;
-mod build;
 mod checked;
 mod confine;
 mod container;
@@ -33,7 +32,6 @@ pub use after::After;
 pub use alert::{
     ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledged, Action, Alert, AlertKind, JobAlerts, Message, Mute,
 };
-pub use build::{Build, Dockerfile};
 pub use checked::{Checked, Verdict};
 pub use confine::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Rlimit};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};

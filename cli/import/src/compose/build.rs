@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use jobspec::yaml::quote;
-use proto::model::{Build, Dockerfile};
 
 use super::environment::Environment;
 use super::project::Project;
 use super::value::{Node, Span, Value};
+use crate::image_build::{Build, Dockerfile};
 
 /// What `build` can say.
 const KEYS: [&str; 25] = [

@@ -36,10 +36,10 @@ use std::path::PathBuf;
 use environment::Environment;
 use jobspec::yaml::{Given, Mark, Node, Value};
 use project::Project;
-use proto::model::Build;
 
 use super::format::entry;
 use super::{Converted, Note, bounded, printable};
+use crate::image_build::Build;
 
 /// What is known of a project beside its files.
 #[derive(Clone, Debug, Default)]

@@ -1,9 +1,9 @@
 //! `run --build`: images are made before the job is submitted that needs them.
 
-use client::drivers::docker::local::Local;
 use import::compose::Facts;
+use import::docker::Local;
+use import::image_build::Build;
 use proto::error::{Error, Kind};
-use proto::model::Build;
 use proto::model::{ImageName, Job, Pull};
 
 use super::engine::Args;

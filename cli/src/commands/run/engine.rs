@@ -1,6 +1,6 @@
 //! What `run` does at the container engine of this machine before the servers hear of anything.
 
-use client::drivers::docker::local::Local;
+use import::docker::Local;
 use proto::error::{Error, Kind};
 use tempfile::TempDir;
 

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use client::drivers::docker::local::Local;
-use client_core::take_over::{Old, objections, steps};
 use futures::future::join_all;
+use import::docker::Local;
+use import::take_over::{Old, objections, steps};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{Job, Program};

@@ -11,8 +11,8 @@ use super::Shared;
 use super::error::DockerError;
 use crate::drivers::Container;
 
-/// Whose label says to which project of docker-compose a container belongs.
-pub(super) const PROJECT: &str = "com.docker.compose.project";
+/// The label in which docker-compose stores the project name.
+pub const PROJECT: &str = "com.docker.compose.project";
 
 impl Shared {
     /// Refuses a container while one of docker-compose runs with a volume that it wants for itself.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::lock;
 
 /// How often the Docker daemon is pinged. A node without it should stop receiving containers quickly.
-pub(crate) const ENGINE_POLL: Duration = Duration::from_secs(2);
+pub const ENGINE_POLL: Duration = Duration::from_secs(2);
 
 /// Timeout of a simple Docker API request. A daemon that is starting 100 containers takes a second or two.
 pub const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,13 +40,13 @@ pub enum Status {
 /// Nobody answers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the container engine does not answer: {why}")]
-pub(super) struct Away {
+pub struct Away {
     pub(super) why: String,
 }
 
 /// One engine.
 #[derive(Debug)]
-pub(super) struct Engine {
+pub struct Engine {
     socket: PathBuf,
     /// The connection with the version that both speak; none: it was away when it was last asked.
     client: Mutex<Option<Docker>>,
@@ -65,7 +65,7 @@ struct Absence {
 
 impl Engine {
     /// Knows where it is, and nothing else yet.
-    pub(super) fn at(socket: &Path) -> Engine {
+    pub fn at(socket: &Path) -> Engine {
         let away = Status::Away { why: "not asked yet".into() };
         Engine {
             socket: socket.to_owned(),
@@ -84,7 +84,7 @@ impl Engine {
     ///
     /// # Errors
     /// When it does not answer within [`ENGINE_TIMEOUT`].
-    pub(super) async fn client(&self) -> Result<Docker, Away> {
+    pub async fn client(&self) -> Result<Docker, Away> {
         let known = lock(&self.client).clone();
         match known {
             Some(client) => Ok(client),
@@ -155,7 +155,7 @@ impl Engine {
     }
 
     /// Splits an error: what the engine answered, with its status, or that it is away.
-    pub(super) fn answer(&self, error: Error) -> Result<Refusal, Away> {
+    pub fn answer(&self, error: Error) -> Result<Refusal, Away> {
         match error {
             Error::DockerResponseServerError { status_code, message } => {
                 Ok(Refusal { status: status_code, message })
@@ -216,7 +216,7 @@ impl Engine {
 /// The engine understood and will not, or could not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(super) struct Refusal {
+pub struct Refusal {
     /// As in HTTP.
     pub(super) status: u16,
     /// Its own words.

@@ -40,10 +40,7 @@ struct Entry {
 
 /// Returns the credentials for a registry, if there are any, and what went wrong on the way to them, in words for people. A file is read each
 /// time: who logs in anew restarts nothing.
-pub(super) async fn find(
-    registry: &str,
-    auth_file: Option<&Path>,
-) -> (Option<DockerCredentials>, Option<String>) {
+pub async fn find(registry: &str, auth_file: Option<&Path>) -> (Option<DockerCredentials>, Option<String>) {
     let mut trouble = None;
     let own = auth_file.map(|path| (path.to_owned(), true));
     for (path, is_named) in own.into_iter().chain(of_docker().map(|path| (path, false))) {

@@ -8,7 +8,7 @@ use proto::model::ImageName;
 use super::{ImageError, Images, Wanted, credentials};
 
 /// Returns what its registry calls an image that an engine has; none: it was made here or loaded, or has another name there.
-pub(in crate::drivers::docker) fn of_registry(found: &ImageInspect, name: &ImageName) -> Option<String> {
+pub fn of_registry(found: &ImageInspect, name: &ImageName) -> Option<String> {
     let mut digests = found.repo_digests.iter().flatten().filter_map(|digest| digest.split_once('@'));
     digests.find(|(repository, _)| *repository == name.familiar()).map(|(_, digest)| digest.to_owned())
 }

@@ -56,7 +56,7 @@ impl ImageError {
     }
 
     /// Nothing has moved for so long.
-    pub(super) fn stalled(after: Duration) -> Self {
+    pub fn stalled(after: Duration) -> Self {
         Self::Passing(format!("nothing has come for {}", proto::units::show_duration(after)))
     }
 

@@ -1,14 +1,12 @@
 //! Manages the node's images. Concurrent requests share one pull, and long-unused images are removed. Images
 //! that the agent did not pull are never removed.
 
-mod build;
 mod credentials;
 mod digest;
 mod error;
 mod helper;
 mod progress;
 mod pull;
-mod push;
 mod record;
 mod sweep;
 
@@ -16,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub(super) use digest::of_registry;
+pub use credentials::find as find_credentials;
+pub use digest::of_registry;
 pub use error::ImageError;
 pub use progress::Progress;
 use pull::UnderWay;
@@ -27,7 +26,7 @@ use crate::node::disk_usage::DiskUsage;
 
 /// A pull fails after this long without progress. Docker reports nothing while a slow disk writes the end of
 /// a layer.
-const PULL_STALL: Duration = Duration::from_secs(120);
+pub const PULL_STALL: Duration = Duration::from_secs(120);
 
 /// Default retention of unused images. A weekly job still finds its image.
 pub(crate) const KEEP_IMAGES: Duration = Duration::from_secs(7 * 24 * 3600);

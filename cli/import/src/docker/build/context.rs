@@ -7,12 +7,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use proto::model::{Build, Dockerfile};
+use client::store::file;
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc::Sender;
 
 use super::ignored::Ignored;
-use crate::store::file;
+use crate::image_build::{Build, Dockerfile};
 
 /// Size of one chunk of the build context.
 const BUILD_PART_BYTES: usize = 64 << 10;

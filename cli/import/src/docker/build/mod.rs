@@ -9,15 +9,15 @@ use bollard::auth::DockerCredentials;
 use bollard::models::BuildInfo;
 use bollard::query_parameters::BuildImageOptions;
 use bollard::{Docker, body_try_stream};
+use client::drivers::docker::images::{ImageError, find_credentials};
 use context::Context;
 use futures::StreamExt as _;
 use proto::error::{Error, Kind};
-use proto::model::Build;
 use proto::model::ImageName;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{ImageError, Images, credentials};
+use crate::image_build::Build;
 
 /// Number of queued build context chunks at which reading pauses.
 const BUILD_PARTS: usize = 8;
@@ -25,49 +25,46 @@ const BUILD_PARTS: usize = 8;
 /// Lines of output shown for a failed build.
 const BUILD_LAST_LINES: usize = 20;
 
-impl Images {
-    /// Builds an image and returns the engine's id of it; see [`Local::build`](super::super::local::Local::build).
-    pub(in crate::drivers::docker) async fn build(
-        &self,
-        client: &Docker,
-        build: &Build,
-        mut told: impl FnMut(&str),
-    ) -> Result<String, Error> {
-        let context = Context::open(build).map_err(|why| of(build, why))?;
-        let credentials = credentials(&context.dockerfile).await;
-        let options = options(build, &context.name);
-        let (parts, queue) = mpsc::channel(BUILD_PARTS);
-        let writing = tokio::task::spawn_blocking(move || context.write(parts));
-        let body = body_try_stream(ReceiverStream::new(queue));
-        let mut steps = std::pin::pin!(client.build_image(options, Some(credentials), Some(body)));
-        let (mut id, mut last, mut failed) = (None, VecDeque::new(), None);
-        while let Some(step) = steps.next().await {
-            let step = match step.map_err(ImageError::from).and_then(said) {
-                Ok(step) => step,
-                Err(refusal) => {
-                    failed = Some(refusal.to_string());
-                    break;
-                }
-            };
-            id = step.aux.and_then(|image| image.id).or(id);
-            for line in step.stream.iter().chain(&step.status).flat_map(|text| text.lines()) {
-                let line = line.trim_end();
-                if !line.is_empty() {
-                    told(line);
-                    last.push_back(line.to_owned());
-                    last.drain(..last.len().saturating_sub(BUILD_LAST_LINES));
-                }
+/// Builds an image and returns its id. `on_progress` receives each line of output.
+pub(super) async fn build(
+    client: &Docker,
+    build: &Build,
+    mut on_progress: impl FnMut(&str),
+) -> Result<String, Error> {
+    let context = Context::open(build).map_err(|why| of(build, why))?;
+    let credentials = credentials(&context.dockerfile).await;
+    let options = options(build, &context.name);
+    let (parts, queue) = mpsc::channel(BUILD_PARTS);
+    let writing = tokio::task::spawn_blocking(move || context.write(parts));
+    let body = body_try_stream(ReceiverStream::new(queue));
+    let mut steps = std::pin::pin!(client.build_image(options, Some(credentials), Some(body)));
+    let (mut id, mut last, mut failed) = (None, VecDeque::new(), None);
+    while let Some(step) = steps.next().await {
+        let step = match step.map_err(ImageError::from).and_then(said) {
+            Ok(step) => step,
+            Err(refusal) => {
+                failed = Some(refusal.to_string());
+                break;
+            }
+        };
+        id = step.aux.and_then(|image| image.id).or(id);
+        for line in step.stream.iter().chain(&step.status).flat_map(|text| text.lines()) {
+            let line = line.trim_end();
+            if !line.is_empty() {
+                on_progress(line);
+                last.push_back(line.to_owned());
+                last.drain(..last.len().saturating_sub(BUILD_LAST_LINES));
             }
         }
-        // What cannot be read is the cause, and the engine knows nothing of it.
-        if let Ok(Err(why)) = writing.await {
-            return Err(of(build, why));
-        }
-        match (failed, id) {
-            (Some(why), _) => Err(of(build, why).details(last.into())),
-            (None, Some(id)) => Ok(id),
-            (None, None) => Err(of(build, "the engine made none, and does not say why".to_owned())),
-        }
+    }
+    // What cannot be read is the cause, and the engine knows nothing of it.
+    if let Ok(Err(why)) = writing.await {
+        return Err(of(build, why));
+    }
+    match (failed, id) {
+        (Some(why), _) => Err(of(build, why).details(last.into())),
+        (None, Some(id)) => Ok(id),
+        (None, None) => Err(of(build, "the engine made none, and does not say why".to_owned())),
     }
 }
 
@@ -121,7 +118,7 @@ async fn credentials(dockerfile: &str) -> HashMap<String, DockerCredentials> {
     let mut found = HashMap::new();
     for registry in registries(dockerfile) {
         // Without credentials the registry says itself whether it wants some.
-        if let (Some(who), _) = credentials::find(&registry, None).await {
+        if let (Some(who), _) = find_credentials(&registry, None).await {
             found.insert(who.serveraddress.clone().unwrap_or(registry), who);
         }
     }

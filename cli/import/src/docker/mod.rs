@@ -1,17 +1,19 @@
 //! Operations that the CLI performs directly on the local Docker daemon: image builds and take-over.
 
+mod build;
 mod project;
+mod push;
 
 use std::path::Path;
 
 use bollard::Docker;
 use bollard::query_parameters::TagImageOptions;
+use client::drivers::docker::engine::Engine;
+use client::drivers::docker::images::{Config, Images, Wanted, of_registry};
 use proto::error::{Error, Kind};
-use proto::model::Build;
 use proto::model::{Container, ImageName, Pull};
 
-use super::engine::Engine;
-use super::images::{Config, Images, Wanted, of_registry};
+use crate::image_build::Build;
 
 /// The engine of this machine.
 #[derive(Debug)]
@@ -28,11 +30,15 @@ impl Local {
         Self { engine: Engine::at(socket), images: Images::new(Config::new(scratch)) }
     }
 
-    /// Makes sure that the engine has the image of a container, as its pull policy wants it. `told` hears how far that is.
+    /// Makes sure that the engine has the image of a container, as its pull policy wants it. `on_progress` hears how far that is.
     ///
     /// # Errors
     /// [`Kind::Refused`] in the words of who refuses.
-    pub async fn pull(&self, container: &Container, mut told: impl FnMut(String)) -> Result<(), Error> {
+    pub async fn pull(
+        &self,
+        container: &Container,
+        mut on_progress: impl FnMut(String),
+    ) -> Result<(), Error> {
         let client = self.client().await?;
         let there = client.inspect_image(&container.image).await.is_ok();
         match container.pull {
@@ -57,7 +63,7 @@ impl Local {
                 // Its sender lives as long as the pull, which is then over.
                 Ok(()) = progress.changed() => {
                     let now = progress.borrow_and_update().to_string();
-                    told(now);
+                    on_progress(now);
                 }
             }
         }
@@ -73,12 +79,12 @@ impl Local {
         Ok(of_registry(&found, &named(&container.image)?))
     }
 
-    /// Builds an image and returns the engine's id of it, `sha256:..`. `told` hears every line that the engine says of it.
+    /// Builds an image and returns the engine's id of it, `sha256:..`. `on_progress` hears every line that the engine says of it.
     ///
     /// # Errors
     /// [`Kind::Refused`]: what cannot be read, or the step that failed; with the last lines that were said.
-    pub async fn build(&self, build: &Build, told: impl FnMut(&str)) -> Result<String, Error> {
-        self.images.build(&self.client().await?, build, told).await
+    pub async fn build(&self, build: &Build, on_progress: impl FnMut(&str)) -> Result<String, Error> {
+        build::build(&self.client().await?, build, on_progress).await
     }
 
     /// Gives an image a further name.
@@ -91,12 +97,12 @@ impl Local {
         tagged.map_err(|error| self.refusal(error))
     }
 
-    /// Pushes an image to the registry that is part of its name, as whoever Docker knows for that. `told` hears how far that is.
+    /// Pushes an image to the registry that is part of its name, as whoever Docker knows for that. `on_progress` hears how far that is.
     ///
     /// # Errors
     /// [`Kind::Refused`] in the registry's words.
-    pub async fn push(&self, name: &ImageName, told: impl FnMut(String)) -> Result<(), Error> {
-        self.images.push(&self.client().await?, name, told).await
+    pub async fn push(&self, name: &ImageName, on_progress: impl FnMut(String)) -> Result<(), Error> {
+        push::push(&self.client().await?, name, on_progress).await
     }
 
     async fn client(&self) -> Result<Docker, Error> {

@@ -10,14 +10,14 @@ use bollard::models::{
     ContainerInspectResponse, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum, VolumeCreateRequest,
 };
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
-use client_core::take_over::{Before, Old, Was, before, to_note};
+use client::drivers::docker::PROJECT;
+use client::drivers::docker::engine::{ENGINE_POLL, ENGINE_RETURN, ENGINE_TIMEOUT};
 use proto::error::{Error, Kind};
 use proto::time::now;
 use tokio::time::{Instant, sleep};
 
-use super::super::claims::PROJECT;
 use super::Local;
-use crate::drivers::docker::engine::{ENGINE_POLL, ENGINE_RETURN, ENGINE_TIMEOUT};
+use crate::take_over::{Before, Old, Was, before, to_note};
 
 const SERVICE: &str = "com.docker.compose.service";
 const OWN_COMMAND: &str = "com.docker.compose.oneoff";
