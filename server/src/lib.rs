@@ -3,7 +3,6 @@
 // A test that unwraps fails with the place and the reason, which is what it is for.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod agents;
 pub mod api;
 pub mod archives;
 pub mod channels;
@@ -18,3 +17,4 @@ pub mod ops;
 pub mod peers;
 pub mod raft;
 pub mod server;
+pub mod sessions;

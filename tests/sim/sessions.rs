@@ -1,4 +1,4 @@
-//! A server's side of control streams, as `server::agents` has it, around the shipped wanted set.
+//! A server's side of control streams, as `server::sessions` has it, around the shipped wanted set.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use proto::ids::{AllocId, Generation, Incarnation, NodeId, RequestId, Revision};
 use proto::model::{AllocStatus, Liveness};
 use proto::time::BootTime;
 use proto::wire::{status, v1, v1::server_message};
-use server::agents::session::message;
-use server::agents::wanted::Wanted;
+use server::sessions::session::message;
+use server::sessions::desired::DesiredSet;
 use server_core::state::{Kind, Outcome, Touched, Touches};
 
 use crate::event::Lead;
@@ -21,7 +21,7 @@ pub struct Session {
     /// None while its registration is on its way.
     generation: Option<Generation>,
     held: Vec<(Incarnation, AllocStatus)>,
-    wanted: Option<Wanted>,
+    wanted: Option<DesiredSet>,
     base: Revision,
     gathered: BTreeMap<AllocId, AllocStatus>,
     acks: Vec<u64>,
@@ -116,7 +116,7 @@ impl Sim {
         let Some(session) = leader.sessions.get_mut(&conn) else { return };
         session.generation = Some(generation);
         let held = session.held.iter().map(|(of, status)| (*of, status));
-        session.wanted = Some(Wanted::new(node, incarnation, held));
+        session.wanted = Some(DesiredSet::new(node, incarnation, held));
         session.base = leader.view.revision;
         let hello = v1::Registered {
             position: Some(message::position(&leader.view)),

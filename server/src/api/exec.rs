@@ -9,9 +9,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
 use super::Context;
-use crate::agents::ExecWires;
 use crate::limits::{EXEC_INPUT_BYTES, EXEC_START_WITHIN};
 use crate::ops::{self, Caller, TaskQuery};
+use crate::sessions::ExecChannels;
 
 type Input = mpsc::Sender<Result<v1::ExecInput, Status>>;
 
@@ -32,7 +32,7 @@ pub(super) async fn run(
     let v1::ExecStart { namespace, alloc, task, command } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
-    let ExecWires { input, output } =
+    let ExecChannels { input, output } =
         ops::exec(&context.cluster, &context.hub, caller, &query, command).await?;
     let gone = CancellationToken::new();
     tokio::spawn(gone.clone().run_until_cancelled_owned(feed(inbound, input)));

@@ -38,7 +38,6 @@ pub use serve::serve;
 pub use token::{BadToken, Token};
 
 use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
-use crate::agents::Hub;
 use crate::channels::Vault;
 use crate::cluster::Cluster;
 use crate::limits;
@@ -47,6 +46,7 @@ use crate::membership::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::ops::Capability;
 use crate::ops::logs::Sources;
+use crate::sessions::Hub;
 
 /// What requests are answered from. Clones are the same.
 #[derive(Clone)]

@@ -7,8 +7,8 @@ use proto::time::Timestamp;
 use proto::wire::v1::LogsUp;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::agents::{Hub, LogsSpec};
 use crate::ops::logs::{Chunks, Lines, Portion, Sources, Streams, Wanted};
+use crate::sessions::{Hub, LogsSpec};
 
 impl Sources for Hub {
     fn open(&self, wanted: Wanted) -> BoxFuture<'static, Result<Chunks, Error>> {

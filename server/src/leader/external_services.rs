@@ -7,8 +7,8 @@ use proto::model::Neighbour;
 use server_core::state::Kind;
 use server_core::state::cluster_version::{NEWEST, of_neighbour};
 
-use crate::agents::Neighbours;
 use crate::cluster::Cluster;
+use crate::sessions::ExternalServiceReports;
 
 /// Between two looks: changes come in bursts.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Compares what nodes say with what the state knows whenever one says something else, until it is dropped.
-pub(super) async fn run(cluster: Cluster, neighbours: Neighbours) {
+pub(super) async fn run(cluster: Cluster, neighbours: ExternalServiceReports) {
     let mut said = neighbours.watch();
     loop {
         let mut all = said.borrow_and_update().clone();

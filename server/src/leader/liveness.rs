@@ -7,11 +7,11 @@ use std::time::Duration;
 use server_core::state::Kind;
 use tokio::time::Instant;
 
-use crate::agents::LeaseBook;
 use crate::cluster::Cluster;
+use crate::sessions::LeaseTable;
 
 /// Looks at the leases, as often as they want it, until it is dropped. It never waits for a proposal: a late look extends every lease.
-pub(super) async fn run(cluster: Cluster, book: LeaseBook) {
+pub(super) async fn run(cluster: Cluster, book: LeaseTable) {
     let next = tokio::time::sleep(Duration::ZERO);
     tokio::pin!(next);
     let mut in_flight: Option<Pin<Box<dyn Future<Output = ()> + Send>>> = None;

@@ -14,11 +14,11 @@ use server_core::scheduler::{Decision, Memory, SchedulingQueue, plan_split, sche
 use server_core::state::{Kind, Outcome, Plan, State};
 
 use super::timer;
-use crate::agents::LeaseBook;
 use crate::cluster::Cluster;
 use crate::fsm::DirtyJobs;
 use crate::limits::{JOBS_PER_DECISION, PLAN_BYTES_MAX};
 use crate::raft::ProposeError;
+use crate::sessions::LeaseTable;
 
 /// After a proposal that found no room in the queue.
 const RETRY: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(50);
 const LARGE: usize = 5000;
 
 /// Schedules until it is dropped or its reign is over.
-pub(super) async fn run(cluster: Cluster, leases: LeaseBook, reign: Reign) {
+pub(super) async fn run(cluster: Cluster, leases: LeaseTable, reign: Reign) {
     let _open = OpenBoard::open(&cluster);
     let seq = cluster.snapshot().last_plan_seq;
     let (queue, memory) = (SchedulingQueue::default(), Memory::default());
@@ -38,7 +38,7 @@ pub(super) async fn run(cluster: Cluster, leases: LeaseBook, reign: Reign) {
 
 struct Scheduler {
     cluster: Cluster,
-    leases: LeaseBook,
+    leases: LeaseTable,
     reign: Reign,
     /// The number of the last plan proposed. Never used twice, whatever became of it.
     seq: u64,

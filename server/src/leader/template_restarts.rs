@@ -8,14 +8,14 @@ use server_core::controllers::next_template_restarts;
 use server_core::state::Kind;
 use server_core::state::cluster_version::TEMPLATES;
 
-use crate::agents::Turns;
 use crate::cluster::Cluster;
+use crate::sessions::PendingRestarts;
 
 /// Between two looks: changes come in bursts.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Looks whenever something has changed while somebody waits, until it is dropped.
-pub(super) async fn run(cluster: Cluster, turns: Turns) {
+pub(super) async fn run(cluster: Cluster, turns: PendingRestarts) {
     let (mut revisions, mut waiting) = (cluster.revisions(), turns.watch());
     loop {
         revisions.mark_unchanged();

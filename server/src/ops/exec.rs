@@ -5,9 +5,9 @@ use proto::wire::v1;
 
 use super::signal::{TaskQuery, running_task};
 use super::{Caller, Capability, logs};
-use crate::agents::{ExecSpec, ExecWires, Hub};
 use crate::cluster::Cluster;
 use crate::limits::EXEC_COMMAND_BYTES;
+use crate::sessions::{ExecChannels, ExecSpec, Hub};
 
 /// Runs a command beside a running task, and returns the way to it as soon as its agent has been reached; whether it began, and
 /// how it ended, is in its output. Dropping either way hangs it up. A second call runs it a second time.
@@ -21,7 +21,7 @@ pub async fn exec(
     caller: &Caller,
     query: &TaskQuery,
     command: v1::ExecCommand,
-) -> Result<ExecWires, Error> {
+) -> Result<ExecChannels, Error> {
     caller.need(Capability::Exec)?;
     check(&command)?;
     logs::leads(cluster, "tasks are reached")?;

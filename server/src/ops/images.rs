@@ -15,9 +15,9 @@ use super::jobs::{with_placement, write_job};
 use super::versions::own;
 use super::volumes::known_by_all;
 use super::{Caller, Capability, find};
-use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
 use crate::limits::{DIGEST_NODES, DIGESTS_WITHIN};
+use crate::sessions::{AgentRequest, Hub};
 
 /// What became of a question for images.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub(super) async fn look_up(
             read_digests::Image { name: name.clone(), auth }
         });
         let kind = ask::Kind::Digests(v1::ReadDigests { images: asked.collect() });
-        let question = Question { alloc: AllocId(0), request: RequestId::default(), kind };
+        let question = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
         let left = until.saturating_duration_since(Instant::now());
         match tokio::time::timeout(left, hub.ask(node, &question, left)).await {
             Ok(Ok(answer::Kind::Digests(told))) => answers.take(told),

@@ -13,9 +13,9 @@ use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 use super::images::look_up;
 use super::volumes::check_shared;
 use super::{Caller, Capability, Wait, bounds, find, views};
-use crate::agents::Hub;
 use crate::cluster::Cluster;
 use crate::limits;
+use crate::sessions::Hub;
 
 /// A job to submit.
 #[derive(Clone, Debug)]

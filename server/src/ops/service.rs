@@ -9,9 +9,9 @@ use server_core::state::{Alloc, State};
 
 use super::signal::running_task;
 use super::{Caller, Capability, TaskQuery, find, logs};
-use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
 use crate::limits::SIGNAL_WITHIN;
+use crate::sessions::{AgentRequest, Hub};
 
 /// Replaces what a running task has added to a service, by the name that registries show; empty: the only one of its allocation. Nothing: it adds
 /// nothing any more. The same again changes nothing.
@@ -39,7 +39,7 @@ pub async fn set_service(
     let to = running_task(&state, caller, &TaskQuery { task, ..query.clone() })?;
     let Addition { tags, meta } = addition.clone();
     let order = v1::SetService { task: to.task.clone(), service: name.clone(), tags, meta };
-    let question = Question { alloc: to.alloc, request, kind: ask::Kind::SetService(order) };
+    let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::SetService(order) };
     hub.ask(to.node, &question, SIGNAL_WITHIN).await?;
     let Addition { tags, meta } = addition;
     Ok(ServiceView { alloc: to.alloc, task: to.task, service: name, tags, meta })

@@ -10,9 +10,9 @@ use server_core::format::node_name;
 use server_core::state::{Alloc, State};
 
 use super::{Caller, Capability, find, logs};
-use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
 use crate::limits::SIGNAL_WITHIN;
+use crate::sessions::{AgentRequest, Hub};
 
 /// Which task to reach.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub async fn signal(
     logs::leads(cluster, "tasks are reached")?;
     let to = running_task(&cluster.snapshot(), caller, query)?;
     let order = proto::wire::v1::SendSignal { task: to.task.clone(), signal: number.unsigned_abs() };
-    let question = Question { alloc: to.alloc, request, kind: ask::Kind::Signal(order) };
+    let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::Signal(order) };
     hub.ask(to.node, &question, SIGNAL_WITHIN).await?;
     Ok(Signalled { alloc: to.alloc, task: to.task, signal: signals::show(number) })
 }

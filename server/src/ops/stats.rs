@@ -9,9 +9,9 @@ use proto::ids::{AllocId, JobKey, RequestId};
 use proto::view::{AllocView, ImagePull, JobStatus, TaskUsage};
 use proto::wire::v1::{self, answer, ask};
 
-use crate::agents::{Hub, Question};
 use crate::cluster::Cluster;
 use crate::limits::{PULLS_ASKED, PULLS_WITHIN, USAGE_WITHIN};
+use crate::sessions::{AgentRequest, Hub};
 
 /// Adds to a document what each running task uses, and how far the images are that others wait for. A node that is not connected here or does
 /// not answer within 1 s leaves it out: the rest is true without.
@@ -64,7 +64,7 @@ fn add_pulls(view: &mut AllocView, known: &v1::Usage) {
 
 async fn usage(hub: &Hub, view: &AllocView, within: Duration) -> Option<v1::Usage> {
     let kind = ask::Kind::Usage(v1::ReadUsage {});
-    let question = Question { alloc: AllocId(view.id.0), request: RequestId::default(), kind };
+    let question = AgentRequest { alloc: AllocId(view.id.0), request: RequestId::default(), kind };
     match hub.ask(view.node, &question, within).await {
         Ok(answer::Kind::Usage(usage)) => Some(usage),
         _ => None,

@@ -15,7 +15,6 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::agents::{Hub, LeaseBook};
 use crate::channels::Vault;
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
@@ -25,6 +24,7 @@ use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
 use crate::raft::{self, Backend, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
+use crate::sessions::{Hub, LeaseTable};
 use crate::{api, peers};
 
 /// What a server is given.
@@ -139,13 +139,13 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let own = Server { id: identity.member.server.0, addr: reached_at.clone(), name: name.clone() };
     let keys = key.into_iter().chain(old_key).collect();
     let enrolment = enrolment(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
-    let (ways, cluster_id) = (Ways::of(enrolment.as_ref()), ClusterId::default());
+    let (dialers, cluster_id) = (Dialers::of(enrolment.as_ref()), ClusterId::default());
     let log = raft::Config {
         store: raft::storage::Options::new(backend),
         timings,
         bootstrap: if waits { Bootstrap::Wait } else { Bootstrap::Alone },
         cluster: cluster_id.clone(),
-        dial: ways.members.clone(),
+        dial: dialers.members.clone(),
         ..raft::Config::new(&data_dir, identity.member.server.0, &reached_at, &name)
     };
     let cluster = Cluster::start(log, identity.member).await.map_err(StartError::Raft)?;
@@ -155,22 +155,22 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         own,
         join,
         expect,
-        dial: ways.strangers,
+        dial: dialers.unauthenticated,
         enrolment: enrolment.clone(),
         cluster: cluster_id,
     };
     let forming = Membership::new(forming, cluster.clone()).map_err(StartError::Membership)?;
-    let leases = LeaseBook::default();
+    let leases = LeaseTable::default();
     let hub = Hub::new(cluster.clone(), leases.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-    let metrics = numbers(snapshots.as_ref());
+    let metrics = new_metrics(snapshots.as_ref());
     let (turns, neighbours) = (hub.turns().clone(), hub.neighbours().clone());
     let vault = Vault::new(enrolment.clone(), &identity.token);
     let alerts = Alerting::new(cluster.clone(), vault.clone(), Some(forming.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(tell_that_nobody_leads(alerts.clone())));
     let duties = Duties { cluster: cluster.clone(), leases, turns, neighbours, overrides, snapshots, alerts };
     tasks.spawn(leader::run(duties, cluster.leadership(), stop.clone()));
-    keep_company((&tasks, &stop), &cluster, &hub, &forming, enrolment.clone());
+    spawn_background_tasks((&tasks, &stop), &cluster, &hub, &forming, enrolment.clone());
     let services = services(&hub, &forming, enrolment.as_ref(), &cluster);
     let context = api::Context {
         cluster: cluster.clone(),
@@ -179,7 +179,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         token: Arc::new(token),
         enrolment: enrolment.clone(),
         members: enrolment.as_ref().map(|enrolment| enrolment.credentials().clone()),
-        forward: api::Forward::new(ways.members),
+        forward: api::Forward::new(dialers.members),
         forming: enrolment.is_some().then(|| forming.clone()),
         vault,
         hosts: [reached_at.as_str(), name.as_str()].iter().map(|host| host_of(host)).collect(),
@@ -195,7 +195,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
 }
 
 /// Begins what has to do with other machines: agents, servers, certificates.
-fn keep_company(
+fn spawn_background_tasks(
     (tasks, stop): (&TaskTracker, &CancellationToken),
     cluster: &Cluster,
     hub: &Hub,
@@ -223,7 +223,7 @@ fn found_alone(enrolment: Option<&Certificates>, waits: bool) -> Result<(), cert
 }
 
 /// The numbers of this server.
-fn numbers(snapshots: Option<&Scheduled>) -> Metrics {
+fn new_metrics(snapshots: Option<&Scheduled>) -> Metrics {
     let metrics = Metrics::default();
     if let Some(scheduled) = snapshots {
         metrics.add(metrics::scheduled_snapshots(scheduled.counts.clone()));
@@ -262,22 +262,22 @@ fn services(hub: &Hub, forming: &Membership, enrolment: Option<&Certificates>, c
 }
 
 /// How other servers are reached.
-struct Ways {
+struct Dialers {
     /// Those that are members: by certificates.
     members: Arc<dyn Dial>,
     /// Those that may become members: by the key.
-    strangers: Arc<dyn Dial>,
+    unauthenticated: Arc<dyn Dial>,
 }
 
-impl Ways {
+impl Dialers {
     /// Without certificates there are no others.
     fn of(enrolment: Option<&Certificates>) -> Self {
         match enrolment {
             Some(enrolment) => Self {
                 members: Arc::new(Secured::new(enrolment.credentials().clone())),
-                strangers: Arc::new(ByKey::new(enrolment.keys().clone())),
+                unauthenticated: Arc::new(ByKey::new(enrolment.keys().clone())),
             },
-            None => Self { members: Arc::new(Plain), strangers: Arc::new(Plain) },
+            None => Self { members: Arc::new(Plain), unauthenticated: Arc::new(Plain) },
         }
     }
 }
@@ -376,11 +376,5 @@ fn host_of(address: &str) -> String {
     host.trim_matches(['[', ']']).to_owned()
 }
 
-/// One server with a key.
-#[cfg(test)]
-mod keyed;
 #[cfg(test)]
 mod tests;
-/// Three servers that form one cluster over their real ports.
-#[cfg(test)]
-mod three;

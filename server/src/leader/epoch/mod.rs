@@ -12,9 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::alerts::{self, Alerting};
 use super::scheduled_backups::{self, Scheduled};
 use super::{controller_loop, external_services, job_health, liveness, scheduler_loop, template_restarts};
-use crate::agents::{LeaseBook, Neighbours, Turns};
 use crate::cluster::Cluster;
 use crate::raft::Leadership;
+use crate::sessions::{ExternalServiceReports, LeaseTable, PendingRestarts};
 
 /// After a reign: one that ends at once, again and again, must not fill the log with beginnings.
 const RETRY: Duration = Duration::from_millis(500);
@@ -25,11 +25,11 @@ pub struct Duties {
     /// The state.
     pub cluster: Cluster,
     /// The leases that sessions renew.
-    pub leases: LeaseBook,
+    pub leases: LeaseTable,
     /// Who waits for a restart.
-    pub turns: Turns,
+    pub turns: PendingRestarts,
     /// What nodes run beside the servers' work.
-    pub neighbours: Neighbours,
+    pub neighbours: ExternalServiceReports,
     /// Settings that a reign begins with.
     pub overrides: Overrides,
     /// Snapshots that it takes by itself.

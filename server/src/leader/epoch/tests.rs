@@ -34,10 +34,10 @@ async fn reaches(cluster: &Cluster, what: &str, is_so: impl Fn(Option<Reign>) ->
 async fn losing_the_term_drops_its_loops_and_the_next_one_is_another_reign() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(dir.path()).await;
-    let leases = LeaseBook::default();
+    let leases = LeaseTable::default();
     let overrides = Overrides { heartbeat: None, node_timeout: Some(Duration::from_secs(9)) };
-    let turns = crate::agents::Turns::default();
-    let neighbours = crate::agents::Neighbours::default();
+    let turns = crate::sessions::PendingRestarts::default();
+    let neighbours = crate::sessions::ExternalServiceReports::default();
     let alerts = Alerting::alone(cluster.clone());
     let duties =
         Duties { cluster: cluster.clone(), leases, turns, neighbours, overrides, snapshots: None, alerts };
@@ -75,9 +75,9 @@ async fn a_reign_of_another_ends_ours() {
     let cluster = cluster(dir.path()).await;
     let duties = Duties {
         cluster: cluster.clone(),
-        leases: LeaseBook::default(),
-        turns: crate::agents::Turns::default(),
-        neighbours: crate::agents::Neighbours::default(),
+        leases: LeaseTable::default(),
+        turns: crate::sessions::PendingRestarts::default(),
+        neighbours: crate::sessions::ExternalServiceReports::default(),
         overrides: Overrides::default(),
         snapshots: None,
         alerts: Alerting::alone(cluster.clone()),

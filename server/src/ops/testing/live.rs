@@ -10,12 +10,12 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{identity, running};
-use crate::agents::{Hub, LeaseBook};
 use crate::cluster::Cluster;
 use crate::identity::Member;
 use crate::leader::{self, Duties, Overrides};
 use crate::ops::{Caller, PutJob, put_job, stop_job};
 use crate::raft;
+use crate::sessions::{Hub, LeaseTable};
 
 /// How long anything may take on a machine that builds at the same time.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
@@ -50,15 +50,15 @@ impl Live {
         };
         let member = Member { server: ServerId(id), boot_nonce: 1 };
         let cluster = Cluster::start(config, member).await.expect("a log");
-        let (stop, leases) = (CancellationToken::new(), LeaseBook::default());
+        let (stop, leases) = (CancellationToken::new(), LeaseTable::default());
         let hub = Hub::new(cluster.clone(), leases.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
         if lead {
             // Nodes of these tests have no agent that would renew a lease.
             let overrides =
                 Overrides { node_timeout: Some(Duration::from_secs(3600)), ..Overrides::default() };
-            let turns = crate::agents::Turns::default();
-            let neighbours = crate::agents::Neighbours::default();
+            let turns = crate::sessions::PendingRestarts::default();
+            let neighbours = crate::sessions::ExternalServiceReports::default();
             let alerts = crate::leader::alerts::Alerting::alone(cluster.clone());
             let duties = Duties {
                 cluster: cluster.clone(),

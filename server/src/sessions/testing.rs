@@ -1,4 +1,4 @@
-//! A scripted agent: speaks the wire contract over a real connection and does what a test tells it.
+//! A scripted agent for tests that speaks the wire protocol over a real connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,12 +21,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Where a server is reached, and what lets one in.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
+pub(crate) struct Connector {
     pub(crate) addr: SocketAddr,
     pub(crate) token: String,
 }
 
-impl Door {
+impl Connector {
     /// Adds the token to a request.
     pub(crate) fn request<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
@@ -37,7 +37,7 @@ impl Door {
 }
 
 pub(crate) struct Agent {
-    pub(crate) door: Door,
+    pub(crate) door: Connector,
     pub(crate) identity: NodeIdentity,
     pub(crate) registered: v1::Registered,
     /// Every assignment and release heard, the newest order of each.
@@ -64,7 +64,7 @@ impl Drop for Agent {
 impl Agent {
     /// Registers with what it holds and waits for the complete set.
     pub(crate) async fn register(
-        door: &Door,
+        door: &Connector,
         identity: NodeIdentity,
         held: Vec<v1::Held>,
     ) -> Result<Self, Status> {
@@ -73,7 +73,7 @@ impl Agent {
 
     /// Registers as one that has seen a cluster up to a position.
     pub(crate) async fn register_from(
-        door: &Door,
+        door: &Connector,
         identity: NodeIdentity,
         held: Vec<v1::Held>,
         position: Option<v1::Position>,
@@ -231,7 +231,7 @@ impl Agent {
 
 /// Opens a control stream and says nothing yet.
 pub(crate) async fn connect(
-    door: &Door,
+    door: &Connector,
 ) -> (mpsc::Sender<v1::AgentMessage>, Streaming<v1::ServerMessage>, AgentClient<Channel>) {
     let mut client = AgentClient::connect(format!("http://{}", door.addr)).await.expect("the server listens");
     let (up, messages) = mpsc::channel(16);

@@ -1,4 +1,4 @@
-//! The gRPC service that agents dial. It answers at once; a task of its own serves the stream.
+//! The gRPC service for agents. Each call returns immediately and spawns a task that serves the stream.
 
 use pki::tls::Peer;
 use proto::wire::v1;
@@ -46,7 +46,7 @@ impl v1::agent_server::Agent for Service {
         let (end, down) = mpsc::channel(1);
         tokio::spawn(async move {
             let served = tokio::select! {
-                served = logs::serve(hub.log_dials(), request.into_inner()) => served,
+                served = logs::serve(hub.log_conns(), request.into_inner()) => served,
                 () = hub.closing().cancelled() => Err(Status::unavailable("the server is stopping")),
             };
             if let Err(status) = served {
@@ -61,7 +61,7 @@ impl v1::agent_server::Agent for Service {
         request: Request<Streaming<v1::ExecUp>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
         let mut up = request.into_inner();
-        let exec::Joint { output, input } = exec::admit(self.hub.exec_dials(), &mut up).await?;
+        let exec::ExecAgentSide { output, input } = exec::admit(self.hub.exec_conns(), &mut up).await?;
         let hub = self.hub.clone();
         tokio::spawn(async move {
             // When the server stops, who listens sees the output end without an end.

@@ -17,12 +17,12 @@ fn node() -> NodeId {
     node_identity(0).id
 }
 
-fn session(held: &[(Incarnation, u64, AllocState)]) -> Wanted {
+fn session(held: &[(Incarnation, u64, AllocState)]) -> DesiredSet {
     let held: Vec<(Incarnation, AllocStatus)> = held
         .iter()
         .map(|(of, id, state)| (*of, AllocStatus { id: AllocId(*id), seq: 1, state: *state, tasks: vec![] }))
         .collect();
-    Wanted::new(node(), Some(INCARNATION), held.iter().map(|(of, status)| (*of, status)))
+    DesiredSet::new(node(), Some(INCARNATION), held.iter().map(|(of, status)| (*of, status)))
 }
 
 fn orders(delta: &Delta) -> Vec<(u64, v1::Order)> {

@@ -1,4 +1,4 @@
-//! Three servers in this process, each on its own port of loopback, that know each other by the cluster's key.
+//! Three servers on loopback ports that share a cluster key.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,22 +20,20 @@ use tonic::{Code, Request, Response, Status};
 use super::*;
 use crate::raft::Purpose;
 
-/// Agents find the leader.
 mod agents;
 mod forwarding;
-/// A snapshot of three becomes the state of three others.
 mod restore;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 
-struct Three {
+struct TestCluster {
     key: ClusterKey,
     dirs: Vec<TempDir>,
     addrs: Vec<SocketAddr>,
     servers: Vec<Option<Handle>>,
 }
 
-impl Three {
+impl TestCluster {
     /// Places for that many servers; nothing runs.
     fn planned(servers: usize) -> Self {
         let bound: Vec<TcpListener> =
@@ -198,7 +196,7 @@ fn names(names: &[&str]) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn three_servers_form_one_cluster_in_any_order_and_every_one_takes_writes_and_shows_them_all() {
-    let mut three = Three::planned(3);
+    let mut three = TestCluster::planned(3);
     three.start(1, 3).await;
     three.start(2, 3).await;
     sleep(Duration::from_secs(1)).await;
@@ -229,7 +227,7 @@ async fn three_servers_form_one_cluster_in_any_order_and_every_one_takes_writes_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leader_that_stops_hands_over_and_a_restart_changes_nothing() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.put(0, "web").await;
     let leader = three.leader().await;
     let began = Instant::now();
@@ -250,7 +248,7 @@ async fn a_leader_that_stops_hands_over_and_a_restart_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_server_that_comes_later_is_added_and_votes_and_one_that_was_removed_stays_away() {
-    let mut three = Three::planned(4);
+    let mut three = TestCluster::planned(4);
     for number in 0..3 {
         three.start(number, 3).await;
     }
@@ -271,7 +269,7 @@ async fn a_server_that_comes_later_is_added_and_votes_and_one_that_was_removed_s
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_empty_server_takes_the_place_of_one_that_lost_its_disk() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.put(0, "web").await;
     let before = three.members(0).await;
     three.stop(2).await;
@@ -287,7 +285,7 @@ async fn an_empty_server_takes_the_place_of_one_that_lost_its_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn who_has_another_key_or_none_is_not_heard() {
-    let three = Three::formed().await;
+    let three = TestCluster::formed().await;
     three.enrolled(0).await;
     let addr = three.addrs[0].to_string();
     let stranger = ByKey::new(Keys::new(vec![ClusterKey::generate().unwrap().secret(pki::purpose::PEER)]));
@@ -315,7 +313,7 @@ async fn greet(channel: Channel, token: Option<&str>) -> Status {
 /// Promise: a server that comes back at another address is reached there, by all others, and the cluster stays as large as it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_server_whose_address_has_changed_is_reached_at_the_new_one() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.put(0, "web").await;
     let leader = three.leader().await;
     // The one that leads and one that follows, one after the other.
@@ -342,11 +340,11 @@ async fn a_server_whose_address_has_changed_is_reached_at_the_new_one() {
 /// thrown out whom the others need.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_server_that_is_thrown_out_is_removed_first() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.until_members(0, "all vote", |list| list.items.iter().all(|server| server.voter)).await;
     let leader = three.leader().await;
     let (out, stays) = ((leader + 1) % 3, (leader + 2) % 3);
-    let deny = async |three: &Three, name: String| {
+    let deny = async |three: &TestCluster, name: String| {
         let ask = v1::DenyMemberRequest { member: name, ..v1::DenyMemberRequest::default() };
         let answer = three.control(stays).await.deny_member(three.request(ask)).await;
         answer.map(|reply| reply.into_inner().changed).map_err(|status| Error::from(&status))
@@ -372,7 +370,7 @@ async fn a_server_that_is_thrown_out_is_removed_first() {
 /// Promise: the CA is not sealed with a new key while one server has the old one alone, also when that one leads, and at once when it has the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_new_key_takes_over_when_every_server_has_it() {
-    let three = Three::formed().await;
+    let three = TestCluster::formed().await;
     three.until_members(0, "all vote", |list| list.items.iter().all(|server| server.voter)).await;
     let new = ClusterKey::generate().unwrap();
     let deadline = Instant::now() + PATIENCE;
@@ -403,7 +401,7 @@ async fn a_new_key_takes_over_when_every_server_has_it() {
 /// let it vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_log_is_spoken_by_certificates_alone() {
-    let three = Three::formed().await;
+    let three = TestCluster::formed().await;
     three.enrolled(0).await;
     let addr = three.addrs[0].to_string();
     let key = ByKey::new(Keys::new(vec![three.key.secret(pki::purpose::PEER)]));
@@ -420,10 +418,10 @@ async fn the_log_is_spoken_by_certificates_alone() {
 /// restart finds them as they were.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn servers_enrol_by_the_key_once_and_keep_their_certificates() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.put(0, "web").await;
     let deadline = Instant::now() + PATIENCE;
-    let settled = |three: &Three| {
+    let settled = |three: &TestCluster| {
         three.running().all(|(number, server)| {
             let in_state = server.cluster().snapshot().authority.is_some();
             in_state && !three.dirs[number].path().join("authority.pem").exists()
@@ -442,7 +440,8 @@ async fn servers_enrol_by_the_key_once_and_keep_their_certificates() {
         let mode = std::fs::metadata(three.dirs[number].path().join("member.pem")).unwrap().permissions();
         assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o777, 0o600);
     }
-    let kept = |three: &Three| std::fs::read_to_string(three.dirs[1].path().join("member.pem")).unwrap();
+    let kept =
+        |three: &TestCluster| std::fs::read_to_string(three.dirs[1].path().join("member.pem")).unwrap();
     let before = kept(&three);
     three.stop(1).await;
     three.start(1, 3).await;

@@ -1,4 +1,5 @@
-//! Messages to an agent; every set carries the place in the state's history that it was made from.
+//! Builds messages to an agent. Every allocation set carries the position of the state that it was built
+//! from.
 
 use prost::Message as _;
 use proto::ids::{Incarnation, Revision};
@@ -7,7 +8,7 @@ use proto::wire::v1::{self, server_message::Kind};
 use server_core::state::State;
 
 use super::super::Hub;
-use super::super::wanted::Delta;
+use super::super::desired::Delta;
 use crate::limits::SESSION_MESSAGE_BYTES;
 
 /// Returns where a state is in the history of the cluster.

@@ -1,7 +1,7 @@
-//! What an agent reports, on its way into the log: one command in flight, acknowledged when it is applied.
+//! Writes an agent's status reports to the Raft log and acknowledges them once they are applied.
 //!
-//! While a command is in flight, reports gather; only the latest of an allocation is kept. Nodes do not wait for each other: the
-//! commands of many share an entry of the log.
+//! Each node has at most one command in flight. Reports that arrive meanwhile are batched, and only the
+//! latest report of each allocation is kept. Commands of different nodes can share a log entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -26,7 +26,7 @@ pub(super) struct Inbox {
     cluster: Cluster,
     node: NodeId,
     generation: Generation,
-    gathered: Gathered,
+    gathered: PendingReports,
     in_flight: Option<InFlight>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Overflow;
 
 impl Inbox {
     pub(super) fn new(cluster: Cluster, node: NodeId, generation: Generation) -> Self {
-        Self { cluster, node, generation, gathered: Gathered::default(), in_flight: None }
+        Self { cluster, node, generation, gathered: PendingReports::default(), in_flight: None }
     }
 
     /// Takes in a batch.
@@ -114,7 +114,7 @@ impl Inbox {
 
 /// Reports that wait, in the order of their arrival.
 #[derive(Default)]
-struct Gathered {
+struct PendingReports {
     latest: BTreeMap<AllocId, (AllocStatus, usize)>,
     order: VecDeque<Entry>,
     batches: usize,
@@ -126,7 +126,7 @@ enum Entry {
     Batch(u64),
 }
 
-impl Gathered {
+impl PendingReports {
     fn accept(&mut self, batch: u64, statuses: Vec<(AllocStatus, usize)>) -> Result<(), Overflow> {
         for (status, bytes) in statuses {
             let id = status.id;

@@ -1,4 +1,5 @@
-//! Connections that agents dial on request: a ticket pairs the connection with whoever waits for it.
+//! Connections that an agent opens at the server's request. A random ticket matches each connection to the
+//! waiting request.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::limits::DIALS_PENDING;
 
 /// Those who wait for an agent to dial, each with what its connection is to be joined to. Clones are the same.
-pub(super) struct Dials<T> {
+pub(super) struct ReverseConns<T> {
     waiting: Arc<Mutex<HashMap<u64, Waiting<T>>>>,
 }
 
@@ -20,36 +21,36 @@ struct Waiting<T> {
 }
 
 /// The waiting side of a dial. Dropping it gives the ticket back.
-pub(super) struct Dial<T> {
+pub(super) struct PendingConn<T> {
     pub(super) ticket: u64,
     pub(super) dialled: oneshot::Receiver<()>,
-    dials: Dials<T>,
+    conns: ReverseConns<T>,
 }
 
-impl<T> Drop for Dial<T> {
+impl<T> Drop for PendingConn<T> {
     fn drop(&mut self) {
-        self.dials.lock().remove(&self.ticket);
+        self.conns.lock().remove(&self.ticket);
     }
 }
 
-impl<T> Clone for Dials<T> {
+impl<T> Clone for ReverseConns<T> {
     fn clone(&self) -> Self {
         Self { waiting: self.waiting.clone() }
     }
 }
 
-impl<T> Default for Dials<T> {
+impl<T> Default for ReverseConns<T> {
     fn default() -> Self {
         Self { waiting: Arc::default() }
     }
 }
 
-impl<T> Dials<T> {
+impl<T> ReverseConns<T> {
     /// Issues a ticket; a random one, because it is what lets a connection in.
     ///
     /// # Errors
     /// `unavailable` when too many wait.
-    pub(super) fn expect(&self, wires: T) -> Result<Dial<T>, Error> {
+    pub(super) fn expect(&self, wires: T) -> Result<PendingConn<T>, Error> {
         let (dialled_in, dialled) = oneshot::channel();
         let ticket = random_u64();
         let mut waiting = self.lock();
@@ -58,7 +59,7 @@ impl<T> Dials<T> {
         }
         waiting.insert(ticket, Waiting { wires, dialled: dialled_in });
         drop(waiting);
-        Ok(Dial { ticket, dialled, dials: self.clone() })
+        Ok(PendingConn { ticket, dialled, conns: self.clone() })
     }
 
     /// Takes what a ticket stands for, and lets who waits know; none when nobody waits with it (any more).
@@ -78,22 +79,22 @@ mod tests {
 
     #[test]
     fn a_ticket_is_good_once_and_as_long_as_somebody_waits() {
-        let dials = Dials::default();
-        let dial = dials.expect("wires").expect("a ticket");
-        assert_eq!(dials.take(dial.ticket.wrapping_add(1)), None, "a guess");
-        assert_eq!((dials.take(dial.ticket), dials.take(dial.ticket)), (Some("wires"), None));
-        let gone = dials.expect("wires").expect("a ticket");
+        let conns = ReverseConns::default();
+        let dial = conns.expect("wires").expect("a ticket");
+        assert_eq!(conns.take(dial.ticket.wrapping_add(1)), None, "a guess");
+        assert_eq!((conns.take(dial.ticket), conns.take(dial.ticket)), (Some("wires"), None));
+        let gone = conns.expect("wires").expect("a ticket");
         let ticket = gone.ticket;
         drop(gone);
-        assert_eq!(dials.take(ticket), None);
+        assert_eq!(conns.take(ticket), None);
     }
 
     #[test]
     fn those_who_wait_are_bounded() {
-        let dials = Dials::default();
-        let all: Vec<_> = (0..DIALS_PENDING).map(|_| dials.expect(()).expect("there is room")).collect();
-        assert_eq!(dials.expect(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
+        let conns = ReverseConns::default();
+        let all: Vec<_> = (0..DIALS_PENDING).map(|_| conns.expect(()).expect("there is room")).collect();
+        assert_eq!(conns.expect(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
         drop(all);
-        assert!(dials.expect(()).is_ok());
+        assert!(conns.expect(()).is_ok());
     }
 }

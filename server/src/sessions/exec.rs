@@ -1,4 +1,4 @@
-//! Commands beside tasks: the connection that an agent dials for one, joined to whoever asked for it.
+//! Connects an `exec` request to the reverse connection that the agent opens for it.
 
 use proto::ids::AllocId;
 use proto::wire::v1::{self, exec_output, exec_up};
@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::dials::Dials;
+use super::reverse_conn::ReverseConns;
 use crate::limits::REGISTER_WITHIN;
 
 /// Which command to run beside which task.
@@ -28,7 +28,7 @@ impl ExecSpec {
 
 /// Both ways to a command. Dropping either end hangs it up.
 #[derive(Debug)]
-pub struct ExecWires {
+pub struct ExecChannels {
     /// What it is to read, and the size of its window.
     pub input: mpsc::Sender<Result<v1::ExecInput, Status>>,
     /// What it says; the last message is its end, if the agent could still tell.
@@ -36,7 +36,7 @@ pub struct ExecWires {
 }
 
 /// What an agent's connection is joined to.
-pub(super) struct Joint {
+pub(super) struct ExecAgentSide {
     pub(super) output: mpsc::Sender<v1::ExecOutput>,
     pub(super) input: mpsc::Receiver<Result<v1::ExecInput, Status>>,
 }
@@ -45,13 +45,16 @@ pub(super) struct Joint {
 ///
 /// # Errors
 /// When no ticket comes, or nobody waits with it.
-pub(super) async fn admit(dials: &Dials<Joint>, up: &mut Streaming<v1::ExecUp>) -> Result<Joint, Status> {
+pub(super) async fn admit(
+    conns: &ReverseConns<ExecAgentSide>,
+    up: &mut Streaming<v1::ExecUp>,
+) -> Result<ExecAgentSide, Status> {
     let first = timeout(REGISTER_WITHIN, up.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("no ticket came"))??;
     let Some(exec_up::Kind::Ticket(ticket)) = first.and_then(|first| first.kind) else {
         return Err(Status::invalid_argument("no ticket came"));
     };
-    dials.take(ticket).ok_or_else(|| Status::not_found("nobody waits with this ticket"))
+    conns.take(ticket).ok_or_else(|| Status::not_found("nobody waits with this ticket"))
 }
 
 /// Hands on what a command says until its end, or until nobody listens any more.

@@ -1,4 +1,4 @@
-//! One server with a key, and agents that enrol with it over real connections.
+//! One server with a cluster key, and agents that enroll over real connections.
 
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ use crate::raft::Purpose;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 
-struct Keyed {
+struct TlsServer {
     key: ClusterKey,
     dir: TempDir,
     server: Option<Handle>,
 }
 
-impl Keyed {
+impl TlsServer {
     async fn start() -> Self {
         let mut keyed =
             Self { key: ClusterKey::generate().unwrap(), dir: tempfile::tempdir().unwrap(), server: None };
@@ -124,7 +124,7 @@ impl Keyed {
 /// Promise: who has the key becomes the agent of its node, and of no other; who has another key becomes nothing and hears why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_agent_speaks_for_the_node_that_it_enrolled_as() {
-    let keyed = Keyed::start().await;
+    let keyed = TlsServer::start().await;
     let credentials = keyed.enrol(&keyed.key, 1).await.expect("it has the key");
     keyed.register(&credentials, 1).await.expect("it is itself");
     let refused = Error::from(&keyed.register(&credentials, 2).await.expect_err("it is not node 2"));
@@ -142,7 +142,7 @@ async fn an_agent_speaks_for_the_node_that_it_enrolled_as() {
 /// Promise: a member gets another certificate by the one that it has; the CA that gives it is the same after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_certificate_is_renewed_without_the_key_and_the_ca_survives_a_restart() {
-    let mut keyed = Keyed::start().await;
+    let mut keyed = TlsServer::start().await;
     let credentials = keyed.enrol(&keyed.key, 1).await.expect("it has the key");
     let before = credentials.identity().unwrap();
     let (own, trust) = enroll_client::renew(&keyed.addr(), &credentials).await.expect("it is a member");
@@ -164,7 +164,7 @@ async fn a_certificate_is_renewed_without_the_key_and_the_ca_survives_a_restart(
 /// Promise: a server whose certificate is due has a new one within moments, of the same CA, without a restart and without anybody's doing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_server_renews_its_own_certificate_when_it_is_due() {
-    let mut keyed = Keyed::start().await;
+    let mut keyed = TlsServer::start().await;
     let credentials = keyed.server().credentials().unwrap().clone();
     let (own, fresh) = (credentials.identity().unwrap().member, credentials.identity().unwrap().expires_at);
     keyed.until("the CA is nowhere else", |_| !keyed.dir.path().join("authority.pem").exists()).await;
@@ -189,7 +189,7 @@ async fn a_server_renews_its_own_certificate_when_it_is_due() {
 /// Promise: who is thrown out loses the connections that it has, gets no new one and no certificate, until it is let in again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_that_is_thrown_out_is_gone_at_once() {
-    let keyed = Keyed::start().await;
+    let keyed = TlsServer::start().await;
     let (one, other) = (keyed.enrol(&keyed.key, 1).await.unwrap(), keyed.enrol(&keyed.key, 2).await.unwrap());
     let mut stream = keyed.register(&one, 1).await.expect("it is a member");
     let mut stays = keyed.register(&other, 2).await.expect("it is a member");
@@ -222,7 +222,7 @@ async fn a_member_that_is_thrown_out_is_gone_at_once() {
 /// with that, and who still has the old one alone is refused with a sentence.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_key_is_changed_while_everything_goes_on() {
-    let mut keyed = Keyed::start().await;
+    let mut keyed = TlsServer::start().await;
     let (old, new) = (keyed.key.clone(), ClusterKey::generate().unwrap());
     let member = keyed.enrol(&old, 1).await.expect("it has the key");
     let mut stays = keyed.register(&member, 1).await.expect("it is a member");

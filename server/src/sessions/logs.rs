@@ -1,4 +1,4 @@
-//! The output of tasks, on connections that agents dial when somebody reads it.
+//! Receives task output on the reverse connection that an agent opens for a log request.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::dials::Dials;
+use super::reverse_conn::ReverseConns;
 use crate::limits::REGISTER_WITHIN;
 
 /// Which output to read.
@@ -53,12 +53,12 @@ impl LogsSpec {
 pub(super) type Reader = mpsc::Sender<v1::LogsUp>;
 
 /// Takes what an agent sends on a connection that it dialled, until it ends or its reader goes away.
-pub(super) async fn serve(dials: &Dials<Reader>, mut up: Streaming<v1::LogsUp>) -> Result<(), Status> {
+pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::LogsUp>) -> Result<(), Status> {
     let first = timeout(REGISTER_WITHIN, up.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no ticket came"))??
         .ok_or_else(|| Status::invalid_argument("no ticket came"))?;
-    let reader = dials.take(first.ticket);
+    let reader = conns.take(first.ticket);
     let chunks = reader.ok_or_else(|| Status::not_found("nobody waits with this ticket"))?;
     let mut next = Some(v1::LogsUp { ticket: 0, ..first });
     while let Some(chunk) = next {

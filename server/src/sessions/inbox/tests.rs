@@ -12,7 +12,7 @@ fn batch(ids: &[u64], seq: u64, bytes: usize) -> Vec<(AllocStatus, usize)> {
 
 #[test]
 fn only_the_latest_report_of_an_allocation_is_kept() {
-    let mut gathered = Gathered::default();
+    let mut gathered = PendingReports::default();
     gathered.accept(1, batch(&[1, 2], 1, 10)).unwrap();
     gathered.accept(2, batch(&[1], 2, 10)).unwrap();
     let (acks, statuses) = gathered.next().unwrap();
@@ -23,7 +23,7 @@ fn only_the_latest_report_of_an_allocation_is_kept() {
 
 #[test]
 fn a_batch_is_acknowledged_with_the_command_that_holds_its_last_report() {
-    let mut gathered = Gathered::default();
+    let mut gathered = PendingReports::default();
     let third = STATUS_BYTES_MAX / 3;
     gathered.accept(1, batch(&[1, 2, 3, 4], 1, third)).unwrap();
     gathered.accept(2, vec![]).unwrap();
@@ -35,10 +35,10 @@ fn a_batch_is_acknowledged_with_the_command_that_holds_its_last_report() {
 
 #[test]
 fn an_agent_that_never_waits_for_acknowledgements_is_refused() {
-    let mut gathered = Gathered::default();
+    let mut gathered = PendingReports::default();
     let refused = (0..).find(|number| gathered.accept(*number, vec![]).is_err());
     assert_eq!(refused, Some(BATCHES_PENDING as u64));
-    let mut gathered = Gathered::default();
+    let mut gathered = PendingReports::default();
     let many: Vec<u64> = (0..=STATUSES_PENDING as u64).collect();
     assert!(gathered.accept(1, batch(&many, 1, 10)).is_err());
 }

@@ -1,11 +1,11 @@
-//! A snapshot of three servers becomes the state of three new ones.
+//! Restores a backup of one cluster into a new cluster.
 
 use futures::StreamExt as _;
 use server_core::state::{backup, write_snapshot};
 
 use super::*;
 
-async fn save(three: &Three, number: usize) -> Vec<u8> {
+async fn save(three: &TestCluster, number: usize) -> Vec<u8> {
     let ask = three.request(v1::GetSnapshotRequest::default());
     let mut parts = three.control(number).await.get_snapshot(ask).await.expect("a stream").into_inner();
     let mut file = Vec::new();
@@ -15,7 +15,7 @@ async fn save(three: &Three, number: usize) -> Vec<u8> {
     file
 }
 
-async fn restore(three: &Three, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
+async fn restore(three: &TestCluster, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
     let request_id = random_request_id().0.to_be_bytes().to_vec();
     let part = |(at, data): (usize, &[u8])| v1::RestoreSnapshotRequest {
         request_id: if at == 0 { request_id.clone().into() } else { Default::default() },
@@ -37,7 +37,7 @@ fn bytes_of(server: &Handle) -> Vec<u8> {
 /// Method: what comes through a follower and in many parts reaches all three, byte by byte the same; a damaged file changes nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn three_new_servers_become_the_cluster_of_a_snapshot() {
-    let mut old = Three::formed().await;
+    let mut old = TestCluster::formed().await;
     for name in ["web", "shop"] {
         old.put(0, name).await;
     }
@@ -47,7 +47,7 @@ async fn three_new_servers_become_the_cluster_of_a_snapshot() {
         old.stop(number).await;
     }
 
-    let new = Three::formed().await;
+    let new = TestCluster::formed().await;
     let leader = new.leader().await;
     let follower = (leader + 1) % 3;
     let mut damaged = file.clone();

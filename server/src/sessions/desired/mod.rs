@@ -1,6 +1,6 @@
-//! What an agent must be told: what servers want of its node, less what it was told already.
+//! Computes the difference between a node's desired allocations and those already sent to its agent.
 //!
-//! Absence is never a stop: what must end is named, and what the agent may forget is named too.
+//! Omitting an allocation never stops it. Stops and releases are always explicit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,22 +12,22 @@ use server_core::state::{Alloc, State, Touched};
 
 /// What one session knows of what its agent has and was told.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct DesiredSet {
     node: NodeId,
-    told: BTreeMap<AllocId, Told>,
-    held: BTreeMap<AllocId, Held>,
+    told: BTreeMap<AllocId, SentAlloc>,
+    held: BTreeMap<AllocId, ReportedAlloc>,
 }
 
 /// An order that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum SentAlloc {
     Run(JobVersion),
     Stop,
 }
 
 /// What the agent has, as it said.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct ReportedAlloc {
     /// Placed in the present life of the cluster, so that servers may judge it though they do not know it.
     ours: bool,
     has_ended: bool,
@@ -49,7 +49,7 @@ impl Delta {
     }
 }
 
-impl Wanted {
+impl DesiredSet {
     /// Begins a session of an agent that has said what it holds.
     pub fn new<'a>(
         node: NodeId,
@@ -57,14 +57,14 @@ impl Wanted {
         held: impl IntoIterator<Item = (Incarnation, &'a AllocStatus)>,
     ) -> Self {
         let held = held.into_iter().map(|(of, status)| {
-            (status.id, Held { ours: Some(of) == incarnation, has_ended: status.state.has_ended() })
+            (status.id, ReportedAlloc { ours: Some(of) == incarnation, has_ended: status.state.has_ended() })
         });
         Self { node, told: BTreeMap::new(), held: held.collect() }
     }
 
     /// Takes note of what the agent reports. An end that is reported again is released again.
     pub fn reported(&mut self, id: AllocId, has_ended: bool) {
-        self.held.entry(id).or_insert(Held { ours: true, has_ended }).has_ended = has_ended;
+        self.held.entry(id).or_insert(ReportedAlloc { ours: true, has_ended }).has_ended = has_ended;
     }
 
     /// Forgets what the agent was told: it asks for everything.
@@ -88,7 +88,7 @@ impl Wanted {
         delta
     }
 
-    /// As [`Wanted::diff`], where nothing else was touched since the last time.
+    /// As [`DesiredSet::diff`], where nothing else was touched since the last time.
     pub fn diff_touched(&mut self, state: &State, touched: &Touched) -> Delta {
         let ids = match touched {
             Touched::One(id) => &[*id],
@@ -139,7 +139,7 @@ impl Wanted {
     }
 
     fn run(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
-        let told = Told::Run(alloc.version);
+        let told = SentAlloc::Run(alloc.version);
         if self.told.get(&alloc.id) == Some(&told) {
             return;
         }
@@ -153,7 +153,7 @@ impl Wanted {
     }
 
     fn stop(&mut self, id: AllocId, delta: &mut Delta) {
-        if self.told.insert(id, Told::Stop) != Some(Told::Stop) {
+        if self.told.insert(id, SentAlloc::Stop) != Some(SentAlloc::Stop) {
             let order = v1::Order::Stop.into();
             delta.assignments.push(v1::Assignment { alloc_id: id.0, order, spec: None });
         }

@@ -1,4 +1,4 @@
-//! Small questions and orders on the control stream, each answered once: what needs no log and no connection of its own.
+//! Request/response calls to an agent over its session stream, such as signals and resource usage.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use crate::limits::ASKS_PENDING;
 
 /// What is asked about one allocation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Question {
+pub struct AgentRequest {
     /// About which.
     pub alloc: AllocId,
     /// The same id twice is done once by the agent; the default one names nothing.
@@ -21,7 +21,7 @@ pub struct Question {
     pub kind: ask::Kind,
 }
 
-impl Question {
+impl AgentRequest {
     pub(super) fn to_wire(&self, number: u64) -> v1::Ask {
         let request_id = match self.request {
             id if id == RequestId::default() => bytes::Bytes::new(),
@@ -33,7 +33,7 @@ impl Question {
 
 /// Questions that wait for their answers. Clones are the same.
 #[derive(Clone, Default)]
-pub(super) struct Asks {
+pub(super) struct PendingCalls {
     waiting: Arc<Mutex<HashMap<u64, Waiting>>>,
 }
 
@@ -45,24 +45,24 @@ struct Waiting {
 }
 
 /// A question that is out. Dropping it forgets it.
-pub(super) struct Asked {
+pub(super) struct PendingCall {
     pub(super) number: u64,
     pub(super) answer: oneshot::Receiver<answer::Kind>,
-    asks: Asks,
+    calls: PendingCalls,
 }
 
-impl Drop for Asked {
+impl Drop for PendingCall {
     fn drop(&mut self) {
-        self.asks.lock().remove(&self.number);
+        self.calls.lock().remove(&self.number);
     }
 }
 
-impl Asks {
+impl PendingCalls {
     /// Numbers a question to a session of a node.
     ///
     /// # Errors
     /// `unavailable` when too many wait.
-    pub(super) fn expect(&self, node: NodeId, generation: Generation) -> Result<Asked, Error> {
+    pub(super) fn expect(&self, node: NodeId, generation: Generation) -> Result<PendingCall, Error> {
         let (answer_in, answer) = oneshot::channel();
         let number = random_u64();
         let mut waiting = self.lock();
@@ -71,7 +71,7 @@ impl Asks {
         }
         waiting.insert(number, Waiting { node, generation, answer: answer_in });
         drop(waiting);
-        Ok(Asked { number, answer, asks: self.clone() })
+        Ok(PendingCall { number, answer, calls: self.clone() })
     }
 
     /// Hands an answer to who waits for it. One that nobody waits for, or of another session, means nothing.
@@ -116,33 +116,33 @@ mod tests {
 
     #[test]
     fn only_the_session_that_was_asked_answers_and_once() {
-        let asks = Asks::default();
-        let mut asked = asks.expect(ASKED.0, ASKED.1).expect("there is room");
-        asks.settle(NodeId(2), ASKED.1, answer(asked.number));
-        asks.settle(ASKED.0, Generation(4), answer(asked.number));
+        let calls = PendingCalls::default();
+        let mut asked = calls.expect(ASKED.0, ASKED.1).expect("there is room");
+        calls.settle(NodeId(2), ASKED.1, answer(asked.number));
+        calls.settle(ASKED.0, Generation(4), answer(asked.number));
         assert!(asked.answer.try_recv().is_err(), "others do not answer for it");
-        asks.settle(ASKED.0, ASKED.1, answer(asked.number));
+        calls.settle(ASKED.0, ASKED.1, answer(asked.number));
         assert!(asked.answer.try_recv().is_ok());
-        asks.settle(ASKED.0, ASKED.1, answer(asked.number));
+        calls.settle(ASKED.0, ASKED.1, answer(asked.number));
     }
 
     #[test]
     fn a_session_that_ends_lets_go_of_who_waits_for_it_and_of_nobody_else() {
-        let asks = Asks::default();
-        let mut asked = asks.expect(ASKED.0, ASKED.1).expect("there is room");
-        let mut other = asks.expect(NodeId(2), Generation(1)).expect("there is room");
-        asks.abandon(ASKED.0, ASKED.1);
+        let calls = PendingCalls::default();
+        let mut asked = calls.expect(ASKED.0, ASKED.1).expect("there is room");
+        let mut other = calls.expect(NodeId(2), Generation(1)).expect("there is room");
+        calls.abandon(ASKED.0, ASKED.1);
         assert_eq!(asked.answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert_eq!(other.answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 
     #[test]
     fn those_who_wait_are_bounded() {
-        let asks = Asks::default();
-        let all: Vec<_> = (0..ASKS_PENDING).map(|_| asks.expect(ASKED.0, ASKED.1)).collect();
+        let calls = PendingCalls::default();
+        let all: Vec<_> = (0..ASKS_PENDING).map(|_| calls.expect(ASKED.0, ASKED.1)).collect();
         assert!(all.iter().all(Result::is_ok));
-        assert!(asks.expect(ASKED.0, ASKED.1).is_err());
+        assert!(calls.expect(ASKED.0, ASKED.1).is_err());
         drop(all);
-        assert!(asks.expect(ASKED.0, ASKED.1).is_ok());
+        assert!(calls.expect(ASKED.0, ASKED.1).is_ok());
     }
 }

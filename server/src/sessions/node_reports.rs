@@ -1,4 +1,4 @@
-//! What sessions say of their nodes that is in memory alone: who leads next hears it again.
+//! The latest report of each node, kept only in memory. Agents send it again to a new leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use tokio::sync::watch;
 
 /// What each node has said last, and in which session. Clones are the same.
 #[derive(Clone)]
-pub struct Told<T>(Arc<watch::Sender<ByNode<T>>>);
+pub struct NodeReports<T>(Arc<watch::Sender<ByNode<T>>>);
 
 /// What was said, by node.
 pub type ByNode<T> = BTreeMap<NodeId, (Generation, T)>;
 
 /// Which allocations wait for a restart.
-pub type Turns = Told<BTreeSet<AllocId>>;
+pub type PendingRestarts = NodeReports<BTreeSet<AllocId>>;
 
 /// What nodes run beside the servers' work.
-pub type Neighbours = Told<Vec<Neighbour>>;
+pub type ExternalServiceReports = NodeReports<Vec<Neighbour>>;
 
-impl<T> Default for Told<T> {
+impl<T> Default for NodeReports<T> {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(ByNode::new())))
     }
 }
 
-impl<T: PartialEq> Told<T> {
+impl<T: PartialEq> NodeReports<T> {
     /// Takes over what a session says; that is all of its node.
     pub(super) fn put(&self, node: NodeId, generation: Generation, said: T) {
         self.0.send_if_modified(|by_node| {

@@ -1,14 +1,11 @@
-//! One agent's control stream: it registers, is told what is wanted of its node, and reports.
+//! One agent's control stream: registration, heartbeats, desired allocations and status reports.
 //!
-//! The session ends when the agent must register anew: the node was marked down, another session of it has begun, or this server
-//! does not lead any more. An agent that reads too slowly is disconnected, never waited for.
+//! The session ends when the node is marked down, when the node starts a newer session, or when this server
+//! loses leadership. An agent that reads too slowly is disconnected.
 
-/// Heartbeats that a majority confirms.
-mod confirming;
-/// Messages to the agent.
+mod fence_renewal;
 pub mod message;
-/// How a session begins.
-mod opening;
+mod register;
 
 use std::pin::pin;
 
@@ -22,10 +19,10 @@ use server_core::state::{NEIGHBOURS_PER_NODE, State, Touched};
 use tonic::{Status, Streaming};
 
 use super::Hub;
-use super::hub::{Outgoing, Seat};
+use super::desired::DesiredSet;
+use super::hub::{Outgoing, SessionHandle};
 use super::inbox::{self, Inbox, Settled};
-use super::wanted::Wanted;
-use confirming::{Beat, Confirming};
+use fence_renewal::{FenceHeartbeat, FenceRenewal};
 
 /// Why a session ended.
 pub(super) enum End {
@@ -52,7 +49,7 @@ pub(super) async fn run(
 ) {
     let closing = hub.closing().clone();
     let served = async {
-        match opening::open(&hub, shown, inbound, &out).await {
+        match register::open(&hub, shown, inbound, &out).await {
             Ok(session) => session.serve().await,
             Err(end) => end,
         }
@@ -77,20 +74,20 @@ struct Session {
     node: NodeId,
     generation: Generation,
     reign: Reign,
-    seat: Seat,
-    wanted: Wanted,
+    entry: SessionHandle,
+    wanted: DesiredSet,
     inbox: Inbox,
     /// The revision of the last set or increment sent.
     base: Revision,
     /// The last one that is known to know this session: in a quiet cluster a heartbeat need not look at it again.
     checked: Revision,
     /// Heartbeats that ask for an acknowledgement to fences.
-    fences: Confirming,
+    fences: FenceRenewal,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.hub.leave(self.node, self.generation);
+        self.hub.remove_session(self.node, self.generation);
     }
 }
 
@@ -99,14 +96,14 @@ impl Session {
         let (reign, mut reigns) = (self.reign, self.hub.cluster().reigns());
         // Thousands of sessions wait in the same list: who is in it stays, instead of leaving and coming back with each message.
         let mut reigned = pin!(reigns.wait_for(|now| *now != Some(reign)));
-        let mut closed = pin!(self.seat.close.clone().cancelled_owned());
+        let mut closed = pin!(self.entry.close.clone().cancelled_owned());
         loop {
             let step = tokio::select! {
                 message = self.inbound.message() => match message {
                     Ok(Some(message)) => self.handle(message),
                     Ok(None) | Err(_) => Err(End::Gone),
                 },
-                (touched, state) = self.seat.news.taken() => self.tell(&touched, &state),
+                (touched, state) = self.entry.changes.taken() => self.send_changes(&touched, &state),
                 settled = self.inbox.settled() => self.acknowledge(settled),
                 beat = self.fences.confirmed() => self.renew_fences(&beat),
                 () = &mut closed => Err(superseded().into()),
@@ -124,10 +121,10 @@ impl Session {
             Some(agent_message::Kind::Status(batch)) => self.take_in(batch),
             Some(agent_message::Kind::NeedComplete(_)) => {
                 self.wanted.start_over();
-                self.tell_everything()
+                self.send_complete_set()
             }
             Some(agent_message::Kind::Answer(answer)) => {
-                self.hub.asks().settle(self.node, self.generation, answer);
+                self.hub.calls().settle(self.node, self.generation, answer);
                 Ok(())
             }
             Some(agent_message::Kind::Register(_)) => {
@@ -166,7 +163,7 @@ impl Session {
     }
 
     /// Tells the agent that the fences of its allocations hold on from a heartbeat. Noted before it is sent.
-    fn renew_fences(&mut self, beat: &Beat) -> Result<(), End> {
+    fn renew_fences(&mut self, beat: &FenceHeartbeat) -> Result<(), End> {
         let is_current = || self.check(&self.hub.cluster().snapshot()).is_ok();
         match self.hub.leases().acknowledge(self.node, beat.arrived, is_current) {
             true => self.send(server_message::Kind::FenceAck(v1::FenceAck { boottime_ms: beat.boottime_ms })),
@@ -198,7 +195,7 @@ impl Session {
     }
 
     /// Sends what was touched since the last set or increment.
-    fn tell(&mut self, touched: &Touched, state: &State) -> Result<(), End> {
+    fn send_changes(&mut self, touched: &Touched, state: &State) -> Result<(), End> {
         self.check(state)?;
         if state.revision <= self.base {
             return Ok(());
@@ -212,7 +209,7 @@ impl Session {
     }
 
     /// Sends the complete set.
-    fn tell_everything(&mut self) -> Result<(), End> {
+    fn send_complete_set(&mut self) -> Result<(), End> {
         let state = self.hub.cluster().snapshot();
         self.check(&state)?;
         let delta = self.wanted.diff(&state);

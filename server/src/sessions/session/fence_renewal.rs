@@ -1,7 +1,7 @@
-//! Heartbeats that fences are renewed by: a majority confirms that this server still led after they had come.
+//! Confirms leadership with a quorum before a heartbeat renews fences.
 //!
-//! A leader that is cut off must renew nothing, because the next one begins replacements. One round of messages serves all sessions: they
-//! wait for the same instant before they ask.
+//! A partitioned leader must not renew fences, because the next leader starts replacements. All sessions wait
+//! for the same instant before they ask, so one round of messages serves them all.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::limits::FENCE_ROUND;
 
 /// A heartbeat that asks for its acknowledgement to fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Beat {
+pub(super) struct FenceHeartbeat {
     /// When it came, by this server's clock.
     pub(super) arrived: BootTime,
     /// When it was sent, by the agent's.
@@ -22,15 +22,15 @@ pub(super) struct Beat {
 
 /// The heartbeats of one session: one that is being confirmed, and the latest that came meanwhile.
 #[derive(Default)]
-pub(super) struct Confirming {
-    under_way: Option<Pin<Box<dyn Future<Output = Option<Beat>> + Send>>>,
-    next: Option<(Cluster, Beat)>,
+pub(super) struct FenceRenewal {
+    under_way: Option<Pin<Box<dyn Future<Output = Option<FenceHeartbeat>> + Send>>>,
+    next: Option<(Cluster, FenceHeartbeat)>,
 }
 
-impl Confirming {
+impl FenceRenewal {
     /// Takes in a heartbeat that has just come.
     pub(super) fn begin(&mut self, cluster: &Cluster, boottime_ms: u64) {
-        let beat = Beat { arrived: boottime(), boottime_ms };
+        let beat = FenceHeartbeat { arrived: boottime(), boottime_ms };
         self.next = Some((cluster.clone(), beat));
         self.go_on();
     }
@@ -44,7 +44,7 @@ impl Confirming {
     }
 
     /// Waits for the next heartbeat that is confirmed; for ever where none is. Safe to cancel.
-    pub(super) async fn confirmed(&mut self) -> Beat {
+    pub(super) async fn confirmed(&mut self) -> FenceHeartbeat {
         while let Some(under_way) = &mut self.under_way {
             let outcome = under_way.await;
             self.under_way = None;
@@ -58,7 +58,7 @@ impl Confirming {
 }
 
 /// Returns the heartbeat when a majority has confirmed this server later than it came; none when that cannot be had.
-async fn confirm(cluster: Cluster, beat: Beat) -> Option<Beat> {
+async fn confirm(cluster: Cluster, beat: FenceHeartbeat) -> Option<FenceHeartbeat> {
     if !cluster.leads_alone() {
         tokio::time::sleep(FENCE_ROUND.saturating_sub(into_round(beat.arrived))).await;
     }
@@ -77,9 +77,9 @@ mod tests {
     #[test]
     fn all_sessions_ask_at_the_same_instants() {
         for now in [0, 1, 199, 200, 1_234_567] {
-            let asks = BootTime(now).plus(FENCE_ROUND.saturating_sub(into_round(BootTime(now))));
-            assert_eq!(asks.0 % 200, 0, "{now}");
-            assert!(asks.0 > now && asks.0 <= now + 200);
+            let calls = BootTime(now).plus(FENCE_ROUND.saturating_sub(into_round(BootTime(now))));
+            assert_eq!(calls.0 % 200, 0, "{now}");
+            assert!(calls.0 > now && calls.0 <= now + 200);
         }
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 /// Promise: a follower does not keep an agent for the second that it waits for a reign of its own. The node's lease is running meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_names_the_leader_at_once() {
-    let three = Three::formed().await;
+    let three = TestCluster::formed().await;
     let leader = three.leader().await;
     for number in 0..3 {
         three.enrolled(number).await;

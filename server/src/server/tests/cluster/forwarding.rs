@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leader_without_a_quorum_answers_no_read() {
-    let mut three = Three::formed().await;
+    let mut three = TestCluster::formed().await;
     three.put(0, "web").await;
     let leader = three.leader().await;
     let mut clients = [three.control(leader).await, three.control(leader).await, three.control(leader).await];
@@ -31,7 +31,7 @@ async fn a_leader_without_a_quorum_answers_no_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_follower_forwards_a_write_that_allows_stale_reads() {
-    let three = Three::formed().await;
+    let three = TestCluster::formed().await;
     three.put(0, "web").await;
     let follower = (three.leader().await + 1) % 3;
     let stop = async || {

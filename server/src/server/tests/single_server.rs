@@ -1,4 +1,4 @@
-//! A whole server in this process, and scripted agents over real connections.
+//! One server without TLS, and scripted agents over real connections.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use server_core::state::{Kind, Outcome, Plan, STATE_VERSION, State};
 use server_core::testing::{job, node_identity};
 
 use super::*;
-use crate::agents::LogsSpec;
-use crate::agents::testing::{self, Agent, Door};
+use crate::sessions::LogsSpec;
+use crate::sessions::testing::{self, Agent, Connector};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(600);
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A server on a directory of its own.
-struct Served {
+struct PlainServer {
     dir: tempfile::TempDir,
     server: Handle,
 }
 
-impl Served {
+impl PlainServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let served = Self { server: serve_at(dir.path()).await, dir };
@@ -37,8 +37,8 @@ impl Served {
         Self { dir, server }
     }
 
-    fn door(&self) -> Door {
-        Door { addr: self.server.addr(), token: self.server.token().to_owned() }
+    fn door(&self) -> Connector {
+        Connector { addr: self.server.addr(), token: self.server.token().to_owned() }
     }
 
     async fn agent(&self, number: u64) -> Agent {
@@ -104,7 +104,7 @@ fn key(name: &str) -> JobKey {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_placed_on_all_nodes_and_their_agents_are_told() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let (mut one, mut two) = (served.agent(1).await, served.agent(2).await);
     assert!(one.to_run().is_empty(), "nothing is wanted yet");
     let revision = served.put("web", 3).await;
@@ -129,7 +129,7 @@ async fn a_job_is_placed_on_all_nodes_and_their_agents_are_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_asks_for_turns_of_its_own_allocations_alone() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let (one, _two) = (served.agent(1).await, served.agent(2).await);
     served.put("web", 2).await;
     served.until("both are placed", |state| active(state).len() == 2).await;
@@ -149,7 +149,7 @@ async fn an_agent_asks_for_turns_of_its_own_allocations_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_report_is_in_the_state() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     served.put("web", 2).await;
     agent.hear_until("both are ordered", |agent| agent.to_run().len() == 2).await;
@@ -167,7 +167,7 @@ async fn an_acknowledged_report_is_in_the_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_job_is_ordered_to_end_and_its_end_is_released() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     served.put("web", 1).await;
     agent.hear_until("it is ordered", |agent| agent.to_run().len() == 1).await;
@@ -186,7 +186,7 @@ async fn a_stopped_job_is_ordered_to_end_and_its_end_is_released() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_session_of_a_node_takes_the_place_of_the_older() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut older = served.agent(1).await;
     let mut newer = served.agent(1).await;
     assert!(older.hear_the_end().await.message().contains("newer session"), "the older one is closed");
@@ -198,7 +198,7 @@ async fn a_newer_session_of_a_node_takes_the_place_of_the_older() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_of_a_machine_is_refused() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let _original = served.agent(1).await;
     let mut identity = node_identity(1);
     identity.machine_id = "another".into();
@@ -209,7 +209,7 @@ async fn a_clone_of_a_machine_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_of_another_cluster_is_refused_before_it_is_known() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let first = served.agent(1).await;
     let ours = first.registered.position.expect("it has one");
     let before = served.state().revision;
@@ -230,7 +230,7 @@ async fn an_agent_of_another_cluster_is_refused_before_it_is_known() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_node_is_taken_for_lost_and_replaced_elsewhere() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let (mut one, mut two) = (served.agent(1).await, served.agent(2).await);
     served.put("web", 2).await;
     one.hear_until("it has its share", |agent| agent.to_run().len() == 1).await;
@@ -253,7 +253,7 @@ async fn a_silent_node_is_taken_for_lost_and_replaced_elsewhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_scheduler_goes_on_after_a_refused_plan() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     let reign = served.server.cluster().reign().expect("it leads");
     // Somebody numbered a plan far ahead: the scheduler's own next ones come out of order and are refused.
@@ -266,7 +266,7 @@ async fn the_scheduler_goes_on_after_a_refused_plan() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn work_that_has_no_room_is_placed_when_a_node_comes() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let revision = served.put("web", 2).await;
     let considered = served.server.cluster().considered(&key("web"), revision, PATIENCE).await;
     assert!(active(&considered.expect("looked at")).is_empty(), "there is no node");
@@ -277,7 +277,7 @@ async fn work_that_has_no_room_is_placed_when_a_node_comes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_set_that_is_larger_than_a_message_is_told_in_parts() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut identity = node_identity(1);
     identity.capacity = proto::model::Resources { cpu_millis: 1_000_000, memory_bytes: 1 << 40 };
     let mut agent = Agent::register(&served.door(), identity, vec![]).await.unwrap();
@@ -294,7 +294,7 @@ async fn a_set_that_is_larger_than_a_message_is_told_in_parts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_server_knows_everything_and_places_nothing_twice() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     served.put("web", 3).await;
     agent.hear_until("all are ordered", |agent| agent.to_run().len() == 3).await;
@@ -318,7 +318,7 @@ async fn a_restarted_server_knows_everything_and_places_nothing_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_an_agent_runs_and_servers_have_forgotten_is_stopped_and_what_they_never_knew_is_kept() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     served.put("web", 2).await;
     agent.hear_until("both are ordered", |agent| agent.to_run().len() == 2).await;
@@ -336,7 +336,7 @@ async fn what_an_agent_runs_and_servers_have_forgotten_is_stopped_and_what_they_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_asks_gets_the_complete_set_again() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     served.put("web", 1).await;
     agent.hear_until("it is ordered", |agent| agent.to_run().len() == 1).await;
@@ -348,7 +348,7 @@ async fn an_agent_that_asks_gets_the_complete_set_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_does_not_read_is_disconnected() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     served.agent(1).await;
     let agent = served.agent(1).await;
     served.put("web", 30).await;
@@ -364,7 +364,7 @@ async fn an_agent_that_does_not_read_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_holds_more_output_than_a_command_may_register() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let agent = served.agent(1).await;
     let failed = |id: u64| {
         let mut held = agent.held(id, AllocState::Failed);
@@ -382,8 +382,8 @@ async fn an_agent_that_holds_more_output_than_a_command_may_register() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_without_the_token_is_refused() {
-    let served = Served::start().await;
-    let door = Door { token: "0".repeat(32), ..served.door() };
+    let served = PlainServer::start().await;
+    let door = Connector { token: "0".repeat(32), ..served.door() };
     let mut client = v1::agent_client::AgentClient::connect(format!("http://{}", door.addr)).await.unwrap();
     let refused = client.session(door.request(tokio_stream::pending())).await.expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
@@ -392,7 +392,7 @@ async fn an_agent_without_the_token_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_does_not_register_first_is_sent_away() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let (up, mut down, _client) = testing::connect(&served.door()).await;
     assert!(matches!(testing::next(&mut down).await, Ok(Some(server_message::Kind::Hello(_)))));
     testing::send(&up, agent_message::Kind::NeedComplete(v1::NeedComplete {})).await;
@@ -408,7 +408,7 @@ async fn who_does_not_register_first_is_sent_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_comes_on_a_connection_that_the_agent_dials() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     let spec = LogsSpec {
         alloc: proto::ids::AllocId(7),
@@ -445,7 +445,7 @@ async fn output_comes_on_a_connection_that_the_agent_dials() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_of_a_node_that_is_not_connected_is_unavailable() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let spec = LogsSpec {
         alloc: proto::ids::AllocId(7),
         task: "web".into(),
@@ -463,7 +463,7 @@ async fn output_of_a_node_that_is_not_connected_is_unavailable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_without_a_ticket_is_refused() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let agent = served.agent(1).await;
     let up = tokio_stream::iter([v1::LogsUp { ticket: 5, ..Default::default() }]);
     let mut dialled = agent.client.clone().logs(agent.door.request(up)).await.unwrap().into_inner();
@@ -473,7 +473,7 @@ async fn a_connection_without_a_ticket_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_cannot_be_read_ends_the_server() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let before = served.state().revision;
     let outcome = served.server.cluster().propose_bytes(b"\xff\xff\xff").await;
     assert!(matches!(outcome, Ok(Outcome::Refused(_))), "{outcome:?}");
@@ -486,7 +486,7 @@ async fn a_command_that_cannot_be_read_ends_the_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_server_tells_its_agents_and_is_gone_soon() {
-    let served = Served::start().await;
+    let served = PlainServer::start().await;
     let mut agent = served.agent(1).await;
     let stopping = tokio::time::timeout(PATIENCE, served.server.stop());
     stopping.await.expect("it does not wait for agents");

@@ -1,4 +1,4 @@
-//! How a session begins: the agent registers with everything it has, and is answered with everything wanted of it.
+//! Starts a session: the agent registers with the allocations it has and receives the complete desired set.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use super::super::Hub;
+use super::super::desired::DesiredSet;
 use super::super::hub::Outgoing;
 use super::super::inbox::{self, Inbox};
-use super::super::wanted::Wanted;
-use super::confirming::Confirming;
+use super::fence_renewal::FenceRenewal;
 use super::{End, Session, message, superseded};
 use crate::limits::{REGISTER_WITHIN, STATUS_BYTES_MAX};
 
@@ -61,7 +61,7 @@ pub(super) async fn open(
     let held: Vec<(Incarnation, AllocStatus)> =
         registration.held.iter().map(|(of, status, _)| (*of, status.clone())).collect();
     let generation = register_node(hub, registration, seen).await?;
-    let Some(seat) = hub.sit(node, generation) else {
+    let Some(entry) = hub.insert_session(node, generation) else {
         return Err(superseded().into());
     };
     let state = hub.cluster().snapshot();
@@ -74,16 +74,16 @@ pub(super) async fn open(
         node,
         generation,
         reign,
-        seat,
-        wanted: Wanted::new(node, state.incarnation, held),
+        entry,
+        wanted: DesiredSet::new(node, state.incarnation, held),
         inbox: Inbox::new(hub.cluster().clone(), node, generation),
         base: state.revision,
         checked: Revision(0),
-        fences: Confirming::default(),
+        fences: FenceRenewal::default(),
     };
     session.send(message::registered(&state, known))?;
-    session.tell_everything()?;
-    hub.open_way(node, generation, out.clone());
+    session.send_complete_set()?;
+    hub.mark_registered(node, generation, out.clone());
     Ok(session)
 }
 

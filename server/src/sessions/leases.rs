@@ -1,4 +1,4 @@
-//! Leases of nodes: kept in the leader's memory, renewed by heartbeats.
+//! Node leases. The leader keeps them in memory, and heartbeats renew them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,12 +15,12 @@ const BETWEEN_REIGNS: Duration = Duration::from_millis(100);
 
 /// The leases of the present reign; empty on a server that does not lead.
 #[derive(Clone, Default)]
-pub struct LeaseBook {
+pub struct LeaseTable {
     leases: Arc<Mutex<Option<Leases>>>,
     fences: Arc<Mutex<Fences>>,
 }
 
-impl LeaseBook {
+impl LeaseTable {
     /// Renews the lease of a node's session from now on; nothing happens when this server does not lead.
     pub fn renew(&self, state: &State, node: NodeId, generation: Generation) {
         if let Some(leases) = &mut *self.leases.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -41,7 +41,7 @@ impl LeaseBook {
         may
     }
 
-    /// Returns which fences may hold now. To be asked after the state was looked at, see [`LeaseBook::acknowledge`].
+    /// Returns which fences may hold now. To be asked after the state was looked at, see [`LeaseTable::acknowledge`].
     #[must_use]
     pub fn fences(&self) -> Fences {
         let fences = self.fences.lock().unwrap_or_else(PoisonError::into_inner).clone();

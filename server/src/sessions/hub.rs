@@ -1,4 +1,4 @@
-//! Who is connected: one session per node, the newest.
+//! The registry of connected agents. It keeps the newest session of each node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::asks::{self, Asks, Question};
-use super::dials::{Dial, Dials};
-use super::exec::{ExecSpec, ExecWires, Joint};
-use super::leases::LeaseBook;
+use super::agent_rpc::{self, AgentRequest, PendingCalls};
+use super::exec::{ExecAgentSide, ExecChannels, ExecSpec};
+use super::leases::LeaseTable;
 use super::logs::{self, LogsSpec};
-use super::news::News;
+use super::node_reports::{ExternalServiceReports, PendingRestarts};
+use super::pending_changes::PendingChanges;
+use super::reverse_conn::{PendingConn, ReverseConns};
 use super::service::Service;
-use super::told::{Neighbours, Turns};
 use crate::cluster::Cluster;
 use crate::limits::{DIAL_WITHIN, EXEC_QUEUED, LOG_CHUNKS_QUEUED, SESSION_WITHIN};
 
@@ -37,24 +37,24 @@ pub struct Hub {
 
 struct Shared {
     cluster: Cluster,
-    leases: LeaseBook,
-    turns: Turns,
-    neighbours: Neighbours,
-    seats: Mutex<HashMap<NodeId, Seat>>,
+    leases: LeaseTable,
+    turns: PendingRestarts,
+    neighbours: ExternalServiceReports,
+    sessions: Mutex<HashMap<NodeId, SessionHandle>>,
     /// Told whenever a session is open to requests.
     arrivals: Notify,
-    asks: Asks,
-    log_dials: Dials<logs::Reader>,
-    exec_dials: Dials<Joint>,
+    calls: PendingCalls,
+    log_conns: ReverseConns<logs::Reader>,
+    exec_conns: ReverseConns<ExecAgentSide>,
     closing: CancellationToken,
 }
 
 /// A session's place in the hub.
 #[derive(Clone)]
-pub(super) struct Seat {
+pub(super) struct SessionHandle {
     pub(super) generation: Generation,
     /// The state may want something else of the node.
-    pub(super) news: Arc<News>,
+    pub(super) changes: Arc<PendingChanges>,
     /// A newer session has taken the place.
     pub(super) close: CancellationToken,
     /// The way for requests; none until the agent has the answer to its registration, before which it takes nothing else.
@@ -64,17 +64,17 @@ pub(super) struct Seat {
 impl Hub {
     /// Makes a hub without sessions. [`Hub::run`] must be driven.
     #[must_use]
-    pub fn new(cluster: Cluster, leases: LeaseBook) -> Self {
+    pub fn new(cluster: Cluster, leases: LeaseTable) -> Self {
         let shared = Shared {
             cluster,
             leases,
-            turns: Turns::default(),
-            neighbours: Neighbours::default(),
-            seats: Mutex::default(),
+            turns: PendingRestarts::default(),
+            neighbours: ExternalServiceReports::default(),
+            sessions: Mutex::default(),
             arrivals: Notify::new(),
-            asks: Asks::default(),
-            log_dials: Dials::default(),
-            exec_dials: Dials::default(),
+            calls: PendingCalls::default(),
+            log_conns: ReverseConns::default(),
+            exec_conns: ReverseConns::default(),
             closing: CancellationToken::new(),
         };
         Self { shared: Arc::new(shared) }
@@ -84,10 +84,10 @@ impl Hub {
     pub async fn run(self) {
         loop {
             let (touches, state) = self.shared.cluster.view().changed_nodes().await;
-            let seats = self.seats();
+            let sessions = self.sessions();
             for (node, touched) in touches {
-                if let Some(seat) = seats.get(&node) {
-                    seat.news.add(touched, &state);
+                if let Some(entry) = sessions.get(&node) {
+                    entry.changes.add(touched, &state);
                 }
             }
         }
@@ -102,7 +102,7 @@ impl Hub {
     /// Returns how many agents are connected here.
     #[must_use]
     pub fn connected(&self) -> usize {
-        self.seats().len()
+        self.sessions().len()
     }
 
     /// Ends all sessions, and those that begin from here on.
@@ -117,7 +117,7 @@ impl Hub {
     /// `unavailable` when the agent is not connected here, does not dial within 10 s, or too many readers wait.
     pub async fn open_logs(&self, node: NodeId, spec: LogsSpec) -> Result<mpsc::Receiver<v1::LogsUp>, Error> {
         let (reader, chunks) = mpsc::channel(LOG_CHUNKS_QUEUED);
-        let dial = self.shared.log_dials.expect(reader)?;
+        let dial = self.shared.log_conns.expect(reader)?;
         let ask = server_message::Kind::OpenLogs(spec.ask(dial.ticket));
         self.dialled(node, dial, ask).await?;
         Ok(chunks)
@@ -128,13 +128,13 @@ impl Hub {
     ///
     /// # Errors
     /// `unavailable` when the agent is not connected here, does not dial within 10 s, or too many wait.
-    pub async fn open_exec(&self, node: NodeId, spec: ExecSpec) -> Result<ExecWires, Error> {
+    pub async fn open_exec(&self, node: NodeId, spec: ExecSpec) -> Result<ExecChannels, Error> {
         let (output_in, output) = mpsc::channel(EXEC_QUEUED);
         let (input, input_out) = mpsc::channel(EXEC_QUEUED);
-        let dial = self.shared.exec_dials.expect(Joint { output: output_in, input: input_out })?;
+        let dial = self.shared.exec_conns.expect(ExecAgentSide { output: output_in, input: input_out })?;
         let ask = server_message::Kind::OpenExec(spec.ask(dial.ticket));
         self.dialled(node, dial, ask).await?;
-        Ok(ExecWires { input, output })
+        Ok(ExecChannels { input, output })
     }
 
     /// Asks an agent something and returns what it answers.
@@ -145,15 +145,15 @@ impl Hub {
     pub async fn ask(
         &self,
         node: NodeId,
-        question: &Question,
+        question: &AgentRequest,
         within: Duration,
     ) -> Result<answer::Kind, Error> {
-        let (generation, out) = self.way_to(node, within).await?;
-        let mut asked = self.shared.asks.expect(node, generation)?;
+        let (generation, out) = self.wait_for_session(node, within).await?;
+        let mut asked = self.shared.calls.expect(node, generation)?;
         let ask = server_message::Kind::Ask(question.to_wire(asked.number));
         self.send(node, &out, ask)?;
         match timeout(within, &mut asked.answer).await {
-            Ok(Ok(answer::Kind::Refused(refused))) => Err(asks::refusal(refused)),
+            Ok(Ok(answer::Kind::Refused(refused))) => Err(agent_rpc::refusal(refused)),
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err(self.unavailable(node, "went away before it answered")),
             Err(_) => Err(self.unavailable(node, "did not answer in time")),
@@ -164,10 +164,10 @@ impl Hub {
     async fn dialled<T>(
         &self,
         node: NodeId,
-        mut dial: Dial<T>,
+        mut dial: PendingConn<T>,
         ask: server_message::Kind,
     ) -> Result<(), Error> {
-        let (_, out) = self.way_to(node, SESSION_WITHIN).await?;
+        let (_, out) = self.wait_for_session(node, SESSION_WITHIN).await?;
         self.send(node, &out, ask)?;
         match timeout(DIAL_WITHIN, &mut dial.dialled).await {
             Ok(Ok(())) => Ok(()),
@@ -176,13 +176,17 @@ impl Hub {
     }
 
     /// Returns a node's session and its queue. As long as its lease holds its agent is on its way: it was started again, or looks for the server that leads.
-    async fn way_to(&self, node: NodeId, within: Duration) -> Result<(Generation, Outgoing), Error> {
+    async fn wait_for_session(
+        &self,
+        node: NodeId,
+        within: Duration,
+    ) -> Result<(Generation, Outgoing), Error> {
         let seated = async {
             loop {
                 let arrival = self.shared.arrivals.notified();
                 tokio::pin!(arrival);
                 arrival.as_mut().enable();
-                if let Some(Seat { generation, out: Some(out), .. }) = self.seats().get(&node) {
+                if let Some(SessionHandle { generation, out: Some(out), .. }) = self.sessions().get(&node) {
                     return (*generation, out.clone());
                 }
                 arrival.await;
@@ -198,76 +202,77 @@ impl Hub {
     }
 
     /// Takes a node's place for a session; an older session of the node is closed. None when a newer one has the place.
-    pub(super) fn sit(&self, node: NodeId, generation: Generation) -> Option<Seat> {
-        let mut seats = self.seats();
-        if seats.get(&node).is_some_and(|seat| seat.generation > generation) {
+    pub(super) fn insert_session(&self, node: NodeId, generation: Generation) -> Option<SessionHandle> {
+        let mut sessions = self.sessions();
+        if sessions.get(&node).is_some_and(|entry| entry.generation > generation) {
             return None;
         }
-        let seat = Seat { generation, news: Arc::default(), close: CancellationToken::new(), out: None };
-        if let Some(older) = seats.insert(node, seat.clone()) {
+        let entry =
+            SessionHandle { generation, changes: Arc::default(), close: CancellationToken::new(), out: None };
+        if let Some(older) = sessions.insert(node, entry.clone()) {
             older.close.cancel();
         }
-        Some(seat)
+        Some(entry)
     }
 
     /// Lets requests reach the agent of a session, unless a newer one has its place.
-    pub(super) fn open_way(&self, node: NodeId, generation: Generation, out: Outgoing) {
-        if let Some(seat) = self.seats().get_mut(&node).filter(|seat| seat.generation == generation) {
-            seat.out = Some(out);
+    pub(super) fn mark_registered(&self, node: NodeId, generation: Generation, out: Outgoing) {
+        if let Some(entry) = self.sessions().get_mut(&node).filter(|entry| entry.generation == generation) {
+            entry.out = Some(out);
         }
         self.shared.arrivals.notify_waiters();
     }
 
     /// Gives a place back, unless another session has it.
-    pub(super) fn leave(&self, node: NodeId, generation: Generation) {
-        let mut seats = self.seats();
-        if seats.get(&node).is_some_and(|seat| seat.generation == generation) {
-            seats.remove(&node);
+    pub(super) fn remove_session(&self, node: NodeId, generation: Generation) {
+        let mut sessions = self.sessions();
+        if sessions.get(&node).is_some_and(|entry| entry.generation == generation) {
+            sessions.remove(&node);
         }
-        drop(seats);
+        drop(sessions);
         self.shared.turns.forget(node, generation);
         self.shared.neighbours.forget(node, generation);
-        self.shared.asks.abandon(node, generation);
+        self.shared.calls.abandon(node, generation);
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
         &self.shared.cluster
     }
 
-    pub(super) fn leases(&self) -> &LeaseBook {
+    pub(super) fn leases(&self) -> &LeaseTable {
         &self.shared.leases
     }
 
     /// Returns who waits for a restart, by the word of the agents here.
     #[must_use]
-    pub fn turns(&self) -> &Turns {
+    pub fn turns(&self) -> &PendingRestarts {
         &self.shared.turns
     }
 
     /// Returns what the nodes of the agents here run beside the servers' work.
     #[must_use]
-    pub fn neighbours(&self) -> &Neighbours {
+    pub fn neighbours(&self) -> &ExternalServiceReports {
         &self.shared.neighbours
     }
 
-    pub(super) fn asks(&self) -> &Asks {
-        &self.shared.asks
+    pub(super) fn calls(&self) -> &PendingCalls {
+        &self.shared.calls
     }
 
-    pub(super) fn log_dials(&self) -> &Dials<logs::Reader> {
-        &self.shared.log_dials
+    pub(super) fn log_conns(&self) -> &ReverseConns<logs::Reader> {
+        &self.shared.log_conns
     }
 
-    pub(super) fn exec_dials(&self) -> &Dials<Joint> {
-        &self.shared.exec_dials
+    pub(super) fn exec_conns(&self) -> &ReverseConns<ExecAgentSide> {
+        &self.shared.exec_conns
     }
 
     pub(super) fn closing(&self) -> &CancellationToken {
         &self.shared.closing
     }
 
-    fn seats(&self) -> MutexGuard<'_, HashMap<NodeId, Seat>> {
-        self.shared.seats.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sessions(&self) -> MutexGuard<'_, HashMap<NodeId, SessionHandle>> {
+        self.shared.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn send(&self, node: NodeId, out: &Outgoing, kind: server_message::Kind) -> Result<(), Error> {
@@ -296,14 +301,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let member = Member { server: ServerId(1), boot_nonce: 1 };
         let cluster = Cluster::start(Config::new(dir.path(), 1, "127.0.0.1:1", "s1"), member).await.unwrap();
-        let (hub, node) = (Hub::new(cluster, LeaseBook::default()), NodeId(1));
-        let reached = async || hub.way_to(node, Duration::ZERO).await.ok().map(|(generation, _)| generation);
+        let (hub, node) = (Hub::new(cluster, LeaseTable::default()), NodeId(1));
+        let reached =
+            async || hub.wait_for_session(node, Duration::ZERO).await.ok().map(|(generation, _)| generation);
         let (out, _agent) = mpsc::channel(1);
-        hub.sit(node, Generation(2)).unwrap();
+        hub.insert_session(node, Generation(2)).unwrap();
         assert_eq!(reached().await, None);
-        hub.open_way(node, Generation(1), out.clone());
+        hub.mark_registered(node, Generation(1), out.clone());
         assert_eq!(reached().await, None, "that was the session before");
-        hub.open_way(node, Generation(2), out);
+        hub.mark_registered(node, Generation(2), out);
         assert_eq!(reached().await, Some(Generation(2)));
     }
 }

@@ -1,4 +1,4 @@
-//! What a session has not looked at yet: what was touched of its node, and the snapshot that shows it.
+//! State changes that a session has not yet sent to its agent.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,12 +7,12 @@ use tokio::sync::Notify;
 
 /// News of one node. Whoever reads late reads once: what was touched meanwhile, by the newest snapshot.
 #[derive(Default)]
-pub(super) struct News {
+pub(super) struct PendingChanges {
     pending: Mutex<Option<(Touched, Arc<State>)>>,
     wake: Notify,
 }
 
-impl News {
+impl PendingChanges {
     /// Adds what was touched until that snapshot, which is newer than the ones before.
     pub(super) fn add(&self, touched: Touched, state: &Arc<State>) {
         let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
@@ -31,8 +31,8 @@ impl News {
     pub(super) async fn taken(&self) -> (Touched, Arc<State>) {
         loop {
             let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(news) = pending {
-                return news;
+            if let Some(changes) = pending {
+                return changes;
             }
             self.wake.notified().await;
         }
@@ -51,12 +51,12 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_read_late_is_read_once_by_the_newest_snapshot() {
-        let news = News::default();
-        news.add(Touched::One(AllocId(1)), &at(1));
-        news.add(Touched::One(AllocId(2)), &at(2));
-        let (touched, state) = news.taken().await;
+        let changes = PendingChanges::default();
+        changes.add(Touched::One(AllocId(1)), &at(1));
+        changes.add(Touched::One(AllocId(2)), &at(2));
+        let (touched, state) = changes.taken().await;
         assert_eq!((touched, state.revision), (Touched::Some(vec![AllocId(1), AllocId(2)]), Revision(2)));
-        let again = tokio::time::timeout(std::time::Duration::from_millis(20), news.taken()).await;
+        let again = tokio::time::timeout(std::time::Duration::from_millis(20), changes.taken()).await;
         assert!(again.is_err(), "nothing is left");
     }
 }

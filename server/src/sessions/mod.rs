@@ -1,0 +1,23 @@
+//! Agent sessions: one control stream per node, its lease, and calls from the server to the agent.
+
+mod agent_rpc;
+pub mod desired;
+mod exec;
+mod hub;
+mod inbox;
+mod leases;
+mod logs;
+mod node_reports;
+mod pending_changes;
+mod reverse_conn;
+mod service;
+pub mod session;
+#[cfg(test)]
+pub(crate) mod testing;
+
+pub use agent_rpc::AgentRequest;
+pub use exec::{ExecChannels, ExecSpec};
+pub use hub::Hub;
+pub use leases::LeaseTable;
+pub use logs::LogsSpec;
+pub use node_reports::{ExternalServiceReports, PendingRestarts};
