@@ -3,9 +3,9 @@
 // A test that unwraps fails with the place and the reason, which is what it is for.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod alerts;
 pub mod api;
-pub mod archives;
-pub mod channels;
+pub mod backup;
 pub mod cluster;
 pub mod fsm;
 pub mod identity;
@@ -13,8 +13,10 @@ pub mod leader;
 pub mod limits;
 pub mod membership;
 pub mod metrics;
-pub mod ops;
 pub mod peers;
 pub mod raft;
 pub mod server;
 pub mod sessions;
+pub mod status;
+#[cfg(test)]
+mod testing;

@@ -16,7 +16,7 @@ pub struct Args {}
 /// [`Failure::Output`].
 pub fn main(_: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let version = server::ops::version();
+    let version = server::status::version();
     if out.json {
         out.document(&version)?;
     } else {

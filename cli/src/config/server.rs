@@ -7,7 +7,7 @@ use std::time::Duration;
 use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
-use server::leader::Scheduled;
+use server::backup::scheduled::Scheduled;
 use server::raft::storage::Backend;
 use server_core::state::backup::schedule::Schedule;
 

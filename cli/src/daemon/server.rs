@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 use super::Running;
 
 /// Settings of the cluster that a server puts when it begins to lead.
-pub use server::leader::{Overrides, Scheduled};
+pub use server::backup::scheduled::Scheduled;
+pub use server::leader::Overrides;
 /// Heartbeats and elections.
 pub use server::raft::Timings;
 /// What keeps the replicated log.

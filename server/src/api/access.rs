@@ -18,8 +18,8 @@ use super::http::Failure;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::{Context, forward};
+use crate::api::handlers::{Caller, Capabilities, Capability};
 use crate::membership::certificates::Certificates;
-use crate::ops::{Caller, Capabilities, Capability};
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
 pub(super) async fn guard(

@@ -18,8 +18,8 @@ use tower::{Service, ServiceExt};
 
 use super::Context;
 use super::routes::Mode;
+use crate::api::handlers::{Caller, Capabilities, Capability};
 use crate::limits::{LAST_ANSWERS_WITHIN, LEADER_WITHIN};
-use crate::ops::{Caller, Capabilities, Capability};
 use crate::raft::{Dial, Leadership, Purpose};
 
 /// The header that carries the original caller of a forwarded request, as JSON. Only a server may send it.

@@ -1,23 +1,17 @@
-//! The one port of a server: gRPC and HTTP/1.1 with JSON. Thin: decode, call [`crate::ops`], encode.
+//! The server's port: gRPC and HTTP/JSON.
+//!
+//! `routes` lists every route and `access` enforces it. `grpc` and `http` decode requests and call the
+//! transport-independent [`handlers`], which build their responses with [`views`].
 
 mod access;
-/// A call that runs a command.
-mod exec;
-/// Requests that only the leader answers.
 mod forward;
-/// The control service.
 mod grpc;
-/// The JSON endpoints.
+pub mod handlers;
 mod http;
-/// Where the output of tasks comes from.
-mod output;
 mod routes;
-/// Accepting connections within limits.
 mod serve;
-/// A call that restores a snapshot.
-mod snapshots;
-/// The cluster's token.
 mod token;
+pub mod views;
 
 use std::sync::Arc;
 
@@ -38,14 +32,14 @@ pub use serve::serve;
 pub use token::{BadToken, Token};
 
 use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
-use crate::channels::Vault;
+use crate::alerts::secrets::SecretStore;
+use crate::api::handlers::Capability;
+use crate::api::handlers::logs::Sources;
 use crate::cluster::Cluster;
 use crate::limits;
 use crate::membership::Membership;
 use crate::membership::certificates::Certificates;
 use crate::metrics::Metrics;
-use crate::ops::Capability;
-use crate::ops::logs::Sources;
 use crate::sessions::Hub;
 
 /// What requests are answered from. Clones are the same.
@@ -68,7 +62,7 @@ pub struct Context {
     /// How other servers are met; none: this one is alone.
     pub forming: Option<Membership>,
     /// What keeps the secrets of channels.
-    pub vault: Vault,
+    pub vault: SecretStore,
     /// Names that this server is reached by, beside addresses and `localhost`: what it advertises, its host name.
     pub hosts: Arc<[String]>,
     /// What people call this server.

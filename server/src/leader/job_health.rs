@@ -89,8 +89,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::ops::testing::job;
-    use crate::ops::testing::live::{Live, SOON};
+    use crate::testing::job;
+    use crate::testing::live::{Live, SOON};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn how_a_job_is_is_noted_though_nobody_asks() {

@@ -17,8 +17,8 @@ use proto::view::Health;
 use server_core::health;
 use server_core::state::State;
 
+use crate::backup::scheduled::Counts;
 use crate::cluster::Cluster;
-use crate::leader::Counts;
 
 /// A whole number that is never negative.
 type Amount = Gauge<u64, AtomicU64>;

@@ -15,11 +15,12 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::channels::Vault;
+use crate::alerts::secrets::SecretStore;
+use crate::alerts::{Alerting, notify_when_leaderless};
+use crate::backup::scheduled::Scheduled;
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
-use crate::leader::alerts::{Alerting, tell_that_nobody_leads};
-use crate::leader::{self, Duties, Overrides, Scheduled};
+use crate::leader::{self, Duties, Overrides};
 use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
@@ -165,9 +166,9 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let metrics = new_metrics(snapshots.as_ref());
     let (turns, neighbours) = (hub.turns().clone(), hub.neighbours().clone());
-    let vault = Vault::new(enrolment.clone(), &identity.token);
+    let vault = SecretStore::new(enrolment.clone(), &identity.token);
     let alerts = Alerting::new(cluster.clone(), vault.clone(), Some(forming.clone()), &name);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(tell_that_nobody_leads(alerts.clone())));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let duties = Duties { cluster: cluster.clone(), leases, turns, neighbours, overrides, snapshots, alerts };
     tasks.spawn(leader::run(duties, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &forming, enrolment.clone());

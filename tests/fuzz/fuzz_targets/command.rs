@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 
 use fuzz::{commands, join, parts, seed, world};
 use libfuzzer_sys::fuzz_target;
-use server::ops::bounds::check;
+use server::api::handlers::bounds::check;
 use server_core::state::{Kind, State, decode_command, encode_command, read_snapshot, write_snapshot};
 
 /// More commands in one input find nothing that fewer do not.

@@ -14,7 +14,7 @@ use super::Failure;
 use super::query::{Body, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 /// Who is to be told.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -54,7 +54,7 @@ pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<AlertList>, Failure> {
-    Ok(Json(ops::list_alerts(&context.cluster, &caller)?))
+    Ok(Json(handlers::list_alerts(&context.cluster, &caller)?))
 }
 
 pub(crate) async fn put(
@@ -64,7 +64,7 @@ pub(crate) async fn put(
 ) -> Result<Json<Written>, Failure> {
     let id = request_id(body.request_id.as_deref())?;
     let (file, Context { cluster, vault, .. }) = ((body.file, body.secrets), &context);
-    Ok(Json(ops::put_alerts(cluster, vault, &caller, id, file, body.expected_version).await?))
+    Ok(Json(handlers::put_alerts(cluster, vault, &caller, id, file, body.expected_version).await?))
 }
 
 pub(crate) async fn test(
@@ -73,7 +73,7 @@ pub(crate) async fn test(
     Path(name): Path<String>,
     Body(_): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
-    Ok(Json(ops::test_channel(&context.cluster, &context.vault, &caller, &name).await?))
+    Ok(Json(handlers::test_channel(&context.cluster, &context.vault, &caller, &name).await?))
 }
 
 pub(crate) async fn acknowledge(
@@ -83,7 +83,7 @@ pub(crate) async fn acknowledge(
     Body(body): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
     let request = request_id(body.request_id.as_deref())?;
-    Ok(Json(ops::acknowledge_alert(&context.cluster, &caller, request, id).await?))
+    Ok(Json(handlers::acknowledge_alert(&context.cluster, &caller, request, id).await?))
 }
 
 pub(crate) async fn mute(
@@ -95,5 +95,5 @@ pub(crate) async fn mute(
     let time = body.time.as_deref().map(parse_duration).transpose();
     let time = time.map_err(|error| Error::new(Kind::Invalid, format!("`for`: {error}")))?;
     let target = (body.namespace.as_str(), body.target.as_str());
-    Ok(Json(ops::mute_alerts(&context.cluster, &caller, id, target, time).await?))
+    Ok(Json(handlers::mute_alerts(&context.cluster, &caller, id, target, time).await?))
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Failure;
 use super::query::{Body, Params, Read, request_id, switch};
 use crate::api::Context;
-use crate::ops::{self, Caller, PutJob};
+use crate::api::handlers::{self, Caller, PutJob};
 
 /// What to submit.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -57,7 +57,7 @@ pub(crate) async fn list(
     Extension(caller): Extension<Caller>,
     Params(read): Params<Read>,
 ) -> Result<Json<JobList>, Failure> {
-    Ok(Json(ops::list_jobs(&context.cluster, &caller, &read.namespace, read.wait()).await?))
+    Ok(Json(handlers::list_jobs(&context.cluster, &caller, &read.namespace, read.wait()).await?))
 }
 
 pub(crate) async fn show(
@@ -67,8 +67,8 @@ pub(crate) async fn show(
     Params(read): Params<Read>,
 ) -> Result<Json<JobStatus>, Failure> {
     let key = JobKey::new(read.namespace.clone(), name);
-    let status = ops::job_status(&context.cluster, &caller, key, read.wait()).await?;
-    Ok(Json(ops::add_progress(&context.cluster, &context.hub, status).await))
+    let status = handlers::job_status(&context.cluster, &caller, key, read.wait()).await?;
+    Ok(Json(handlers::add_progress(&context.cluster, &context.hub, status).await))
 }
 
 /// Submits the jobs of a file, after all of them were checked.
@@ -86,13 +86,13 @@ pub(crate) async fn put(
         return Err(Error::new(Kind::Invalid, said).into());
     }
     let jobs: Vec<Job> =
-        jobs.into_iter().map(|job| ops::check_job(&caller, job)).collect::<Result<_, Error>>()?;
+        jobs.into_iter().map(|job| handlers::check_job(&caller, job)).collect::<Result<_, Error>>()?;
     let mut items: Vec<PutItem> = Vec::new();
     for (number, job) in jobs.into_iter().enumerate() {
         let JobKey { namespace, name } = job.key.clone();
         let request = RequestId(first.0.wrapping_add(number as u128));
         let put = PutJob { request, job, expected, message: body.message.clone() };
-        match ops::put_job((&context.cluster, &context.hub), &caller, put).await {
+        match handlers::put_job((&context.cluster, &context.hub), &caller, put).await {
             Ok(written) => items.push(PutItem { namespace, name, written }),
             Err(error) => return Err(after(&items, &name, error).into()),
         }
@@ -120,5 +120,5 @@ pub(crate) async fn stop(
 ) -> Result<Json<Written>, Failure> {
     let request = request_id(params.request_id.as_deref())?;
     let key = JobKey::new(params.namespace, name);
-    Ok(Json(ops::stop_job(&context.cluster, &caller, request, key, params.purge).await?))
+    Ok(Json(handlers::stop_job(&context.cluster, &caller, request, key, params.purge).await?))
 }

@@ -8,13 +8,13 @@ use super::Failure;
 use super::query::{Body, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<MemberList>, Failure> {
-    Ok(Json(ops::list_members(&context.cluster, &caller)?))
+    Ok(Json(handlers::list_members(&context.cluster, &caller)?))
 }
 
 pub(crate) async fn deny(
@@ -24,7 +24,7 @@ pub(crate) async fn deny(
     Body(body): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
     let id = request_id(body.request_id.as_deref())?;
-    Ok(Json(ops::deny_member(&context.cluster, context.forming.as_ref(), &caller, id, &name).await?))
+    Ok(Json(handlers::deny_member(&context.cluster, context.forming.as_ref(), &caller, id, &name).await?))
 }
 
 pub(crate) async fn allow(
@@ -34,5 +34,5 @@ pub(crate) async fn allow(
     Body(body): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
     let id = request_id(body.request_id.as_deref())?;
-    Ok(Json(ops::allow_member(&context.cluster, &caller, id, &name).await?))
+    Ok(Json(handlers::allow_member(&context.cluster, &caller, id, &name).await?))
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 use super::Failure;
-use crate::ops::Wait;
+use crate::api::handlers::Wait;
 
 /// The query string as a `T`.
 pub(crate) struct Params<T>(pub(super) T);

@@ -9,7 +9,7 @@ use super::Failure;
 use super::query::{Body, Params, Within, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 pub(crate) async fn alloc(
     State(context): State<Context>,
@@ -17,8 +17,8 @@ pub(crate) async fn alloc(
     Path(id): Path<String>,
     Params(within): Params<Within>,
 ) -> Result<Json<AllocView>, Failure> {
-    let view = ops::alloc_status(&context.cluster, &caller, &within.namespace, &id)?;
-    Ok(Json(ops::add_usage(&context.hub, view).await))
+    let view = handlers::alloc_status(&context.cluster, &caller, &within.namespace, &id)?;
+    Ok(Json(handlers::add_usage(&context.hub, view).await))
 }
 
 pub(crate) async fn restart_alloc(
@@ -29,7 +29,7 @@ pub(crate) async fn restart_alloc(
     Body(body): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
     let request = request_id(body.request_id.as_deref())?;
-    Ok(Json(ops::restart_alloc(&context.cluster, &caller, request, &within.namespace, &id).await?))
+    Ok(Json(handlers::restart_alloc(&context.cluster, &caller, request, &within.namespace, &id).await?))
 }
 
 pub(crate) async fn why(
@@ -38,7 +38,7 @@ pub(crate) async fn why(
     Path(target): Path<String>,
     Params(within): Params<Within>,
 ) -> Result<Json<Story>, Failure> {
-    Ok(Json(ops::why(&context.cluster, &caller, &within.namespace, &target)?))
+    Ok(Json(handlers::why(&context.cluster, &caller, &within.namespace, &target)?))
 }
 
 /// Which jobs.
@@ -56,7 +56,7 @@ pub(crate) async fn uptime(
     Extension(caller): Extension<Caller>,
     Params(asked): Params<UptimeParams>,
 ) -> Result<Json<UptimeList>, Failure> {
-    Ok(Json(ops::list_uptime(&context.cluster, &caller, &asked.namespace, &asked.job)?))
+    Ok(Json(handlers::list_uptime(&context.cluster, &caller, &asked.namespace, &asked.job)?))
 }
 
 pub(crate) async fn scrape_targets(
@@ -64,9 +64,9 @@ pub(crate) async fn scrape_targets(
     Extension(caller): Extension<Caller>,
     Params(within): Params<Within>,
 ) -> Result<Json<Vec<ScrapeGroup>>, Failure> {
-    Ok(Json(ops::scrape_targets(&context.cluster, &caller, &within.namespace)?))
+    Ok(Json(handlers::scrape_targets(&context.cluster, &caller, &within.namespace)?))
 }
 
 pub(crate) async fn version() -> Json<Version> {
-    Json(ops::version())
+    Json(crate::status::version())
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::Failure;
 use super::query::{Body, request_id};
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 /// What to change.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -47,7 +47,7 @@ pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<SettingList>, Failure> {
-    Ok(Json(ops::list_settings(&context.cluster, &caller)?))
+    Ok(Json(handlers::list_settings(&context.cluster, &caller)?))
 }
 
 pub(crate) async fn show(
@@ -55,7 +55,7 @@ pub(crate) async fn show(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Result<Json<SettingView>, Failure> {
-    Ok(Json(ops::setting(&context.cluster, &caller, &name)?))
+    Ok(Json(handlers::setting(&context.cluster, &caller, &name)?))
 }
 
 pub(crate) async fn set(
@@ -65,5 +65,5 @@ pub(crate) async fn set(
 ) -> Result<Json<Written>, Failure> {
     let id = request_id(body.request_id.as_deref())?;
     let pairs: Vec<_> = body.settings.into_iter().map(|(name, value)| (name, value.into())).collect();
-    Ok(Json(ops::set_settings(&context.cluster, &caller, id, &pairs).await?))
+    Ok(Json(handlers::set_settings(&context.cluster, &caller, id, &pairs).await?))
 }

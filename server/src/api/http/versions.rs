@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::Failure;
 use super::query::{Body, Params, Within, request_id};
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 /// Which version.
 #[derive(Debug, Deserialize)]
@@ -90,7 +90,7 @@ pub(crate) async fn history(
     Params(within): Params<Within>,
 ) -> Result<Json<History>, Failure> {
     let key = JobKey::new(within.namespace, name);
-    Ok(Json(ops::job_history(&context.cluster, &caller, &key)?))
+    Ok(Json(handlers::job_history(&context.cluster, &caller, &key)?))
 }
 
 pub(crate) async fn export(
@@ -100,7 +100,7 @@ pub(crate) async fn export(
     Params(params): Params<ExportParams>,
 ) -> Result<Json<Export>, Failure> {
     let key = JobKey::new(params.namespace, name);
-    Ok(Json(ops::export_job(&context.cluster, &caller, &key, params.version.map(JobVersion))?))
+    Ok(Json(handlers::export_job(&context.cluster, &caller, &key, params.version.map(JobVersion))?))
 }
 
 pub(crate) async fn scale(
@@ -111,7 +111,7 @@ pub(crate) async fn scale(
     Body(body): Body<ScaleBody>,
 ) -> Result<Json<Written>, Failure> {
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
-    Ok(Json(ops::scale_job(&context.cluster, &caller, id, &key, &body.group, body.count).await?))
+    Ok(Json(handlers::scale_job(&context.cluster, &caller, id, &key, &body.group, body.count).await?))
 }
 
 pub(crate) async fn start(
@@ -122,7 +122,7 @@ pub(crate) async fn start(
     Body(body): Body<PlainBody>,
 ) -> Result<Json<Written>, Failure> {
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
-    Ok(Json(ops::start_job(&context.cluster, &caller, id, &key).await?))
+    Ok(Json(handlers::start_job(&context.cluster, &caller, id, &key).await?))
 }
 
 pub(crate) async fn revert(
@@ -133,7 +133,7 @@ pub(crate) async fn revert(
     Body(body): Body<RevertBody>,
 ) -> Result<Json<Written>, Failure> {
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
-    Ok(Json(ops::revert_job(&context.cluster, &caller, id, &key, JobVersion(body.version)).await?))
+    Ok(Json(handlers::revert_job(&context.cluster, &caller, id, &key, JobVersion(body.version)).await?))
 }
 
 pub(crate) async fn restart(
@@ -146,8 +146,8 @@ pub(crate) async fn restart(
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
     let (cluster, hub) = (&context.cluster, &context.hub);
     Ok(Json(match body.pull {
-        true => ops::renew_images((cluster, hub), &caller, id, &key, body.at_once).await?,
-        false => ops::restart_job(cluster, &caller, id, &key, body.at_once).await?,
+        true => handlers::renew_images((cluster, hub), &caller, id, &key, body.at_once).await?,
+        false => handlers::restart_job(cluster, &caller, id, &key, body.at_once).await?,
     }))
 }
 
@@ -161,7 +161,7 @@ pub(crate) async fn plan(
     let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
     let mut items = Vec::new();
     for job in jobs {
-        items.push(ops::plan_job(&context.cluster, &caller, job).await?);
+        items.push(handlers::plan_job(&context.cluster, &caller, job).await?);
     }
     let revision = items.iter().map(|item| item.revision).max().unwrap_or_default();
     Ok(Json(List { items, next: None, revision, warnings: Vec::new() }))

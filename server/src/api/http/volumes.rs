@@ -10,7 +10,7 @@ use super::Failure;
 use super::query::{Body, Params, Within, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
-use crate::ops::{self, Caller};
+use crate::api::handlers::{self, Caller};
 
 /// Where data is by now.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -28,7 +28,7 @@ pub(crate) async fn list(
     Extension(caller): Extension<Caller>,
     Params(within): Params<Within>,
 ) -> Result<Json<VolumeList>, Failure> {
-    Ok(Json(ops::list_volumes(&context.cluster, &caller, &within.namespace)?))
+    Ok(Json(handlers::list_volumes(&context.cluster, &caller, &within.namespace)?))
 }
 
 pub(crate) async fn forget(
@@ -40,7 +40,7 @@ pub(crate) async fn forget(
 ) -> Result<Json<Written>, Failure> {
     let request = request_id(body.request_id.as_deref())?;
     let whose = (within.namespace.as_str(), target.as_str());
-    Ok(Json(ops::forget_volume(&context.cluster, &caller, request, whose).await?))
+    Ok(Json(handlers::forget_volume(&context.cluster, &caller, request, whose).await?))
 }
 
 pub(crate) async fn relocate(
@@ -52,5 +52,5 @@ pub(crate) async fn relocate(
 ) -> Result<Json<Written>, Failure> {
     let request = request_id(body.request_id.as_deref())?;
     let whose = (within.namespace.as_str(), target.as_str());
-    Ok(Json(ops::move_volume(&context.cluster, &caller, request, whose, &body.node).await?))
+    Ok(Json(handlers::move_volume(&context.cluster, &caller, request, whose, &body.node).await?))
 }

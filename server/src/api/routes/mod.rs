@@ -11,7 +11,7 @@ use schemars::{Schema, SchemaGenerator};
 pub(super) use table::{RPCS, endpoints};
 
 use super::Context;
-use crate::ops::Capability;
+use crate::api::handlers::Capability;
 
 /// Who may call a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use schemars::{JsonSchema, SchemaGenerator};
 use super::Access::{ClusterKey, Enrollment, Needs, NeedsOrKey, Public};
 use super::Mode::{LeaderRead, LeaderWrite, LocalRead, LocalWrite};
 use super::{Endpoint, MakeSchema, Param, ResponseBody, Rpc};
+use crate::api::handlers::Capability::{Exec, Node, Operator, Peer, Read, Submit};
 use crate::api::http::{
-    alerts, brake, jobs, machines, members, openapi, probes, reach, reads, settings, streams, versions,
-    volumes,
+    alerts, jobs, members, nodes, openapi, probes, reads, reschedule_pause, settings, streams, tasks,
+    versions, volumes,
 };
-use crate::ops::Capability::{Exec, Node, Operator, Peer, Read, Submit};
 
 /// All gRPC methods.
 pub(in crate::api) const RPCS: &[Rpc] = &[
@@ -135,8 +135,8 @@ fn job_endpoints() -> Vec<Endpoint> {
         endpoint!(get "/v1/uptime", Needs(Read), LeaderRead, "for how long jobs were healthy", UPTIME, json::<view::UptimeList>(), reads::uptime),
         endpoint!(get "/v1/allocs/{id}", Needs(Read), LeaderRead, "one allocation", WITHIN, json::<view::AllocView>(), reads::alloc),
         endpoint!(post "/v1/allocs/{id}/restart", Needs(Submit), LeaderWrite, "restarts one allocation in its slot", WITHIN, PlainBody, json::<Written>(), reads::restart_alloc),
-        endpoint!(post "/v1/allocs/{id}/signal", Needs(Submit), LeaderWrite, "sends a signal to a running task", WITHIN, reach::SignalBody, json::<view::Signalled>(), reach::signal),
-        endpoint!(post "/v1/allocs/{id}/service", Needs(Submit), LeaderWrite, "says what a running task adds to its service", WITHIN, reach::ServiceBody, json::<view::ServiceView>(), reach::set_service),
+        endpoint!(post "/v1/allocs/{id}/signal", Needs(Submit), LeaderWrite, "sends a signal to a running task", WITHIN, tasks::SignalBody, json::<view::Signalled>(), tasks::signal),
+        endpoint!(post "/v1/allocs/{id}/service", Needs(Submit), LeaderWrite, "says what a running task adds to its service", WITHIN, tasks::ServiceBody, json::<view::ServiceView>(), tasks::set_service),
         endpoint!(get "/v1/volumes", Needs(Read), LeaderRead, "the data that is on one node alone, by job and slot", WITHIN, json::<view::VolumeList>(), volumes::list),
         endpoint!(post "/v1/volumes/{target}/forget", Needs(Submit), LeaderWrite, "gives up data that is on one node", WITHIN, PlainBody, json::<Written>(), volumes::forget),
         endpoint!(post "/v1/volumes/{target}/move", Needs(Submit), LeaderWrite, "says that data is on another node", WITHIN, volumes::MoveBody, json::<Written>(), volumes::relocate),
@@ -147,24 +147,24 @@ fn cluster_endpoints() -> Vec<Endpoint> {
     use versions::PlainBody;
     use view::{NodeList, NodeStatus, ServerList, Written};
     vec![
-        endpoint!(get "/v1/nodes", Needs(Read), LeaderRead, "a list of nodes, by name", READ, json::<NodeList>(), machines::nodes),
-        endpoint!(get "/v1/neighbours", Needs(Read), LeaderRead, "what nodes run beside minijob's work, what is down first", &[], json::<view::NeighbourList>(), machines::neighbours),
-        endpoint!(get "/v1/loss", Needs(Read), LeaderRead, "what would become of everything if nodes were lost", LOSS, json::<view::LossView>(), machines::loss),
-        endpoint!(get "/v1/nodes/{name}", Needs(Read), LeaderRead, "all about one node", &[], json::<NodeStatus>(), machines::node),
-        endpoint!(delete "/v1/nodes/{name}", Needs(Operator), LeaderWrite, "forgets a node that is down", &[REQUEST_ID], json::<Written>(), machines::purge),
-        endpoint!(post "/v1/nodes/{name}/cordon", Needs(Operator), LeaderWrite, "the node takes nothing new", &[], PlainBody, json::<Written>(), machines::cordon),
-        endpoint!(post "/v1/nodes/{name}/uncordon", Needs(Operator), LeaderWrite, "the node takes work again", &[], PlainBody, json::<Written>(), machines::uncordon),
-        endpoint!(post "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "moves the node's work to others, or changes the deadline of that", &[], machines::DrainBody, json::<Written>(), machines::drain),
-        endpoint!(delete "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "cancels a drain: what has not moved stays", &[REQUEST_ID], json::<Written>(), machines::cancel_drain),
-        endpoint!(get "/v1/servers", Needs(Read), LocalRead, "the servers of the cluster", &[], json::<ServerList>(), machines::servers),
-        endpoint!(delete "/v1/servers/{name}", Needs(Operator), LeaderWrite, "removes a server from the cluster", &[], json::<Written>(), machines::remove_server),
+        endpoint!(get "/v1/nodes", Needs(Read), LeaderRead, "a list of nodes, by name", READ, json::<NodeList>(), nodes::nodes),
+        endpoint!(get "/v1/neighbours", Needs(Read), LeaderRead, "what nodes run beside minijob's work, what is down first", &[], json::<view::NeighbourList>(), nodes::neighbours),
+        endpoint!(get "/v1/loss", Needs(Read), LeaderRead, "what would become of everything if nodes were lost", LOSS, json::<view::LossView>(), nodes::loss),
+        endpoint!(get "/v1/nodes/{name}", Needs(Read), LeaderRead, "all about one node", &[], json::<NodeStatus>(), nodes::node),
+        endpoint!(delete "/v1/nodes/{name}", Needs(Operator), LeaderWrite, "forgets a node that is down", &[REQUEST_ID], json::<Written>(), nodes::purge),
+        endpoint!(post "/v1/nodes/{name}/cordon", Needs(Operator), LeaderWrite, "the node takes nothing new", &[], PlainBody, json::<Written>(), nodes::cordon),
+        endpoint!(post "/v1/nodes/{name}/uncordon", Needs(Operator), LeaderWrite, "the node takes work again", &[], PlainBody, json::<Written>(), nodes::uncordon),
+        endpoint!(post "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "moves the node's work to others, or changes the deadline of that", &[], nodes::DrainBody, json::<Written>(), nodes::drain),
+        endpoint!(delete "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "cancels a drain: what has not moved stays", &[REQUEST_ID], json::<Written>(), nodes::cancel_drain),
+        endpoint!(get "/v1/servers", Needs(Read), LocalRead, "the servers of the cluster", &[], json::<ServerList>(), nodes::servers),
+        endpoint!(delete "/v1/servers/{name}", Needs(Operator), LeaderWrite, "removes a server from the cluster", &[], json::<Written>(), nodes::remove_server),
         endpoint!(get "/v1/members", Needs(Read), LeaderRead, "the members of the cluster, and who was thrown out", &[], json::<view::MemberList>(), members::list),
         endpoint!(post "/v1/members/{name}/deny", Needs(Operator), LeaderWrite, "throws a server or an agent out of the cluster", &[], PlainBody, json::<Written>(), members::deny),
         endpoint!(post "/v1/members/{name}/allow", Needs(Operator), LeaderWrite, "takes that back", &[], PlainBody, json::<Written>(), members::allow),
         endpoint!(get "/v1/settings", Needs(Read), LeaderRead, "the settings of the cluster", &[], json::<view::SettingList>(), settings::list),
         endpoint!(get "/v1/settings/{name}", Needs(Read), LeaderRead, "one setting", &[], json::<view::SettingView>(), settings::show),
         endpoint!(post "/v1/settings", Needs(Operator), LeaderWrite, "changes settings; the others stay", &[], settings::SettingsBody, json::<Written>(), settings::set),
-        endpoint!(post "/v1/brake/release", Needs(Operator), LeaderWrite, "replaces now what was lost with many nodes at once", &[], PlainBody, json::<Written>(), brake::release),
+        endpoint!(post "/v1/brake/release", Needs(Operator), LeaderWrite, "replaces now what was lost with many nodes at once", &[], PlainBody, json::<Written>(), reschedule_pause::release),
         endpoint!(get "/v1/alerts", Needs(Read), LeaderRead, "what lasts and what is over, and who is told", &[], json::<view::AlertList>(), alerts::list),
         endpoint!(post "/v1/alerts", Needs(Operator), LeaderWrite, "says who is told of what goes wrong", &[], alerts::AlertsBody, json::<Written>(), alerts::put),
         endpoint!(post "/v1/alerts/{id}/acknowledge", Needs(Submit), LeaderWrite, "says that somebody knows", &[], PlainBody, json::<Written>(), alerts::acknowledge),

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::rig::{Live, Rig, SOON};
-use crate::ops::testing::job;
+use crate::testing::job;
 
 type Client = ControlClient<InterceptedService<Channel, Bearer>>;
 

@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use server_core::state::Outcome;
 
 use super::rig::Rig;
-use crate::ops::testing::{World, end, job, running};
-use crate::ops::{self, views};
+use crate::api::handlers;
+use crate::api::views;
+use crate::testing::{World, end, job, running};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/api.md");
 
@@ -73,7 +74,7 @@ fn examples() -> BTreeMap<&'static str, Value> {
         ),
         ("put", put),
         ("put-answer", value(&List { items: vec![item], next: None, revision, warnings: Vec::new() })),
-        ("version", value(&ops::version())),
+        ("version", value(&crate::status::version())),
         ("health", json!({ "status": "ok", "leader": true })),
     ]);
     examples.extend(more(&world, alloc));
@@ -105,7 +106,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         voter: true,
         reachable: true,
         lag: Some(0),
-        version: Some(ops::version()),
+        version: Some(crate::status::version()),
         free_disk: Some(40 << 30),
         certificate_ends: Some(world.now),
     };
@@ -130,7 +131,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
             }),
         ),
         ("node-status", value(&views::node_status(state, node))),
-        ("setting-list", value(&ops::settings::all(&state.settings, state.revision))),
+        ("setting-list", value(&handlers::settings::all(&state.settings, state.revision))),
         (
             "server-list",
             value(&List { items: vec![server], next: None, revision: state.revision, warnings: Vec::new() }),

@@ -11,11 +11,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::service::Routes;
 
+use crate::alerts::secrets::SecretStore;
 use crate::api::{Context, Forward, Token, router, serve};
-use crate::channels::Vault;
 use crate::metrics::Metrics;
-pub(super) use crate::ops::testing::live::{Live, SOON};
 use crate::raft::Plain;
+pub(super) use crate::testing::live::{Live, SOON};
 
 /// Paths that have a handler in the test server but no row in the route table.
 pub(super) const UNLISTED: [&str; 2] = ["/minijob.v1.Unlisted/Call", "/v1/unlisted"];
@@ -71,7 +71,7 @@ impl Rig {
             token: Arc::new(token),
             enrolment: None,
             members: None,
-            vault: Vault::new(None, "token"),
+            vault: SecretStore::new(None, "token"),
             forward: Forward::new(Arc::new(Plain)),
             forming: None,
             hosts: Arc::new(["s1.example".to_owned()]),

@@ -8,8 +8,8 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use super::rig::{Rig, UNLISTED};
+use crate::api::handlers::Capability;
 use crate::api::routes::{Access, GRPC_PREFIX, Mode, RPCS, endpoints};
-use crate::ops::Capability;
 
 const PROTO_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/api/minijob/v1");
 

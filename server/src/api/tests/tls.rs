@@ -13,8 +13,8 @@ use tonic::{Code, Request};
 
 use super::rig::{Live, Rig};
 use crate::api::forward::{self, CALLER, Forward};
+use crate::api::handlers::{Caller, Capabilities, Capability};
 use crate::limits::FIRST_REQUEST_WITHIN;
-use crate::ops::{Caller, Capabilities, Capability};
 use crate::raft::{Dial, Purpose, Secured};
 
 /// A cluster's CA and a server with its certificate.

@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::alerts::{self, Alerting};
-use super::scheduled_backups::{self, Scheduled};
 use super::{controller_loop, external_services, job_health, liveness, scheduler_loop, template_restarts};
+use crate::alerts::{self, Alerting};
+use crate::backup::scheduled::{self, Scheduled};
 use crate::cluster::Cluster;
 use crate::raft::Leadership;
 use crate::sessions::{ExternalServiceReports, LeaseTable, PendingRestarts};
@@ -110,7 +110,7 @@ fn spawn_loops(duties: &Duties, reign: Reign) -> JoinSet<()> {
     loops.spawn(job_health::run(cluster()));
     alerts::spawn(&mut loops, &duties.alerts, duties.snapshots.as_ref());
     if let Some(scheduled) = duties.snapshots.clone() {
-        loops.spawn(scheduled_backups::run(cluster(), scheduled));
+        loops.spawn(scheduled::run(cluster(), scheduled));
     }
     loops
 }

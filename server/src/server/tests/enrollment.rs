@@ -17,8 +17,8 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use super::*;
-use crate::ops::testing::identity as node;
 use crate::raft::Purpose;
+use crate::testing::identity as node;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 

@@ -6,7 +6,7 @@ use proto::error::{Error, Kind};
 use proto::ids::{Incarnation, Revision};
 use proto::time::Timestamp;
 use serde::Serialize;
-use server::archives::{self, Unusable};
+use server::backup::ReadError;
 use server_core::state::backup::{self, Backup, Meta};
 
 use crate::output::count;
@@ -55,7 +55,7 @@ impl View {
 /// # Errors
 /// [`Kind::Invalid`] with what is wrong with it; [`Kind::NotFound`] when there is none.
 pub(super) fn read(path: &Path) -> Result<Backup, Error> {
-    archives::read(path).map_err(|Unusable { source, .. }| refusal(path, &source))
+    server::backup::read(path).map_err(|ReadError { source, .. }| refusal(path, &source))
 }
 
 pub(super) fn refusal(path: &Path, why: &backup::Error) -> Error {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use futures::StreamExt as _;
 use proto::error::{Error, Kind};
 use proto::wire::v1;
-use server::archives::NewFile;
+use server::backup::BackupWriter;
 
 use super::file::{View, refusal};
 use super::progress::Progress;
@@ -42,7 +42,7 @@ pub struct Args {
 /// The server's refusal; [`Kind::Refused`] for a file that is there or cannot be written.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let unwritten = |cause: io::Error| unwritten(&args.file, &cause);
-    let mut file = NewFile::create(&args.file, args.force).map_err(unwritten)?;
+    let mut file = BackupWriter::create(&args.file, args.force).map_err(unwritten)?;
     runtime::small(async { fetch(&mut file, &args.file, global).await })?;
     // What came over the network and the disk is read back before anybody relies on it.
     let archive = file.check().map_err(|error| refusal(&args.file, &error))?;
@@ -58,7 +58,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Ok(Exit::DONE)
 }
 
-async fn fetch(file: &mut NewFile, path: &Path, global: &Global) -> Result<(), Failure> {
+async fn fetch(file: &mut BackupWriter, path: &Path, global: &Global) -> Result<(), Failure> {
     let call =
         |mut client: Client| async move { client.get_snapshot(v1::GetSnapshotRequest::default()).await };
     let mut parts = Servers::new(global)?.ask(call).await?;

@@ -17,9 +17,9 @@ use serde::Deserialize;
 use super::Failure;
 use super::query::{Params, Span, switch};
 use crate::api::Context;
+use crate::api::handlers::logs::{LogsQuery, Piece, Portion};
+use crate::api::handlers::{self, Caller, EventsQuery};
 use crate::limits;
-use crate::ops::logs::{LogsQuery, Piece, Portion};
-use crate::ops::{self, Caller, EventsQuery};
 
 /// Which facts.
 #[derive(Debug, Deserialize)]
@@ -87,7 +87,7 @@ pub(crate) async fn events(
         kinds: params.kinds.split(',').filter(|kind| !kind.is_empty()).map(str::to_owned).collect(),
         last: params.since.map(|since| since.0),
     };
-    let lists = ops::events(&context.cluster, &caller, query)?;
+    let lists = handlers::events(&context.cluster, &caller, query)?;
     if is_sse {
         return Ok(sse::response(lists, seen));
     }
@@ -128,7 +128,7 @@ pub(crate) async fn logs(
         all: params.all,
         times: params.timestamps,
     };
-    let pieces = ops::logs::logs(&context.cluster, &context.sources, &caller, query)?;
+    let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
     let times = params.timestamps;
     Ok(streamed("text/plain; charset=utf-8", pieces.map(move |piece| text(piece, times))))
 }

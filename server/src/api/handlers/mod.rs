@@ -1,0 +1,57 @@
+//! Request handlers, shared by gRPC and HTTP. Each takes the [`Cluster`](crate::cluster::Cluster) and a
+//! [`Caller`].
+//!
+//! Reads use this server's state. Writes succeed only on the leader.
+
+mod alerts;
+mod allocs;
+mod backup;
+pub mod bounds;
+mod caller;
+mod events;
+mod exec;
+mod external_services;
+mod images;
+mod jobs;
+mod keys;
+pub mod logs;
+mod loss;
+mod members;
+mod nodes;
+mod prometheus;
+mod reschedule_pause;
+mod resolve;
+mod servers;
+mod service;
+pub(crate) mod settings;
+mod signal;
+mod stats;
+mod uptime;
+mod versions;
+mod volumes;
+mod wait;
+
+pub use alerts::{acknowledge_alert, list_alerts, list_chats, mute_alerts, put_alerts, test_channel};
+pub use allocs::{alloc_status, restart_alloc, why};
+pub use backup::{restore_snapshot, save_snapshot};
+pub use caller::{Caller, Capabilities, Capability};
+pub use events::{EventsQuery, events};
+pub use exec::exec;
+pub use external_services::list_neighbours;
+pub use images::renew_images;
+pub use jobs::{PutJob, check_job, job_status, list_jobs, put_job, stop_job};
+pub use keys::{key_status, set_operator_token};
+pub use loss::{Lost, plan_loss};
+pub use members::{allow_member, deny_member, list_members};
+pub use nodes::{Drain, cancel_drain, drain_node, list_nodes, node_status, purge_node, set_eligibility};
+pub use prometheus::scrape_targets;
+pub use reschedule_pause::release_brake;
+pub use servers::{list_servers, remove_server};
+pub use service::set_service;
+pub use settings::{list_settings, set_settings, setting};
+pub use signal::{RunningTask, TaskQuery, signal};
+pub use stats::{add_progress, add_usage};
+pub use uptime::list_uptime;
+pub use versions::{export_job, job_history, plan_job, restart_job, revert_job, scale_job, start_job};
+pub use volumes::{forget_volume, list_volumes, move_volume};
+pub use wait::Wait;

@@ -1,0 +1,29 @@
+//! Converts the state into the API documents of [`proto::view`]. These functions use no clock and no I/O.
+
+mod alerts;
+mod alloc;
+mod event;
+mod explain;
+mod fence;
+mod job;
+mod loss;
+mod node;
+mod prometheus;
+mod uptime;
+mod versions;
+mod volume;
+
+pub use alerts::alert_list;
+pub use alloc::alloc;
+pub use event::event;
+pub use explain::{of_alloc, of_job, of_node};
+pub use job::{job_list, job_status, placement};
+pub use loss::loss;
+pub use node::{node, node_list, node_status};
+pub use prometheus::{NAMESPACE, targets};
+pub use uptime::uptime;
+pub use versions::{export, history, kept, plan, version_of};
+pub use volume::volume_list;
+
+#[cfg(test)]
+mod tests;

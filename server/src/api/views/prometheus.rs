@@ -1,0 +1,77 @@
+//! Scrape targets in the format of Prometheus HTTP service discovery.
+
+use std::collections::BTreeMap;
+
+use proto::model::service::Address;
+use proto::model::{AllocState, Group, NodeIdentity, Service};
+use proto::view::ScrapeGroup;
+use server_core::state::{Alloc, JobRecord, State};
+
+/// The key of a service's `meta` by which it asks to be found: the path at which its metrics are.
+const PATH: &str = "metrics_path";
+
+/// The label that says whose a target is.
+pub const NAMESPACE: &str = "__meta_minijob_namespace";
+
+/// Shows the services that have metrics, one by one, while their allocation runs: also one that fails its checks, because that is when its
+/// metrics are looked at.
+#[must_use]
+pub fn targets(state: &State) -> Vec<ScrapeGroup> {
+    let of_job = |record: &JobRecord| {
+        let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
+        let running = live.filter(|alloc| alloc.state == AllocState::Running && !alloc.lost);
+        running.flat_map(|alloc| of_alloc(state, record, alloc)).collect::<Vec<_>>()
+    };
+    state.jobs.iter().flat_map(|(_, record)| of_job(record)).collect()
+}
+
+fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup> {
+    let group = record.version(alloc.version).and_then(|version| version.job.groups.get(&*alloc.group));
+    let Some((group, node)) = group.zip(state.nodes.get(&alloc.node)) else { return Vec::new() };
+    let target = |service: &Service| {
+        let path = service.meta.get(PATH)?;
+        let port = alloc.ports.iter().find(|(name, _)| Some(name) == service.port.as_ref())?.1;
+        let name = group.service_name(&record.key.name, service);
+        let mut labels =
+            BTreeMap::from([("__metrics_path__".to_owned(), path.clone()), ("job".to_owned(), name.clone())]);
+        let facts = [
+            ("service", name),
+            ("job", record.key.name.clone()),
+            ("namespace", record.key.namespace.clone()),
+            ("group", alloc.group.to_string()),
+            ("task", service.task.clone()),
+            ("alloc", alloc.name()),
+            ("node", node.identity.name.clone()),
+            ("tags", format!(",{},", service.tags.join(","))),
+        ];
+        labels.extend(facts.map(|(key, text)| (format!("__meta_minijob_{key}"), text)));
+        let meta = service.meta.iter().filter(|(key, _)| *key != PATH);
+        labels.extend(
+            meta.map(|(key, text)| (format!("__meta_minijob_meta_{}", key.replace('-', "_")), text.clone())),
+        );
+        let host = host(group, service, &node.identity).unwrap_or_else(|| bracketed(&node.identity.address));
+        Some(ScrapeGroup { targets: vec![format!("{host}:{port}")], labels })
+    };
+    group.services.iter().filter_map(target).collect()
+}
+
+/// Returns the address at which a service is reached, where that is not its node's.
+fn host(group: &Group, service: &Service, node: &NodeIdentity) -> Option<String> {
+    let of_port = || group.ports.get(service.port.as_ref()?)?.address;
+    let address = match service.address {
+        Address::Private => of_port(),
+        Address::Public => node.attributes.get("network.public").and_then(|address| address.parse().ok()),
+        Address::At(address) => Some(address),
+        // Who scrapes from outside reaches a container at its node.
+        Address::Node | Address::Container => None,
+    };
+    address.filter(|address| !address.is_unspecified()).map(|address| bracketed(&address.to_string()))
+}
+
+fn bracketed(address: &str) -> String {
+    if address.contains(':') && !address.starts_with('[') {
+        format!("[{address}]")
+    } else {
+        address.to_owned()
+    }
+}

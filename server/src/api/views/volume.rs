@@ -1,0 +1,34 @@
+//! The list of node-local volume bindings.
+
+use proto::view::{VolumeList, VolumeView};
+use server_core::format::node_name;
+use server_core::state::{JobRecord, State};
+
+/// Shows where the data of all slots is, by job and slot.
+#[must_use]
+pub fn volume_list(state: &State) -> VolumeList {
+    let items = state.jobs.iter().flat_map(|(_, record)| of_job(state, record)).collect();
+    VolumeList { items, next: None, revision: state.revision, warnings: Vec::new() }
+}
+
+fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = VolumeView> + 's {
+    let groups = &record.current().job.groups;
+    record.homes.iter().map(move |(group, index, node)| {
+        let spec = groups.get(group);
+        let is_wanted = !record.stopped && spec.is_some_and(|spec| spec.has_slot(index));
+        let word = match record.filler_of(group, index) {
+            Some(_) => "used",
+            None if is_wanted && record.home_of(group, index).is_some() => "awaited",
+            None => "kept",
+        };
+        let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
+        VolumeView {
+            namespace: record.key.namespace.clone(),
+            name: format!("{}.{group}.{index}", record.key.name),
+            node,
+            node_name: node_name(state, node).into_owned(),
+            volumes: names.map(|volume| volume.source.name().to_owned()).collect(),
+            state: word.to_owned(),
+        }
+    })
+}
