@@ -10,7 +10,6 @@ pub mod cluster;
 pub mod fsm;
 pub mod identity;
 pub mod leader;
-pub mod limits;
 pub mod membership;
 pub mod metrics;
 pub mod peers;

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use proto::ids::{JobKey, NodeId};
 use proto::time::Timestamp;
-use server::limits::JOBS_PER_DECISION;
+use server::leader::JOBS_PER_DECISION;
 use server_core::scheduler::{Memory, SchedulingQueue, schedule_with};
 use server_core::state::{Kind, Outcome, Plan};
 

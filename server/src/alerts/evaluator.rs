@@ -21,7 +21,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::no_channel_warning;
 use super::{Alerting, ConfigCache, Scheduled, cluster_checks, cluster_epoch};
 use crate::fsm::Facts;
-use crate::limits::JOBS_JUDGED_AT_ONCE;
+
+/// Jobs that are evaluated before the loop yields.
+const JOBS_PER_BATCH: usize = 200;
 
 /// What fails together is told together: so long after a failure nothing else fails any more, mostly.
 const TOGETHER: Duration = Duration::from_millis(40);
@@ -106,7 +108,7 @@ impl Evaluator {
         }
         while !self.due.is_empty() {
             let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
-            for _ in 0..JOBS_JUDGED_AT_ONCE {
+            for _ in 0..JOBS_PER_BATCH {
                 let Some(key) = self.due.pop_first() else { break };
                 self.seen.update_job(&state, &key, now);
             }

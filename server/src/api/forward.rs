@@ -4,6 +4,7 @@
 //! connection breaks, the outcome is reported as unknown, because the leader may have applied the request.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -19,9 +20,12 @@ use tower::{Service, ServiceExt};
 use super::Context;
 use super::routes::Mode;
 use crate::api::handlers::{Caller, Capabilities, Capability};
-use crate::limits::{LAST_ANSWERS_WITHIN, LEADER_WITHIN};
 use crate::raft::{Dial, Leadership, Purpose};
 
+/// How long responses from the previous leader may still arrive: one intercontinental round trip.
+const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
+/// How long a request waits for a leader. An election takes about a second.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The header that carries the original caller of a forwarded request, as JSON. Only a server may send it.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
 /// The header, and for HTTP the parameter, that asks for what this server has, be it old.
@@ -165,7 +169,7 @@ async fn led(mut leadership: watch::Receiver<Leadership>) -> Leadership {
     let asked_at = Instant::now();
     loop {
         let now = leadership.borrow_and_update().clone();
-        let until = now.silent_since.unwrap_or(asked_at) + LEADER_WITHIN;
+        let until = now.silent_since.unwrap_or(asked_at) + LEADER_TIMEOUT;
         let is_known = now.leading || now.leader.is_some() || now.is_cut_off;
         if is_known || !matches!(timeout_at(until, leadership.changed()).await, Ok(Ok(()))) {
             return now;
@@ -197,13 +201,13 @@ async fn given_up(mut leadership: watch::Receiver<Leadership>, addr: &str) {
     loop {
         let now = leadership.borrow_and_update().clone();
         if now.leading || now.leader.is_some_and(|leader| leader != addr) {
-            return sleep(LAST_ANSWERS_WITHIN).await;
+            return sleep(OLD_LEADER_GRACE).await;
         }
         if now.is_cut_off {
             return;
         }
         let changed = match now.silent_since {
-            Some(since) => match timeout_at(since + LEADER_WITHIN, leadership.changed()).await {
+            Some(since) => match timeout_at(since + LEADER_TIMEOUT, leadership.changed()).await {
                 Ok(changed) => changed,
                 Err(_) => return,
             },
@@ -264,13 +268,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_election_is_waited_for_from_the_last_sign_of_life_on() {
-        let (raft, leadership) = watch::channel(silent_for(LEADER_WITHIN));
+        let (raft, leadership) = watch::channel(silent_for(LEADER_TIMEOUT));
         let asked_at = Instant::now();
         assert_eq!(led(leadership.clone()).await.leader, None);
-        assert!(asked_at.elapsed() < LEADER_WITHIN / 4, "one would have been elected by now");
-        raft.send_replace(silent_for(LEADER_WITHIN / 2));
+        assert!(asked_at.elapsed() < LEADER_TIMEOUT / 4, "one would have been elected by now");
+        raft.send_replace(silent_for(LEADER_TIMEOUT / 2));
         let waiting = tokio::spawn(led(leadership));
-        sleep(LEADER_WITHIN / 4).await;
+        sleep(LEADER_TIMEOUT / 4).await;
         raft.send_replace(led_by(Some("b:1")));
         assert_eq!(waiting.await.unwrap().leader.as_deref(), Some("b:1"));
     }
@@ -280,17 +284,17 @@ mod tests {
         let cut_off = Leadership { is_cut_off: true, ..silent_for(Duration::ZERO) };
         let (_raft, leadership) = watch::channel(cut_off);
         let both = async { (led(leadership.clone()).await, given_up(leadership, "a:1").await) };
-        assert!(timeout(LAST_ANSWERS_WITHIN, both).await.is_ok());
+        assert!(timeout(OLD_LEADER_GRACE, both).await.is_ok());
     }
 
     #[tokio::test]
     async fn who_waits_for_an_answer_is_let_go_when_nobody_was_heard_for_long() {
         let (raft, leadership) = watch::channel(led_by(Some("a:1")));
         let waiting = tokio::spawn(async move { given_up(leadership, "a:1").await });
-        raft.send_replace(silent_for(LEADER_WITHIN - LAST_ANSWERS_WITHIN * 2));
-        sleep(LAST_ANSWERS_WITHIN).await;
+        raft.send_replace(silent_for(LEADER_TIMEOUT - OLD_LEADER_GRACE * 2));
+        sleep(OLD_LEADER_GRACE).await;
         assert!(!waiting.is_finished(), "an election may still be won");
-        assert!(timeout(LAST_ANSWERS_WITHIN * 10, waiting).await.is_ok());
+        assert!(timeout(OLD_LEADER_GRACE * 10, waiting).await.is_ok());
     }
 
     #[tokio::test]
@@ -299,13 +303,13 @@ mod tests {
         let waiting = tokio::spawn(given_up(leadership, "a:1"));
         for now in [led_by(None), led_by(Some("a:1"))] {
             raft.send_replace(now);
-            sleep(LAST_ANSWERS_WITHIN * 2).await;
+            sleep(OLD_LEADER_GRACE * 2).await;
             assert!(!waiting.is_finished(), "nobody else could answer");
         }
         raft.send_replace(led_by(Some("b:1")));
-        sleep(LAST_ANSWERS_WITHIN / 2).await;
+        sleep(OLD_LEADER_GRACE / 2).await;
         assert!(!waiting.is_finished(), "its last answers may be on their way");
-        assert!(timeout(LAST_ANSWERS_WITHIN * 10, waiting).await.is_ok());
+        assert!(timeout(OLD_LEADER_GRACE * 10, waiting).await.is_ok());
     }
 
     #[test]

@@ -36,11 +36,13 @@ use crate::alerts::secrets::SecretStore;
 use crate::api::handlers::Capability;
 use crate::api::handlers::logs::Sources;
 use crate::cluster::Cluster;
-use crate::limits;
 use crate::membership::Membership;
 use crate::membership::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::sessions::Hub;
+
+/// Maximum HTTP request body: a job file of 1 MiB, escaped as JSON.
+const HTTP_BODY_BYTES: usize = 2 << 20;
 
 /// What requests are answered from. Clones are the same.
 #[derive(Clone)]
@@ -85,7 +87,7 @@ pub fn router(context: Context, services: Routes) -> Router {
     for Endpoint { path, access, mode, handler, .. } in routes::endpoints() {
         router = router.route(path, handler().route_layer(guard(access, mode)));
     }
-    router = router.layer(DefaultBodyLimit::max(limits::HTTP_BODY_BYTES));
+    router = router.layer(DefaultBodyLimit::max(HTTP_BODY_BYTES));
     for &(method, access, mode) in routes::RPCS {
         let service = post_service(grpc.clone()).route_layer(guard(access, mode));
         router = router.route(&format!("{GRPC_PREFIX}{method}"), service);

@@ -24,8 +24,26 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpConnectInfo;
 use tower::Service;
 
-use crate::limits;
+/// Time for open requests to finish when the server stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time for a connection to authenticate, and for the headers of a request to arrive.
+pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to authenticate once half of the slots for unauthenticated connections are taken: a slow round trip
+/// and one retransmission.
+const AUTH_TIMEOUT_UNDER_LOAD: Duration = Duration::from_millis(500);
+/// Time for a connection to close after it failed to authenticate.
+pub(crate) const UNAUTHENTICATED_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum connections that have not authenticated yet.
+pub(crate) const MAX_UNAUTHENTICATED: usize = 1_000;
+/// Connections that the kernel queues until a slot is free.
+const LISTEN_BACKLOG: i32 = 1_000;
+/// Buffer per HTTP/1 connection. The headers of a request must fit.
+const HTTP1_BUFFER_BYTES: usize = 64 << 10;
+/// Maximum size of the headers of an HTTP/2 request.
+const HTTP2_HEADER_BYTES: u32 = 16 << 10;
+/// Maximum concurrent requests per HTTP/2 connection. A CLI or an agent needs only a few.
+const STREAMS_PER_CONNECTION: u32 = 256;
 /// The pause after an accept that failed for want of descriptors: others must end first.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 /// Between two pings to a silent peer. An agent's stream is heard more often.
@@ -62,7 +80,7 @@ impl Gate {
     }
 }
 
-/// Serves connections until told to stop, then gives open requests [`limits::STOP_WITHIN`] to end.
+/// Serves connections until told to stop, then gives open requests `SHUTDOWN_TIMEOUT` to end.
 ///
 /// With `tls` every connection begins with a handshake, and every request has its [`Peer`] among its extensions. A handshake takes one of the
 /// places for strangers, so as many are under way at most, and counts into the time that a stranger has; who shows a member's
@@ -73,11 +91,11 @@ pub async fn serve(
     tls: Option<Acceptor>,
     stop: CancellationToken,
 ) {
-    let places = Arc::new(Semaphore::new(limits::STRANGERS_MAX));
+    let places = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
     let connections = tokio_util::task::TaskTracker::new();
     // Whoever finds the queue full is turned away silently and tries again after a second, then three: the usual 128 fill in a
     // burst. Where it cannot be made longer it stays as it is.
-    rustix::net::listen(&listener, limits::CONNECTIONS_QUEUED).ok();
+    rustix::net::listen(&listener, LISTEN_BACKLOG).ok();
     loop {
         // The kernel keeps who waits for a place; its queue is bounded as well.
         let place = tokio::select! {
@@ -108,8 +126,8 @@ pub async fn serve(
 /// How long a stranger may take, by the places that are left. Once half of them are taken it is little, so that who says nothing
 /// makes those that come after it wait for a moment only: the kernel hands them over in their order.
 fn patience(places_left: usize) -> Duration {
-    let crowded = places_left < limits::STRANGERS_MAX / 2;
-    if crowded { limits::FIRST_REQUEST_IN_A_CROWD } else { limits::FIRST_REQUEST_WITHIN }
+    let crowded = places_left < MAX_UNAUTHENTICATED / 2;
+    if crowded { AUTH_TIMEOUT_UNDER_LOAD } else { AUTH_TIMEOUT }
 }
 
 /// Returns when a member is thrown out; never for who is none.
@@ -176,8 +194,8 @@ impl Accepted {
                 }
                 return;
             }
-            () = gate.refused() => limits::STRANGER_ENDS_WITHIN,
-            () = stop.cancelled() => limits::STOP_WITHIN,
+            () = gate.refused() => UNAUTHENTICATED_CLOSE_TIMEOUT,
+            () = stop.cancelled() => SHUTDOWN_TIMEOUT,
         };
         serving.as_mut().graceful_shutdown();
         if timeout(grace, serving).await.is_err() {
@@ -226,13 +244,13 @@ fn builder() -> auto::Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(limits::FIRST_REQUEST_WITHIN)
-        .max_buf_size(limits::HTTP1_BUFFER_BYTES);
+        .header_read_timeout(AUTH_TIMEOUT)
+        .max_buf_size(HTTP1_BUFFER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION)
-        .max_header_list_size(limits::HTTP2_HEAD_BYTES)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .max_header_list_size(HTTP2_HEADER_BYTES)
         .keep_alive_interval(PING)
         .keep_alive_timeout(PONG);
     builder
@@ -244,10 +262,10 @@ mod tests {
 
     #[test]
     fn strangers_have_little_time_once_half_of_the_places_are_taken() {
-        let half = limits::STRANGERS_MAX / 2;
-        assert_eq!(patience(limits::STRANGERS_MAX - 1), limits::FIRST_REQUEST_WITHIN);
-        assert_eq!(patience(half), limits::FIRST_REQUEST_WITHIN);
-        assert_eq!(patience(half - 1), limits::FIRST_REQUEST_IN_A_CROWD);
-        assert_eq!(patience(0), limits::FIRST_REQUEST_IN_A_CROWD);
+        let half = MAX_UNAUTHENTICATED / 2;
+        assert_eq!(patience(MAX_UNAUTHENTICATED - 1), AUTH_TIMEOUT);
+        assert_eq!(patience(half), AUTH_TIMEOUT);
+        assert_eq!(patience(half - 1), AUTH_TIMEOUT_UNDER_LOAD);
+        assert_eq!(patience(0), AUTH_TIMEOUT_UNDER_LOAD);
     }
 }

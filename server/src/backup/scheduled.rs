@@ -15,8 +15,9 @@ use server_core::state::backup::{self, Meta};
 
 use super::{BackupWriter, is_unfinished};
 use crate::cluster::Cluster;
-use crate::limits::SCHEDULED_SNAPSHOT_RETRY;
 
+/// Delay after a failed backup. The usual causes, such as a full disk, need an operator.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Between two looks at the directory: the clock may jump, and somebody may take a file away.
 const LOOK: Duration = Duration::from_secs(60);
 /// A file that was not finished this long ago is nobody's any more.
@@ -55,7 +56,7 @@ pub(crate) async fn run(cluster: Cluster, scheduled: Scheduled) {
                 scheduled.counts.failed.fetch_add(1, Ordering::Relaxed);
                 let to = scheduled.to.display();
                 tracing::warn!(%error, %to, "no snapshot was written, it is tried again");
-                scheduled.schedule.every.min(SCHEDULED_SNAPSHOT_RETRY)
+                scheduled.schedule.every.min(RETRY_INTERVAL)
             }
             // The runtime is ending.
             Err(_) => return,

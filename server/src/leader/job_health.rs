@@ -11,8 +11,9 @@ use server_core::state::{Kind, State};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::cluster::Cluster;
-use crate::limits::JOBS_JUDGED_AT_ONCE;
 
+/// Jobs that are evaluated before the loop yields. Their changes are written as one command.
+const JOBS_PER_BATCH: usize = 200;
 /// Between two looks: changes come in bursts.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long facts gather meanwhile: not so many come in it that some are missed, which would mean to judge all jobs.
@@ -28,7 +29,7 @@ pub(super) async fn run(cluster: Cluster) {
         let began = Instant::now();
         let mut restless = BTreeSet::new();
         while !due.is_empty() {
-            let next = due.iter().nth(JOBS_JUDGED_AT_ONCE).cloned();
+            let next = due.iter().nth(JOBS_PER_BATCH).cloned();
             let mut later = next.map(|key| due.split_off(&key)).unwrap_or_default();
             if !note(&cluster, &due, &mut restless).await {
                 due.append(&mut later);

@@ -11,3 +11,4 @@ mod template_restarts;
 mod timer;
 
 pub use epoch::{Duties, Overrides, run};
+pub use scheduler_loop::JOBS_PER_DECISION;

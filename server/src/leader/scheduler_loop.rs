@@ -11,15 +11,18 @@ use std::time::Duration;
 use proto::ids::{JobKey, Reign};
 use proto::time::Timestamp;
 use server_core::scheduler::{Decision, Memory, SchedulingQueue, plan_split, schedule_with};
-use server_core::state::{Kind, Outcome, Plan, State};
+use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Plan, State};
 
 use super::timer;
 use crate::cluster::Cluster;
 use crate::fsm::DirtyJobs;
-use crate::limits::{JOBS_PER_DECISION, PLAN_BYTES_MAX};
 use crate::raft::ProposeError;
 use crate::sessions::LeaseTable;
 
+/// Maximum bytes of a plan in one command. The rest is reserved for the command itself.
+const PLAN_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
+/// Maximum jobs per scheduling decision. More would delay the first job, and fewer would waste log syncs.
+pub const JOBS_PER_DECISION: usize = 256;
 /// After a proposal that found no room in the queue.
 const RETRY: Duration = Duration::from_millis(50);
 /// Nodes and wanted allocations from which on a decision takes long enough to be moved to a thread that may block.

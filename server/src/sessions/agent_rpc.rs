@@ -8,7 +8,8 @@ use proto::ids::{AllocId, Generation, NodeId, RequestId, random_u64};
 use proto::wire::v1::{self, answer, ask};
 use tokio::sync::oneshot;
 
-use crate::limits::ASKS_PENDING;
+/// Maximum calls that wait for a response, across all agents.
+const MAX_PENDING_CALLS: usize = 1000;
 
 /// What is asked about one allocation.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,7 +67,7 @@ impl PendingCalls {
         let (answer_in, answer) = oneshot::channel();
         let number = random_u64();
         let mut waiting = self.lock();
-        if waiting.len() >= ASKS_PENDING {
+        if waiting.len() >= MAX_PENDING_CALLS {
             return Err(Error::new(ErrorKind::Unavailable, "too many questions wait for agents to answer"));
         }
         waiting.insert(number, Waiting { node, generation, answer: answer_in });
@@ -139,7 +140,7 @@ mod tests {
     #[test]
     fn those_who_wait_are_bounded() {
         let calls = PendingCalls::default();
-        let all: Vec<_> = (0..ASKS_PENDING).map(|_| calls.expect(ASKED.0, ASKED.1)).collect();
+        let all: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| calls.expect(ASKED.0, ASKED.1)).collect();
         assert!(all.iter().all(Result::is_ok));
         assert!(calls.expect(ASKED.0, ASKED.1).is_err());
         drop(all);

@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
+use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
-use crate::limits::REGISTER_WITHIN;
 
 /// Which command to run beside which task.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,7 +49,7 @@ pub(super) async fn admit(
     conns: &ReverseConns<ExecAgentSide>,
     up: &mut Streaming<v1::ExecUp>,
 ) -> Result<ExecAgentSide, Status> {
-    let first = timeout(REGISTER_WITHIN, up.message()).await;
+    let first = timeout(FIRST_MESSAGE_TIMEOUT, up.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("no ticket came"))??;
     let Some(exec_up::Kind::Ticket(ticket)) = first.and_then(|first| first.kind) else {
         return Err(Status::invalid_argument("no ticket came"));

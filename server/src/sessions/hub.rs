@@ -24,7 +24,15 @@ use super::pending_changes::PendingChanges;
 use super::reverse_conn::{PendingConn, ReverseConns};
 use super::service::Service;
 use crate::cluster::Cluster;
-use crate::limits::{DIAL_WITHIN, EXEC_QUEUED, LOG_CHUNKS_QUEUED, SESSION_WITHIN};
+
+/// How long a call waits for the agent to reconnect. A restart or a leader change takes about a second.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for an agent to open a reverse connection.
+const REVERSE_CONN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Queued `exec` messages in each direction. A full queue slows the sender down.
+const EXEC_QUEUED: usize = 8;
+/// Queued log chunks per reader. A full queue slows the agent down.
+const LOG_CHUNKS_QUEUED: usize = 16;
 
 /// What waits for one agent.
 pub(super) type Outgoing = mpsc::Sender<Result<v1::ServerMessage, Status>>;
@@ -167,9 +175,9 @@ impl Hub {
         mut dial: PendingConn<T>,
         ask: server_message::Kind,
     ) -> Result<(), Error> {
-        let (_, out) = self.wait_for_session(node, SESSION_WITHIN).await?;
+        let (_, out) = self.wait_for_session(node, RECONNECT_TIMEOUT).await?;
         self.send(node, &out, ask)?;
-        match timeout(DIAL_WITHIN, &mut dial.dialled).await {
+        match timeout(REVERSE_CONN_TIMEOUT, &mut dial.dialled).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not answer in time")),
         }
@@ -194,7 +202,7 @@ impl Hub {
         };
         let is_up = |node: &NodeRecord| node.liveness == Liveness::Up;
         let comes = self.shared.cluster.snapshot().nodes.get(&node).is_some_and(|node| is_up(node));
-        let within = if comes { within.min(SESSION_WITHIN) } else { Duration::ZERO };
+        let within = if comes { within.min(RECONNECT_TIMEOUT) } else { Duration::ZERO };
         timeout(within, seated).await.map_err(|_| {
             self.unavailable(node, "is not connected")
                 .hint("`minijob status` shows the nodes; its agent comes back by itself if it can")

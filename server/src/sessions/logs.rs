@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
+use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
-use crate::limits::REGISTER_WITHIN;
 
 /// Which output to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) type Reader = mpsc::Sender<v1::LogsUp>;
 
 /// Takes what an agent sends on a connection that it dialled, until it ends or its reader goes away.
 pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::LogsUp>) -> Result<(), Status> {
-    let first = timeout(REGISTER_WITHIN, up.message())
+    let first = timeout(FIRST_MESSAGE_TIMEOUT, up.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no ticket came"))??
         .ok_or_else(|| Status::invalid_argument("no ticket came"))?;

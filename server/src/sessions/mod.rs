@@ -15,9 +15,14 @@ pub mod session;
 #[cfg(test)]
 pub(crate) mod testing;
 
+use std::time::Duration;
+
 pub use agent_rpc::AgentRequest;
 pub use exec::{ExecChannels, ExecSpec};
 pub use hub::Hub;
 pub use leases::LeaseTable;
 pub use logs::LogsSpec;
 pub use node_reports::{ExternalServiceReports, PendingRestarts};
+
+/// Time for an agent to send the first message on a new stream.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,8 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::random_u64;
 use tokio::sync::oneshot;
 
-use crate::limits::DIALS_PENDING;
+/// Maximum requests that wait for a reverse connection.
+const MAX_PENDING_CONNS: usize = 1000;
 
 /// Those who wait for an agent to dial, each with what its connection is to be joined to. Clones are the same.
 pub(super) struct ReverseConns<T> {
@@ -54,7 +55,7 @@ impl<T> ReverseConns<T> {
         let (dialled_in, dialled) = oneshot::channel();
         let ticket = random_u64();
         let mut waiting = self.lock();
-        if waiting.len() >= DIALS_PENDING {
+        if waiting.len() >= MAX_PENDING_CONNS {
             return Err(Error::new(ErrorKind::Unavailable, "too many requests wait for agents to answer"));
         }
         waiting.insert(ticket, Waiting { wires, dialled: dialled_in });
@@ -92,7 +93,7 @@ mod tests {
     #[test]
     fn those_who_wait_are_bounded() {
         let conns = ReverseConns::default();
-        let all: Vec<_> = (0..DIALS_PENDING).map(|_| conns.expect(()).expect("there is room")).collect();
+        let all: Vec<_> = (0..MAX_PENDING_CONNS).map(|_| conns.expect(()).expect("there is room")).collect();
         assert_eq!(conns.expect(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
         drop(all);
         assert!(conns.expect(()).is_ok());

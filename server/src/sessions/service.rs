@@ -7,7 +7,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Hub, exec, logs, session};
-use crate::limits::SESSION_MESSAGES_QUEUED;
+
+/// Maximum queued messages per agent. A slower agent is disconnected and gets the complete set when it
+/// reconnects.
+const SESSION_MESSAGES_QUEUED: usize = 128;
 
 /// See the module.
 pub struct Service {

@@ -1,6 +1,8 @@
 //! The `Exec` call: connects the client's stream to the agent's, and closes both when either side
 //! disconnects.
 
+use std::time::Duration;
+
 use futures::Stream;
 use proto::error::{Error, Kind};
 use proto::wire::v1::{self, exec_input, exec_request};
@@ -11,8 +13,12 @@ use tonic::{Status, Streaming};
 
 use crate::api::Context;
 use crate::api::handlers::{self, Caller, TaskQuery};
-use crate::limits::{EXEC_INPUT_BYTES, EXEC_START_WITHIN};
 use crate::sessions::ExecChannels;
+
+/// Maximum bytes of standard input per message.
+const EXEC_INPUT_BYTES: usize = 64 << 10;
+/// Time for the client to send the first message.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Input = mpsc::Sender<Result<v1::ExecInput, Status>>;
 
@@ -25,7 +31,7 @@ pub(super) async fn run(
     caller: &Caller,
     mut inbound: Streaming<v1::ExecRequest>,
 ) -> Result<impl Stream<Item = Result<v1::ExecOutput, Status>> + Send + use<>, Status> {
-    let first = timeout(EXEC_START_WITHIN, inbound.message()).await;
+    let first = timeout(START_TIMEOUT, inbound.message()).await;
     let first = first.map_err(|_| Error::new(Kind::Invalid, "nothing was said within 5 s"))??;
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
         return Err(Error::new(Kind::Invalid, "the first message does not say what to run").into());

@@ -9,9 +9,9 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::request_id;
+use crate::api::handlers::RESTORE_PART_TIMEOUT;
 use crate::api::handlers::{self, Caller};
 use crate::cluster::Cluster;
-use crate::limits::RESTORE_PART_WITHIN;
 
 /// Restores what the messages carry.
 ///
@@ -22,7 +22,7 @@ pub(super) async fn restore(
     caller: &Caller,
     mut inbound: Streaming<v1::RestoreSnapshotRequest>,
 ) -> Result<Written, Status> {
-    let first = timeout(RESTORE_PART_WITHIN, inbound.message()).await;
+    let first = timeout(RESTORE_PART_TIMEOUT, inbound.message()).await;
     let nothing = || Error::new(Kind::Invalid, "no snapshot came");
     let first = first.map_err(|_| nothing())??.ok_or_else(nothing)?;
     let (id, force) = (request_id(&first.request_id)?, first.force);

@@ -19,8 +19,9 @@ use crate::alerts::receivers::{Bot, Delivery, DeliveryError, deliver};
 use crate::alerts::secrets::{SecretStore, Secrets};
 use crate::api::views;
 use crate::cluster::Cluster;
-use crate::limits::ALERTS_FILE_BYTES;
 
+/// Maximum size of the alert configuration file.
+const ALERTS_FILE_BYTES: usize = 64 << 10;
 /// The longest time in which nobody is told of something: longer is for ever, which is what a rule is for.
 const MUTE_MOST: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Where a bot is asked unless somebody says otherwise.

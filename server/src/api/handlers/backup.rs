@@ -11,16 +11,23 @@ use proto::ids::{Incarnation, RequestId, random_request_id};
 use proto::view::Written;
 use server_core::state::backup::{self, Meta};
 use server_core::state::cluster_version::NEWEST;
-use server_core::state::{Kind, RESTORE_BYTES_MAX};
+use server_core::state::{COMMAND_BYTES_MAX, Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::jobs::{await_level, written};
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::limits::{RESTORE_PART_BYTES, RESTORE_PART_WITHIN, RESTORED_REIGN_WITHIN, SAVE_PARTS_QUEUED};
 use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
 
+/// Bytes of a backup per command. The rest is reserved for the command itself.
+const RESTORE_PART_BYTES: usize = COMMAND_BYTES_MAX - (16 << 10);
+/// Time for the client to send the next part of a backup.
+pub(crate) const RESTORE_PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Queued parts of a backup download: one being sent and one ready.
+const SAVE_PARTS_QUEUED: usize = 2;
+/// How long the response to a restore waits for the next leader epoch.
+const RESTORE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a part is proposed again when nobody knows whether it was applied: an election takes less.
 const TRIES: u32 = 10;
 /// Between two of these tries.
@@ -121,7 +128,7 @@ async fn stage(
     let mut gathered = BytesMut::new();
     let mut offset = 0;
     loop {
-        let next = timeout(RESTORE_PART_WITHIN, parts.next()).await;
+        let next = timeout(RESTORE_PART_TIMEOUT, parts.next()).await;
         let next =
             next.map_err(|_| Error::new(ErrorKind::Invalid, "no more of the snapshot came in time"))?;
         let is_last = next.is_none();
@@ -168,5 +175,5 @@ async fn reign_after(cluster: &Cluster) {
             }
         }
     };
-    timeout(RESTORED_REIGN_WITHIN, begun).await.ok();
+    timeout(RESTORE_LEADER_TIMEOUT, begun).await.ok();
 }

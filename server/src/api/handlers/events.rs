@@ -20,7 +20,9 @@ use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 use crate::fsm::Facts;
-use crate::limits;
+
+/// Maximum events per list. Each carries up to 4 KiB of output, and a message is limited to 8 MiB.
+pub(crate) const EVENTS_PER_LIST: usize = 1_000;
 
 /// Which facts.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +45,7 @@ pub struct EventsQuery {
     pub last: Option<Duration>,
 }
 
-/// Lists facts, oldest first, in lists of at most [`limits::EVENTS_PER_LIST`]; at least one list, which may be empty. Ends after
+/// Lists facts, oldest first, in lists of at most `EVENTS_PER_LIST`; at least one list, which may be empty. Ends after
 /// what is kept unless asked to follow; a follower that reads too slowly gets what is still kept and misses the rest.
 ///
 /// # Errors
@@ -93,7 +95,7 @@ fn into_lists(events: Vec<Arc<Event>>, state: &State, revision: Revision) -> Vec
     if events.is_empty() {
         return VecDeque::from([list(&[])]);
     }
-    events.chunks(limits::EVENTS_PER_LIST).map(list).collect()
+    events.chunks(EVENTS_PER_LIST).map(list).collect()
 }
 
 struct Follower {

@@ -6,8 +6,10 @@ use proto::wire::v1;
 use super::signal::{TaskQuery, running_task};
 use super::{Caller, Capability, logs};
 use crate::cluster::Cluster;
-use crate::limits::EXEC_COMMAND_BYTES;
 use crate::sessions::{ExecChannels, ExecSpec, Hub};
+
+/// Maximum size of a command and its arguments. Equals the kernel's limit for one argument.
+const EXEC_COMMAND_BYTES: usize = 128 << 10;
 
 /// Runs a command beside a running task, and returns the way to it as soon as its agent has been reached; whether it began, and
 /// how it ended, is in its output. Dropping either way hangs it up. A second call runs it a second time.

@@ -1,6 +1,7 @@
 //! Resolves image tags to digests. Servers have no container runtime, so a node queries the registry.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::time::Instant;
 
 use proto::error::{Error, Kind as ErrorKind};
@@ -16,8 +17,12 @@ use super::versions::own;
 use super::volumes::known_by_all;
 use super::{Caller, Capability, resolve};
 use crate::cluster::Cluster;
-use crate::limits::{DIGEST_NODES, DIGESTS_WITHIN};
 use crate::sessions::{AgentRequest, Hub};
+
+/// How long a submission waits for image digests. Slightly longer than the agent's own timeout.
+const DIGEST_TIMEOUT: Duration = Duration::from_millis(3500);
+/// Maximum nodes asked for a digest, one after another. The first may lack registry credentials.
+const DIGEST_NODES: usize = 3;
 
 /// What became of a question for images.
 #[derive(Debug, Default)]
@@ -45,7 +50,7 @@ impl Answers {
 }
 
 /// Asks what images are now, with who pulls them where a job says so. A node that cannot say it of one leaves it to the next: another may know its registry.
-/// All of it takes [`DIGESTS_WITHIN`] at most.
+/// All of it takes `DIGEST_TIMEOUT` at most.
 pub(super) async fn look_up(
     cluster: &Cluster,
     hub: &Hub,
@@ -58,7 +63,7 @@ pub(super) async fn look_up(
     if images.is_empty() {
         return answers;
     }
-    let until = Instant::now() + DIGESTS_WITHIN;
+    let until = Instant::now() + DIGEST_TIMEOUT;
     for node in askable(&cluster.snapshot(), job, DIGEST_NODES) {
         let open = images.iter().filter(|(image, _)| answers.unknown.contains_key(*image));
         let asked = open.map(|(name, auth)| {

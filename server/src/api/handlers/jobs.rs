@@ -1,6 +1,7 @@
 //! Submits, stops, lists and shows jobs.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::time::Instant;
 
 use proto::error::{Error, Kind as ErrorKind};
@@ -15,8 +16,14 @@ use super::volumes::check_shared;
 use super::{Caller, Capability, Wait, bounds, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
-use crate::limits;
 use crate::sessions::Hub;
+
+/// How long the response to a submission waits for the scheduler.
+const PLACEMENT_WAIT: Duration = Duration::from_secs(2);
+/// Maximum size of the message that is stored with each job version.
+const VERSION_MESSAGE_BYTES: usize = 4 << 10;
+/// How long a submission waits for the cluster version that the job requires.
+const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// A job to submit.
 #[derive(Clone, Debug)]
@@ -31,10 +38,10 @@ pub struct PutJob {
     pub message: String,
 }
 
-/// Submits a job, and says where it was placed if the scheduler answers within [`limits::PLACEMENT_WAIT`].
+/// Submits a job, and says where it was placed if the scheduler answers within `PLACEMENT_WAIT`.
 ///
 /// The same description twice changes nothing; a stopped job starts again. Images that are new to the job run as their tags mean them now, on all nodes; this asks
-/// registries, for [`limits::DIGESTS_WITHIN`] at most.
+/// registries, for `DIGEST_TIMEOUT` at most.
 ///
 /// # Errors
 /// Forbidden; invalid or too large beyond the limits; conflict when the job is at another version than expected; and those of
@@ -46,7 +53,7 @@ pub async fn put_job(
 ) -> Result<Written, Error> {
     let mut job = check_job(caller, put.job)?;
     await_level(cluster, needed(&job)).await?;
-    let most = limits::MESSAGE_OF_VERSION_BYTES;
+    let most = VERSION_MESSAGE_BYTES;
     if put.message.len() > most {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {most} bytes")));
     }
@@ -83,9 +90,9 @@ async fn keep_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<St
 /// Waits until all servers know what is new in a version: a moment after the first start of a cluster, and while servers are updated one by one.
 ///
 /// # Errors
-/// Unavailable when that takes longer than [`limits::LEVEL_WAIT`].
+/// Unavailable when that takes longer than `LEVEL_WAIT`.
 pub(super) async fn await_level(cluster: &Cluster, needed: u32) -> Result<(), Error> {
-    let until = Instant::now() + limits::LEVEL_WAIT;
+    let until = Instant::now() + LEVEL_WAIT;
     let mut state = cluster.snapshot();
     while state.level < needed {
         let left = until.saturating_duration_since(Instant::now());
@@ -99,9 +106,9 @@ pub(super) async fn await_level(cluster: &Cluster, needed: u32) -> Result<(), Er
     Ok(())
 }
 
-/// Adds where a version was placed, if the scheduler answers within [`limits::PLACEMENT_WAIT`].
+/// Adds where a version was placed, if the scheduler answers within `PLACEMENT_WAIT`.
 pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut written: Written) -> Written {
-    let shown = cluster.considered(key, written.revision, limits::PLACEMENT_WAIT).await;
+    let shown = cluster.considered(key, written.revision, PLACEMENT_WAIT).await;
     let state = shown.unwrap_or_else(|| cluster.snapshot());
     written.placement = placement(&state, key, &written);
     written

@@ -1,6 +1,7 @@
 //! Lists the servers and agents of the cluster, and revokes or reinstates their certificates.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pki::Role;
 use pki::ca::CERTIFICATE_LASTS;
@@ -12,10 +13,12 @@ use server_core::state::{Denied, Kind, State};
 use super::jobs::written;
 use super::{Caller, Capability, servers};
 use crate::cluster::Cluster;
-use crate::limits::DENIED_MARGIN;
 use crate::membership::Membership;
 use crate::raft::MemberStatus;
 
+/// How long a revocation outlives the certificate. A lagging server, whose clock may be ahead, may have
+/// renewed it once more.
+const REVOCATION_MARGIN: Duration = Duration::from_secs(24 * 3600);
 /// The word for the role of who was thrown out by an id that nobody had.
 const UNKNOWN: &str = "unknown";
 
@@ -65,7 +68,7 @@ pub async fn deny_member(
     } else if found.denied {
         return Ok(unchanged(&state));
     }
-    let until = cluster.now().plus(CERTIFICATE_LASTS).plus(DENIED_MARGIN);
+    let until = cluster.now().plus(CERTIFICATE_LASTS).plus(REVOCATION_MARGIN);
     let denied = Some(Denied { name: format!("{} `{}`", found.role, found.name), until });
     let done = cluster.write(&caller.actor, request, Kind::DenyMember { id: found.id.0, denied }).await;
     // By its name it may not be found again.

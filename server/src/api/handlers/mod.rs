@@ -33,8 +33,10 @@ mod wait;
 
 pub use alerts::{acknowledge_alert, list_alerts, list_chats, mute_alerts, put_alerts, test_channel};
 pub use allocs::{alloc_status, restart_alloc, why};
+pub(super) use backup::RESTORE_PART_TIMEOUT;
 pub use backup::{restore_snapshot, save_snapshot};
 pub use caller::{Caller, Capabilities, Capability};
+pub(super) use events::EVENTS_PER_LIST;
 pub use events::{EventsQuery, events};
 pub use exec::exec;
 pub use external_services::list_neighbours;

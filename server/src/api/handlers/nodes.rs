@@ -13,7 +13,13 @@ use super::jobs::written;
 use super::{Caller, Capability, Wait, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
-use crate::limits;
+
+/// Default drain deadline. It gives batch jobs a chance to finish.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(3600);
+/// Longest drain deadline. Longer drains use no deadline.
+const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Maximum size of a drain message, which is stored with the node and in an event.
+const DRAIN_MESSAGE_BYTES: usize = 1024;
 
 /// Lists all nodes, by name.
 ///
@@ -72,7 +78,7 @@ pub async fn purge_node(
 /// How a node is to be drained.
 #[derive(Clone, Debug, Default)]
 pub struct Drain {
-    /// When what is left is told to end, from now; zero: at once; none: [`limits::DRAIN_DEADLINE`].
+    /// When what is left is told to end, from now; zero: at once; none: `DRAIN_DEADLINE`.
     pub deadline: Option<Duration>,
     /// There is no deadline; with one it is refused.
     pub no_deadline: bool,
@@ -100,16 +106,16 @@ pub async fn drain_node(
         let error = Error::new(ErrorKind::Invalid, "a drain has a deadline or none");
         return Err(error.hint("leave one of `deadline_ms` and `no_deadline` out"));
     }
-    if deadline.is_some_and(|length| length > limits::DRAIN_DEADLINE_MOST) {
-        let most = show_duration(limits::DRAIN_DEADLINE_MOST);
+    if deadline.is_some_and(|length| length > DRAIN_DEADLINE_MAX) {
+        let most = show_duration(DRAIN_DEADLINE_MAX);
         let error = Error::new(ErrorKind::Invalid, format!("the deadline of a drain is at most {most}"));
         return Err(error.hint("`--no-deadline` waits as long as it takes"));
     }
-    if message.len() > limits::DRAIN_MESSAGE_BYTES {
-        let (bytes, most) = (message.len(), limits::DRAIN_MESSAGE_BYTES);
+    if message.len() > DRAIN_MESSAGE_BYTES {
+        let (bytes, most) = (message.len(), DRAIN_MESSAGE_BYTES);
         return Err(Error::new(ErrorKind::Invalid, format!("the message has {bytes} bytes, at most {most}")));
     }
-    let deadline = Some(deadline.unwrap_or(limits::DRAIN_DEADLINE)).filter(|_| !no_deadline);
+    let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
     let step = DrainStep::Begin { deadline, message };
     written(cluster.write(&caller.actor, request, Kind::DrainNode { node, step }).await?)
 }

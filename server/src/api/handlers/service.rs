@@ -7,10 +7,10 @@ use proto::view::ServiceView;
 use proto::wire::v1::{self, ask};
 use server_core::state::{Alloc, State};
 
+use super::signal::SIGNAL_TIMEOUT;
 use super::signal::running_task;
 use super::{Caller, Capability, TaskQuery, logs, resolve};
 use crate::cluster::Cluster;
-use crate::limits::SIGNAL_WITHIN;
 use crate::sessions::{AgentRequest, Hub};
 
 /// Replaces what a running task has added to a service, by the name that registries show; empty: the only one of its allocation. Nothing: it adds
@@ -40,7 +40,7 @@ pub async fn set_service(
     let Addition { tags, meta } = addition.clone();
     let order = v1::SetService { task: to.task.clone(), service: name.clone(), tags, meta };
     let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::SetService(order) };
-    hub.ask(to.node, &question, SIGNAL_WITHIN).await?;
+    hub.ask(to.node, &question, SIGNAL_TIMEOUT).await?;
     let Addition { tags, meta } = addition;
     Ok(ServiceView { alloc: to.alloc, task: to.task, service: name, tags, meta })
 }

@@ -1,5 +1,7 @@
 //! Sends a signal to a running task through its agent. Signals are not written to the Raft log.
 
+use std::time::Duration;
+
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId, RequestId};
 use proto::model::{Liveness, TaskPhase};
@@ -11,8 +13,10 @@ use server_core::state::{Alloc, State};
 
 use super::{Caller, Capability, logs, resolve};
 use crate::cluster::Cluster;
-use crate::limits::SIGNAL_WITHIN;
 use crate::sessions::{AgentRequest, Hub};
+
+/// Time for an agent to deliver a signal. Its executor may be blocked on a slow disk.
+pub(crate) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which task to reach.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +60,7 @@ pub async fn signal(
     let to = running_task(&cluster.snapshot(), caller, query)?;
     let order = proto::wire::v1::SendSignal { task: to.task.clone(), signal: number.unsigned_abs() };
     let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::Signal(order) };
-    hub.ask(to.node, &question, SIGNAL_WITHIN).await?;
+    hub.ask(to.node, &question, SIGNAL_TIMEOUT).await?;
     Ok(Signalled { alloc: to.alloc, task: to.task, signal: signals::show(number) })
 }
 

@@ -9,8 +9,14 @@ use proto::view::{AllocView, ImagePull, JobStatus, TaskUsage};
 use proto::wire::v1::{self, answer, ask};
 
 use crate::cluster::Cluster;
-use crate::limits::{PULLS_ASKED, PULLS_WITHIN, USAGE_WITHIN};
 use crate::sessions::{AgentRequest, Hub};
+
+/// How long a status request waits for resource usage before it omits it.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a job status waits for image pull progress. Short, because clients poll it.
+const PULL_PROGRESS_TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum allocations per job whose pull progress is queried.
+const MAX_PULLS_QUERIED: usize = 16;
 
 /// Adds to a document what each running task uses, and how far the images are that others wait for. A node that is not connected here or does
 /// not answer within 1 s leaves it out: the rest is true without.
@@ -18,7 +24,7 @@ pub async fn add_usage(hub: &Hub, mut view: AllocView) -> AllocView {
     if view.tasks.iter().all(|task| task.pid.is_none()) && !is_starting(&view) {
         return view;
     }
-    let mut known = usage(hub, &view, USAGE_WITHIN).await.unwrap_or_default();
+    let mut known = usage(hub, &view, USAGE_TIMEOUT).await.unwrap_or_default();
     for task in &mut view.tasks {
         task.usage = known.tasks.remove(&task.name).map(shown);
     }
@@ -26,8 +32,8 @@ pub async fn add_usage(hub: &Hub, mut view: AllocView) -> AllocView {
     view
 }
 
-/// Adds to a job's document how far the images are that its containers wait for: of the first [`PULLS_ASKED`] allocations that start, of nodes that
-/// answer within [`PULLS_WITHIN`].
+/// Adds to a job's document how far the images are that its containers wait for: of the first `MAX_PULLS_QUERIED` allocations that start, of nodes that
+/// answer within `PULL_PROGRESS_TIMEOUT`.
 pub async fn add_progress(cluster: &Cluster, hub: &Hub, mut status: JobStatus) -> JobStatus {
     if !status.allocs.iter().any(is_starting) {
         return status;
@@ -39,8 +45,8 @@ pub async fn add_progress(cluster: &Cluster, hub: &Hub, mut status: JobStatus) -
         groups.filter(|(_, group)| group.has_containers()).map(|(name, _)| name.clone()).collect()
     };
     let start = status.allocs.iter_mut().filter(|one| is_starting(one) && with_images.contains(&one.group));
-    let asked = start.take(PULLS_ASKED).map(|alloc| async move {
-        if let Some(known) = usage(hub, alloc, PULLS_WITHIN).await {
+    let asked = start.take(MAX_PULLS_QUERIED).map(|alloc| async move {
+        if let Some(known) = usage(hub, alloc, PULL_PROGRESS_TIMEOUT).await {
             add_pulls(alloc, &known);
         }
     });

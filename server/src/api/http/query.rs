@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 use super::Failure;
+use crate::api::HTTP_BODY_BYTES;
 use crate::api::handlers::Wait;
 
 /// The query string as a `T`.
@@ -41,7 +42,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
         let bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
             let too_large = rejection.status() == http::StatusCode::PAYLOAD_TOO_LARGE;
             let kind = if too_large { Kind::TooLarge } else { Kind::Invalid };
-            let most = crate::limits::HTTP_BODY_BYTES;
+            let most = HTTP_BODY_BYTES;
             let said = if too_large {
                 format!("the body has more than {most} bytes")
             } else {

@@ -8,7 +8,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::rig::{Rig, SOON};
-use crate::limits;
+use crate::api::HTTP_BODY_BYTES;
+use crate::api::serve::AUTH_TIMEOUT;
+use crate::api::serve::MAX_UNAUTHENTICATED;
+use crate::api::serve::UNAUTHENTICATED_CLOSE_TIMEOUT;
 
 async fn still_well(rig: &Rig) {
     assert_eq!(rig.ask("GET /v1/jobs").await.status, 200);
@@ -40,7 +43,7 @@ async fn garbage_is_answered_or_cut_off_and_nothing_else_happens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_that_is_too_large_is_refused_by_its_length() {
     let rig = Rig::leading().await;
-    let body = json!({ "job_file": "x".repeat(limits::HTTP_BODY_BYTES) });
+    let body = json!({ "job_file": "x".repeat(HTTP_BODY_BYTES) });
     let answer = rig.post("/v1/jobs", &body).await;
     assert_eq!((answer.status, answer.json()["kind"].as_str()), (413, Some("too_large")), "{}", answer.head);
     still_well(&rig).await;
@@ -49,7 +52,7 @@ async fn a_body_that_is_too_large_is_refused_by_its_length() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_that_says_little_or_nothing_is_cut_off_in_seconds() {
     let rig = Rig::leading().await;
-    let most = limits::FIRST_REQUEST_WITHIN + limits::STRANGER_ENDS_WITHIN + Duration::from_secs(4);
+    let most = AUTH_TIMEOUT + UNAUTHENTICATED_CLOSE_TIMEOUT + Duration::from_secs(4);
     let silence = |first: &'static [u8]| {
         let addr = rig.addr;
         async move {
@@ -79,14 +82,14 @@ async fn who_showed_the_token_stays_and_many_strangers_do_not_take_its_place() {
     let rig = Rig::leading().await;
     let mut known = TcpStream::connect(rig.addr).await.unwrap();
     let revision = rig.cluster.snapshot().revision.0;
-    let wait = (limits::FIRST_REQUEST_WITHIN + limits::STRANGER_ENDS_WITHIN).as_secs() + 2;
+    let wait = (AUTH_TIMEOUT + UNAUTHENTICATED_CLOSE_TIMEOUT).as_secs() + 2;
     let head = format!(
         "GET /v1/jobs?wait={wait}s&revision={revision} HTTP/1.1\r\nHost: localhost\r\n{}\r\n\r\n",
         rig.bearer()
     );
     known.write_all(head.as_bytes()).await.unwrap();
     let mut strangers = Vec::new();
-    for _ in 0..limits::STRANGERS_MAX / 2 {
+    for _ in 0..MAX_UNAUTHENTICATED / 2 {
         strangers.push(TcpStream::connect(rig.addr).await.unwrap());
     }
     still_well(&rig).await;

@@ -14,7 +14,7 @@ use tonic::{Code, Request};
 use super::rig::{Live, Rig};
 use crate::api::forward::{self, CALLER, Forward};
 use crate::api::handlers::{Caller, Capabilities, Capability};
-use crate::limits::FIRST_REQUEST_WITHIN;
+use crate::api::serve::AUTH_TIMEOUT;
 use crate::raft::{Dial, Purpose, Secured};
 
 /// A cluster's CA and a server with its certificate.
@@ -129,7 +129,7 @@ async fn who_never_shakes_hands_is_let_go() {
     let half_a_greeting = [22, 3, 1, 2, 0, 1];
     let (silent, slow) = tokio::join!(secure.rig.raw(&[]), secure.rig.raw(&half_a_greeting));
     assert_eq!((silent.as_str(), slow.as_str()), ("", ""));
-    assert!(began.elapsed() >= FIRST_REQUEST_WITHIN - Duration::from_millis(500), "both were waited for");
+    assert!(began.elapsed() >= AUTH_TIMEOUT - Duration::from_millis(500), "both were waited for");
     let mut control = ControlClient::new(secure.channel(secure.person()));
     control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
 }

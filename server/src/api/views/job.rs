@@ -20,7 +20,11 @@ use server_core::state::{Alloc, JobRecord, State};
 
 use super::alloc::alloc_of;
 use crate::alerts::no_channel_warning;
-use crate::limits;
+
+/// Maximum allocations in a job document. Each takes up to 1 KiB, and a message is limited to 8 MiB.
+const ALLOCS_SHOWN: usize = 5_000;
+/// Maximum output of failed attempts in one document: enough for 128 failures.
+pub(crate) const TAILS_SHOWN_BYTES: usize = 512 << 10;
 
 /// Shows all jobs that `shown` accepts, the unhealthy first, then by namespace and name.
 #[must_use]
@@ -33,7 +37,7 @@ pub fn job_list(state: &State, shown: impl Fn(&JobRecord) -> bool, now: Timestam
     JobList { items, next: None, revision: state.revision, warnings }
 }
 
-/// Shows everything about one job. Of a very large one only [`limits::ALLOCS_SHOWN`] allocations, those that are not healthy first.
+/// Shows everything about one job. Of a very large one only `ALLOCS_SHOWN` allocations, those that are not healthy first.
 #[must_use]
 pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatus {
     let tallies = group_counts(state, record);
@@ -46,7 +50,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         revision: state.revision,
         images: all(&record.current().job),
         groups: tallies.iter().map(shown).collect(),
-        allocs: allocs(state, record, limits::ALLOCS_SHOWN, limits::TAILS_SHOWN_BYTES),
+        allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }
 }
 

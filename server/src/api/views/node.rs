@@ -6,7 +6,10 @@ use proto::view::{AllocView, DrainView, NodeList, NodeStatus, NodeView, SlotView
 use server_core::state::{Drain, NodeRecord, State};
 
 use super::alloc::alloc;
-use crate::limits;
+use super::job::TAILS_SHOWN_BYTES;
+
+/// Number of recent events in a node document.
+const EVENTS_OF_NODE: usize = 20;
 
 /// Shows all nodes, by name.
 #[must_use]
@@ -23,11 +26,11 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
     let mut running: Vec<AllocView> =
         here.filter(|here| !here.has_ended()).map(|here| alloc(state, here)).collect();
     running.sort_by(|a, b| (&a.namespace, &a.name, a.id).cmp(&(&b.namespace, &b.name, b.id)));
-    let mut left = limits::TAILS_SHOWN_BYTES;
+    let mut left = TAILS_SHOWN_BYTES;
     running = running.into_iter().map(|row| super::job::with_less_output(row, &mut left)).collect();
     let mut events: Vec<_> =
         state.events.of_node(record.identity.id).map(|one| super::event(state, one)).collect();
-    events.drain(..events.len().saturating_sub(limits::EVENTS_OF_NODE));
+    events.drain(..events.len().saturating_sub(EVENTS_OF_NODE));
     let waiting = waiting(state, record.identity.id);
     let mut neighbours = record.neighbours.to_vec();
     neighbours.sort_by_key(|one| one.state != NeighbourState::Down);

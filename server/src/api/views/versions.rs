@@ -10,7 +10,11 @@ use server_core::scheduler::{DryRun, GroupDryRun, Placed, Scored};
 use server_core::state::passwords::hidden;
 use server_core::state::{JobRecord, State, VersionRecord};
 
-use crate::limits::{CHANGES_IN_PLAN, VALUE_CHARS};
+/// Maximum changed keys in a plan. Each carries both values, and a message is limited to 8 MiB.
+const CHANGES_IN_PLAN: usize = 200;
+
+/// Values in a plan are truncated to this many characters.
+const VALUE_CHARS: usize = 200;
 
 /// Shows the versions of a job that are kept, the newest first.
 #[must_use]

@@ -12,12 +12,17 @@ use prost::Message as _;
 use proto::ids::{AllocId, Generation, NodeId};
 use proto::model::AllocStatus;
 use proto::wire::{BadMessage, status, v1};
-use server_core::state::{Kind, Outcome, Refusal};
+use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Refusal};
 
 use crate::cluster::Cluster;
-use crate::limits::{BATCHES_PENDING, STATUS_BYTES_MAX, STATUSES_PENDING};
 use crate::raft::ProposeError;
 
+/// Maximum bytes of reports in one command. The rest is reserved for the command itself.
+pub(crate) const STATUS_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
+/// Maximum queued reports per node, one per allocation. More than a node can run.
+const STATUSES_PENDING: usize = 20_000;
+/// Maximum unacknowledged batches per node. An agent sends at most one batch every 20 ms.
+const BATCHES_PENDING: usize = 1000;
 /// After a proposal that found no room in the queue, or whose outcome is not known. Applying a report twice changes nothing.
 const RETRY: Duration = Duration::from_millis(100);
 

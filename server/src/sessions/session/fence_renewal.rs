@@ -5,11 +5,14 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::time::Duration;
 
 use proto::time::{BootTime, boottime};
 
 use crate::cluster::Cluster;
-use crate::limits::FENCE_ROUND;
+
+/// Interval between quorum confirmations for fences. A renewal is delayed by at most this much.
+const FENCE_ROUND: Duration = Duration::from_millis(200);
 
 /// A heartbeat that asks for its acknowledgement to fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

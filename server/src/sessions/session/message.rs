@@ -9,7 +9,9 @@ use server_core::state::State;
 
 use super::super::Hub;
 use super::super::desired::Delta;
-use crate::limits::SESSION_MESSAGE_BYTES;
+
+/// Bytes of assignments per message. Most sets fit into one message, well below the limit of the agent.
+const SESSION_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Returns where a state is in the history of the cluster.
 pub fn position(state: &State) -> v1::Position {

@@ -19,7 +19,8 @@ use super::super::hub::Outgoing;
 use super::super::inbox::{self, Inbox};
 use super::fence_renewal::FenceRenewal;
 use super::{End, Session, message, superseded};
-use crate::limits::{REGISTER_WITHIN, STATUS_BYTES_MAX};
+use crate::sessions::FIRST_MESSAGE_TIMEOUT;
+use crate::sessions::inbox::STATUS_BYTES_MAX;
 
 /// The oldest wire version that is understood.
 const WIRE_OLDEST: u32 = 1;
@@ -44,7 +45,7 @@ pub(super) async fn open(
     if out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Hello(hello)) })).is_err() {
         return Err(End::Gone);
     }
-    let first = timeout(REGISTER_WITHIN, inbound.message()).await;
+    let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
     let first = first.map_err(|_| invalid("an agent registers first, within 5 s"))?;
     let Ok(Some(v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)) })) = first else {
         return Err(invalid("an agent registers first").into());

@@ -4,7 +4,9 @@ use bytes::BytesMut;
 use tokio::sync::mpsc::Sender;
 
 use super::{Lines, Piece};
-use crate::limits;
+
+/// Bytes of lines that are sent to the client as one chunk.
+const LOG_PIECE_BYTES: usize = 64 << 10;
 
 /// Holds a piece back until the next line does not belong to it.
 pub(super) struct Batcher {
@@ -26,7 +28,7 @@ impl Batcher {
         let held = &self.piece;
         let same = (held.alloc, held.stderr, held.time) == (origin.alloc, lines.stderr, time)
             && held.task == origin.task
-            && self.data.len() + lines.data.len() <= limits::LOG_PIECE_BYTES;
+            && self.data.len() + lines.data.len() <= LOG_PIECE_BYTES;
         if !same {
             self.flush().await;
             self.piece = Piece { stderr: lines.stderr, time, ..origin.clone() };

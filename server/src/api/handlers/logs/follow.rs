@@ -12,14 +12,16 @@ use server_core::state::State;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::LOG_PIECES_QUEUED;
 use super::batch::Batcher;
 use super::cursor::Cursor;
 use super::lines::LineBuffer;
 use super::select::{self, Source};
 use super::unreadable::Unreadable;
 use super::{Chunks, Piece, Portion, Reading, SourceRequest};
-use crate::limits;
 
+/// Maximum tasks that one request follows. Each needs a connection from an agent.
+const LOG_SOURCES: usize = 256;
 /// How long after an interruption a source is opened again: its node needs a moment to connect.
 const OPEN_AGAIN: Duration = Duration::from_secs(1);
 
@@ -80,7 +82,7 @@ impl Follow {
                 return;
             }
             // While there is no place, the end of another source is what to wait for.
-            let again = self.next_open().filter(|_| self.open.len() < limits::LOG_SOURCES);
+            let again = self.next_open().filter(|_| self.open.len() < LOG_SOURCES);
             tokio::select! {
                 Ok(()) = revisions.changed() => {}
                 Some(ended) = self.open.join_next() => self.note(ended.ok()).await,
@@ -116,7 +118,7 @@ impl Follow {
                 }
                 Some(_) => continue,
             };
-            if self.open.len() >= limits::LOG_SOURCES {
+            if self.open.len() >= LOG_SOURCES {
                 self.tell_too_many().await;
                 break;
             }
@@ -213,7 +215,7 @@ impl Follow {
     async fn tell_too_many(&mut self) {
         if !self.told_too_many {
             self.told_too_many = true;
-            let notice = format!("only {} tasks are read at once: name an allocation", limits::LOG_SOURCES);
+            let notice = format!("only {} tasks are read at once: name an allocation", LOG_SOURCES);
             self.reading.tell(Piece::notice(notice, true)).await;
         }
     }
@@ -222,7 +224,7 @@ impl Follow {
 /// Sends one source to its end.
 async fn pump(chunks: Chunks, origin: &Piece, mut outbox: Batcher, place: &mut Cursor) -> Result<(), Error> {
     let (mut whole, mut result) = (LineBuffer::default(), Ok(()));
-    let mut ready = chunks.ready_chunks(limits::LOG_PIECES_QUEUED);
+    let mut ready = chunks.ready_chunks(LOG_PIECES_QUEUED);
     'chunks: while let Some(chunks) = ready.next().await {
         for chunk in chunks {
             match chunk {

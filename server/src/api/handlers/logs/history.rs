@@ -16,7 +16,9 @@ use super::lines::LineBuffer;
 use super::select::{self, Source};
 use super::unreadable::Unreadable;
 use super::{Chunks, Lines, Piece, Portion, Reading, SourceRequest};
-use crate::limits;
+
+/// Maximum tasks whose logs are merged at once. An agent allows 32 log connections in total.
+const LOG_MERGED: usize = 24;
 
 /// Sends what is kept, and then what could not be read.
 pub(super) async fn read(reading: Reading) {
@@ -32,13 +34,12 @@ pub(super) async fn read(reading: Reading) {
         superseded: source.superseded,
     };
     let asked: Vec<Asked> = found.sources.iter().map(asked).collect();
-    if asked.len() > limits::LOG_MERGED {
-        let notice =
-            format!("more than {} tasks: so many at a time are in the order of time", limits::LOG_MERGED);
+    if asked.len() > LOG_MERGED {
+        let notice = format!("more than {} tasks: so many at a time are in the order of time", LOG_MERGED);
         reading.tell(Piece::notice(notice, false)).await;
     }
     let (mut unreadable, mut broken) = (Unreadable::default(), Vec::new());
-    for asked in asked.chunks(limits::LOG_MERGED) {
+    for asked in asked.chunks(LOG_MERGED) {
         let opened = join_all(asked.iter().map(|asked| reading.sources.open(asked.wanted.clone()))).await;
         let mut lanes = Vec::new();
         for (asked, opened) in asked.iter().zip(opened) {

@@ -4,7 +4,9 @@ use bytes::BytesMut;
 use proto::time::Timestamp;
 
 use super::Lines;
-use crate::limits;
+
+/// Maximum bytes of an incomplete line that are buffered.
+const LOG_LINE_BYTES: usize = 64 << 10;
 
 /// Holds back the lines of a source that are not complete yet.
 #[derive(Debug, Default)]
@@ -14,7 +16,7 @@ pub(super) struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// Takes in a piece and returns the whole lines that there are; a line beyond [`limits::LOG_LINE_BYTES`] goes out as it is.
+    /// Takes in a piece and returns the whole lines that there are; a line beyond `LOG_LINE_BYTES` goes out as it is.
     pub(super) fn push(&mut self, piece: Lines) -> Option<Lines> {
         let (partial, began) = &mut self.partial[usize::from(piece.stderr)];
         if partial.is_empty() {
@@ -26,7 +28,7 @@ impl LineBuffer {
         partial.extend_from_slice(&piece.data);
         let whole = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let mut lines = partial.split_to(whole);
-        if partial.len() > limits::LOG_LINE_BYTES {
+        if partial.len() > LOG_LINE_BYTES {
             lines.unsplit(partial.split());
         }
         let given = Lines { stderr: piece.stderr, time: *began, data: lines.freeze() };
@@ -75,7 +77,7 @@ mod tests {
         let mut given = 0;
         for _ in 0..1000 {
             given += whole.push(lines(true, 1, &piece)).map_or(0, |lines| lines.data.len());
-            assert!(whole.partial[1].0.len() <= limits::LOG_LINE_BYTES);
+            assert!(whole.partial[1].0.len() <= LOG_LINE_BYTES);
         }
         given += whole.finish().map(|lines| lines.data.len()).sum::<usize>();
         assert_eq!(given, 1000 * piece.len());

@@ -28,7 +28,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::resolve::{self, Target};
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
-use crate::limits;
+
+/// Queued chunks per client. A full queue slows the sources down.
+const LOG_PIECES_QUEUED: usize = 32;
 
 /// Whose output.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +140,7 @@ pub struct Piece {
     pub stderr: bool,
     /// When it was written, where that was asked for and is known.
     pub time: Option<Timestamp>,
-    /// Whole lines, except at the end of a stream and in lines longer than [`limits::LOG_LINE_BYTES`].
+    /// Whole lines, except at the end of a stream and in lines longer than `LOG_LINE_BYTES`.
     pub data: Bytes,
     /// What a reader must know, for people; `data` is empty then.
     pub notice: String,
@@ -184,7 +186,7 @@ pub fn logs(
     let target = resolve::target(&state, caller, &query.namespace, &query.target)?;
     select::check_task(&state, &target, &query.task)?;
     leads(cluster, "output is read")?;
-    let (to, pieces) = tokio::sync::mpsc::channel(limits::LOG_PIECES_QUEUED);
+    let (to, pieces) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);
     let reading = Reading { cluster: cluster.clone(), sources: sources.clone(), target, query, to };
     tokio::spawn(reading.run());
     Ok(ReceiverStream::new(pieces))

@@ -17,9 +17,9 @@ use serde::Deserialize;
 use super::Failure;
 use super::query::{Params, Span, switch};
 use crate::api::Context;
+use crate::api::handlers::EVENTS_PER_LIST;
 use crate::api::handlers::logs::{LogsQuery, Piece, Portion};
 use crate::api::handlers::{self, Caller, EventsQuery};
-use crate::limits;
 
 /// Which facts.
 #[derive(Debug, Deserialize)]
@@ -74,7 +74,7 @@ pub(crate) async fn events(
     Params(params): Params<EventsParams>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let most = limits::EVENTS_PER_LIST;
+    let most = EVENTS_PER_LIST;
     let (is_sse, seen) = (sse::is_accepted(&headers), sse::last_event_id(&headers));
     let query = EventsQuery {
         namespace: params.namespace,

@@ -16,9 +16,13 @@ use server_core::health::{NextAttempt, RescheduleInfo, failing_check, group_coun
 use server_core::state::{Alloc, GroupState, JobRecord, Slot, State, stop_word};
 
 use super::fence;
-use crate::limits::{STORY_ALLOCS, STORY_PAST};
 
 pub use node::of_node;
+
+/// Maximum past events in one explanation.
+const MAX_PAST_EVENTS: usize = 20;
+/// Maximum allocations in one explanation. Unhealthy ones come first.
+const MAX_ALLOCS_EXPLAINED: usize = 10;
 
 /// Tells the story of a job.
 #[must_use]
@@ -41,8 +45,8 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Story {
     }));
     let mut rows: Vec<&Alloc> = live(state, record).collect();
     rows.sort_by_key(|alloc| (alloc.healthy, alloc.group.clone(), alloc.index, alloc.id));
-    let left_out = rows.len().saturating_sub(STORY_ALLOCS);
-    rows.truncate(STORY_ALLOCS);
+    let left_out = rows.len().saturating_sub(MAX_ALLOCS_EXPLAINED);
+    rows.truncate(MAX_ALLOCS_EXPLAINED);
     for alloc in &rows {
         present.push(placed(state, alloc));
         present.extend(how_it_is(alloc));
@@ -131,7 +135,7 @@ fn past<'e>(
     tells: impl Fn(&Event) -> bool,
 ) -> Vec<Sentence> {
     let told: Vec<&Arc<Event>> = events.filter(|event| tells(event)).collect();
-    let skipped = told.len().saturating_sub(STORY_PAST);
+    let skipped = told.len().saturating_sub(MAX_PAST_EVENTS);
     let sentence = |event: &Arc<Event>| Sentence {
         at: Some(event.time),
         text: super::event(state, event).message,
@@ -352,7 +356,7 @@ fn next_of_job(state: &State, record: &JobRecord) -> Vec<Sentence> {
         }
     }
     next.extend(live(state, record).flat_map(tries_to_come));
-    next.truncate(STORY_ALLOCS);
+    next.truncate(MAX_ALLOCS_EXPLAINED);
     let last = record
         .live
         .iter()

@@ -6,8 +6,8 @@ use proto::view::{Sentence, Story};
 use server_core::alerts::conditions::node_lost;
 use server_core::state::{Alloc, NodeRecord, State};
 
+use super::MAX_ALLOCS_EXPLAINED;
 use super::{in_short, past};
-use crate::limits::STORY_ALLOCS;
 
 /// Tells the story of a node.
 #[must_use]
@@ -28,8 +28,8 @@ pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Story {
     present.extend(
         trouble.iter().flat_map(|alert| &alert.details).map(|line| Sentence::new(None, line.clone())),
     );
-    let left_out = live.len().saturating_sub(STORY_ALLOCS);
-    let told = live.iter().take(STORY_ALLOCS);
+    let left_out = live.len().saturating_sub(MAX_ALLOCS_EXPLAINED);
+    let told = live.iter().take(MAX_ALLOCS_EXPLAINED);
     present.extend(
         told.map(|alloc| {
             Sentence::new(Some(alloc.created_at), format!("{} {}", alloc.name(), in_short(alloc)))

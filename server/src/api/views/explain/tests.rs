@@ -248,7 +248,7 @@ fn the_story_of_a_large_job_stays_short() {
         world.place("web", index, 1);
     }
     let story = of_web(&world);
-    assert_eq!(story.present.len(), 1 + STORY_ALLOCS + 1);
+    assert_eq!(story.present.len(), 1 + MAX_ALLOCS_EXPLAINED + 1);
     assert_eq!(
         story.present.last().map(|one| one.text.as_str()),
         Some("and 20 more; `minijob status web` lists them")
