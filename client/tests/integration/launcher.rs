@@ -53,7 +53,7 @@ extern "C" fn launch() {
         Ok(running) => format!("ok {} {} {}", running.executor_pid, running.reaper_pid, running.found),
         Err(error) => format!("error {error}"),
     };
-    writeln!(std::io::stdout(), "{line}").unwrap();
+    std::io::stdout().write_all(format!("{line}\n").as_bytes()).unwrap();
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     std::process::exit(0)
 }

@@ -82,7 +82,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let ended = Ended { id: id.clone(), cause: 2, code: 9, tail: "tail".into(), ..Default::default() };
     let item = Item { id, pid: 9, ended: Some(ended.clone()), ..Default::default() };
     let says = [
-        Say::Welcome(Welcome { version: 1, version_oldest: 1, image: "i".into(), ..Default::default() }),
+        Say::Welcome(Welcome { version: 1, image: "i".into(), ..Default::default() }),
         Say::Started(Started { pid: 3, at_wall_ms: 4 }),
         Say::StartFailed(StartFailed { step: "exec".into(), errno: 2, message: "no".into(), hopeless: true }),
         Say::Done(Done {}),

@@ -11,26 +11,6 @@ pub use isolation::{Bind, Isolation, Rlimit};
 /// Bytes of final output reported with an exit. They are replicated through Raft, so the limit is small.
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
 
-/// Makes a failure; whether it is hopeless follows from the error number.
-pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
-    // Whatever a full machine, a busy file or a sick disk causes may pass; the rest is in the job or in its program.
-    let passing = [
-        libc::EAGAIN,
-        libc::ENOMEM,
-        libc::EMFILE,
-        libc::ENFILE,
-        libc::ETXTBSY,
-        libc::EIO,
-        libc::ENOSPC,
-        libc::EDQUOT,
-        libc::ESTALE,
-        libc::EBUSY,
-        libc::EINTR,
-    ];
-    let hopeless = !passing.contains(&errno) && !matches!(step, "guard" | "stdio" | "cgroup" | "fork");
-    StartFailed { step: step.into(), errno, message: message.into(), hopeless }
-}
-
 /// The protocol version. An agent uses only an executor with the same version, so raise it for every change
 /// that an executor of the previous release would misread or ignore.
 ///
@@ -484,4 +464,24 @@ pub struct Usage {
     /// Processes that live.
     #[prost(uint32, tag = "4")]
     pub processes: u32,
+}
+
+/// Builds a start failure. The step and `errno` determine whether it is permanent.
+pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
+    // Whatever a full machine, a busy file or a sick disk causes may pass; the rest is in the job or in its program.
+    let passing = [
+        libc::EAGAIN,
+        libc::ENOMEM,
+        libc::EMFILE,
+        libc::ENFILE,
+        libc::ETXTBSY,
+        libc::EIO,
+        libc::ENOSPC,
+        libc::EDQUOT,
+        libc::ESTALE,
+        libc::EBUSY,
+        libc::EINTR,
+    ];
+    let hopeless = !passing.contains(&errno) && !matches!(step, "guard" | "stdio" | "cgroup" | "fork");
+    StartFailed { step: step.into(), errno, message: message.into(), hopeless }
 }

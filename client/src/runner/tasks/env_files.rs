@@ -168,7 +168,9 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_root_reads_nothing_for_a_user_that_the_user_may_not_read() {
+    #[ignore = "needs root"]
+    fn only_files_that_the_tasks_user_may_read_are_read_as_root() {
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let dir = tempfile::tempdir().expect("a scratch folder");
         let path = dir.path().join("secret.env");
         std::fs::write(&path, "PASSWORD=x").expect("it is written");

@@ -40,7 +40,7 @@ pub struct Context {
     pub tracker: TaskTracker,
     /// Knows what templates ask of others.
     pub lookup: Lookup,
-    /// Bounds work on other threads, see [`super::perform::DISK_AT_ONCE`].
+    /// Bounds work on other threads, see `DISK_AT_ONCE`.
     pub disk: Semaphore,
 }
 
