@@ -6,8 +6,8 @@ use proto::ids::{AllocId, Generation, Incarnation, NodeId, RequestId, Revision};
 use proto::model::{AllocStatus, Liveness};
 use proto::time::BootTime;
 use proto::wire::{status, v1, v1::server_message};
-use server::sessions::session::message;
 use server::sessions::desired::DesiredSet;
+use server::sessions::session::message;
 use server_core::state::{Kind, Outcome, Touched, Touches};
 
 use crate::event::Lead;

@@ -18,8 +18,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::no_channel_warning;
-use super::{Alerting, ConfigCache, Scheduled, cluster_checks, cluster_epoch};
+use super::{Alerting, ConfigCache, cluster_checks, cluster_epoch, no_channel_warning};
+use crate::backup::scheduled::Scheduled;
 use crate::fsm::Facts;
 
 /// Jobs that are evaluated before the loop yields.

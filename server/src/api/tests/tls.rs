@@ -9,11 +9,13 @@ use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::control_client::ControlClient;
 use proto::wire::v1::{self, server_message};
 use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
+use tower::ServiceExt as _;
 
 use super::rig::{Live, Rig};
 use crate::api::forward::{self, CALLER, Forward};
 use crate::api::handlers::{Caller, Capabilities, Capability};
+use crate::api::routes::{GRPC_PREFIX, RPCS};
 use crate::api::serve::AUTH_TIMEOUT;
 use crate::raft::{Dial, Purpose, Secured};
 
@@ -171,4 +173,23 @@ async fn only_a_server_may_name_the_caller() {
     assert_eq!(list_jobs(secure.member(Role::Agent, "vm7", 7), reader).await, denied);
     assert_eq!(list_jobs(server.clone(), reader).await, Ok(()));
     assert_eq!(list_jobs(server, None).await, denied, "a server has no client capabilities of its own");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_token_nor_an_agent_certificate_opens_the_methods_for_servers() {
+    let secure = Secure::leading().await;
+    let for_servers = |method: &&str| method.starts_with("Raft/") || method.starts_with("Peer/");
+    let methods: Vec<&str> = RPCS.iter().map(|(method, ..)| *method).filter(for_servers).collect();
+    assert!(!methods.is_empty());
+    for credentials in [secure.person(), secure.member(Role::Agent, "vm7", 7)] {
+        let channel = secure.channel(credentials);
+        for method in &methods {
+            let request = http::Request::post(format!("{GRPC_PREFIX}{method}"))
+                .header("authorization", format!("Bearer {}", secure.rig.token));
+            let request = request.body(tonic::body::Body::empty()).unwrap();
+            let response = channel.clone().oneshot(request).await.unwrap();
+            let code = Status::from_header_map(response.headers()).map(|status| status.code());
+            assert_eq!(code, Some(Code::PermissionDenied), "{method}");
+        }
+    }
 }
