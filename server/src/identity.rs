@@ -1,7 +1,7 @@
 //! Who this server is: what its data directory says, and the lock that makes it the only process there.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -179,19 +179,8 @@ fn keep_secret(path: &Path) -> Result<(), Error> {
 
 /// Writes a small file that only the owner reads: after a power cut it is there whole or not at all.
 fn write_new(path: &Path, text: &str) -> Result<(), Error> {
-    let written = write_whole(path, format!("{text}\n").as_bytes());
+    let written = proto::fs::write_atomic(path, format!("{text}\n").as_bytes(), SECRET_MODE);
     written.map_err(|source| Error::Write { path: path.to_owned(), source })
-}
-
-/// The same with any bytes.
-pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file =
-        OpenOptions::new().create(true).truncate(true).write(true).mode(SECRET_MODE).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path)?;
-    File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use proto::wire::v1;
 use server_core::membership::bootstrap::Promise;
 
 use super::wire;
-use crate::identity::write_whole;
 
 /// The file's name, in the data directory.
 const FILE: &str = "forming";
@@ -49,7 +48,7 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<Promise>, Unreadable> {
 pub(super) fn write(data_dir: &Path, promise: &Promise) -> io::Result<()> {
     let body = wire::promise_to_wire(promise).encode_to_vec();
     let sum = crc32fast::hash(&body).to_be_bytes();
-    write_whole(&data_dir.join(FILE), &[MAGIC, &sum, &body].concat())
+    proto::fs::write_atomic(&data_dir.join(FILE), &[MAGIC, &sum, &body].concat(), 0o600)
 }
 
 #[cfg(test)]

@@ -18,7 +18,10 @@ pub(crate) fn sync_parent(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes a small file so that after a power cut it is there whole or not at all.
+/// Replaces a small file atomically and durably.
+///
+/// This does not use `proto::fs::write_atomic`, because `tempfile` renames with a raw system call, which the recorder of
+/// the power-loss tests cannot intercept.
 pub(crate) fn write_file(path: &Path, content: &[u8]) -> io::Result<()> {
     use std::io::Write;
 
