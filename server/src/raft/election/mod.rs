@@ -179,8 +179,7 @@ impl<M: Fsm> Elections<M> {
         let deadline = Instant::now() + election_max.saturating_sub(election_min);
         // The leader that lives may be our successor.
         let hears_us = |answer: &v1::RaftPreVoted| {
-            answer.result() == v1::RaftPreVoteResult::LeaderLives
-                && answer.follows.is_none_or(|leader| leader == self.own)
+            answer.result() == v1::RaftPreVoteResult::LeaderLives && answer.follows == self.own
         };
         while self.silent_for(voters) >= election_min {
             let left = deadline.saturating_duration_since(Instant::now());

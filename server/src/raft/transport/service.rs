@@ -131,7 +131,7 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
         let candidate = self.accept(request.route.as_ref())?;
         let its_log = codec::decode_mark(&request.last_log).map_err(|error| unreadable(&error))?;
         let result = self.elections.answer(candidate, its_log).await.map_err(|fatal| stopping(&fatal))?;
-        let follows = Some(self.seen().leader_id.node_id);
+        let follows = self.seen().leader_id.node_id;
         Ok(Response::new(v1::RaftPreVoted { result: result.into(), follows }))
     }
 
