@@ -12,7 +12,6 @@ pub mod identity;
 pub mod leader;
 pub mod membership;
 pub mod metrics;
-pub mod peers;
 pub mod raft;
 pub mod server;
 pub mod sessions;

@@ -7,17 +7,19 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod recorder;
+mod soak;
 
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
 use recorder::image::{Disk, Mode};
-use recorder::script::{Model, Op, Random, note, record, script};
+use recorder::script::{Load, Model, Op, Random, note, record, script};
 use recorder::trace::{self, Event};
-use server::raft::storage::{Backend, LogStore, Options, open};
+use server::raft::storage::{LogStore, open};
 
-/// Images per back-end and mode; together more than 700 with those of the beginning. `POWER_LOSS_IMAGES` and `POWER_LOSS_SEED` make a longer run.
+/// Random images per test with the light workload. The heavy workload gets a fifth as many, because its images are ten
+/// times as large. `MJ_POWER_LOSS_IMAGES` overrides the number, and `MJ_POWER_LOSS_SEED` selects other workloads.
 const IMAGES: u64 = 150;
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -31,21 +33,21 @@ const BEGINNING: usize = 40;
 const AHEAD: usize = 40;
 
 struct Recording {
-    backend: Backend,
     ops: Vec<Op>,
     events: Vec<Event>,
 }
 
-fn run(dir: &Path, backend: Backend, seed: u64, count: usize, mode: &str) -> Recording {
+fn run(dir: &Path, seed: u64, count: usize, mode: &str) -> Recording {
     let recorder = trace::compile(dir);
     let root = dir.join("root");
     std::fs::create_dir(&root).unwrap();
     // Descriptors are traced by the names that the system gives them.
     let root = root.canonicalize().unwrap();
     let mut workload = Command::new(env!("CARGO_BIN_EXE_store_workload"));
-    workload.arg(root.join("data")).args([backend.name(), &seed.to_string(), &count.to_string(), mode]);
+    workload.arg(root.join("data")).args([seed.to_string(), count.to_string()]).arg(mode);
     let events = trace::record(&recorder, &root, &mut workload);
-    Recording { backend, ops: script(seed, count), events }
+    let load = if mode == "heavy" { Load::Heavy } else { Load::Light };
+    Recording { ops: script(seed, count, load), events }
 }
 
 /// Where images are built: in memory where there is some, because each is synced while it is opened.
@@ -75,7 +77,7 @@ impl Recording {
             disk.cut(mode, &mut random, image.path());
             match self.check(&image.path().join("data"), disk.acknowledged) {
                 Ok(entries) => opened_with_entries += usize::from(entries > 0),
-                Err(what) => wrong.push(format!("{:?} {mode:?} at event {point}: {what}", self.backend)),
+                Err(what) => wrong.push(format!("{mode:?} at event {point}: {what}")),
             }
         }
         if wrong.is_empty() {
@@ -85,8 +87,7 @@ impl Recording {
     }
 
     fn check(&self, dir: &Path, acknowledged: Option<u64>) -> Result<usize, String> {
-        let options = Options::new(self.backend);
-        let mut store = open(dir, options).map_err(|error| format!("does not open: {error:?}"))?;
+        let mut store = open(dir).map_err(|error| format!("does not open: {error:?}"))?;
         let state = store.state();
         let records =
             store.read(0..u64::MAX, usize::MAX).map_err(|error| format!("cannot be read: {error:?}"))?;
@@ -163,11 +164,11 @@ impl Recording {
     }
 }
 
-fn survives(backend: Backend, mode: Mode, seed: u64) {
-    let seed = seed + 100 * setting("POWER_LOSS_SEED", 0);
-    let images = setting("POWER_LOSS_IMAGES", IMAGES) as usize;
+fn survives(mode: Mode, seed: u64, load: &str) {
+    let seed = seed + 100 * setting("MJ_POWER_LOSS_SEED", 0);
+    let images = setting("MJ_POWER_LOSS_IMAGES", IMAGES) as usize / if load == "heavy" { 5 } else { 1 };
     let dir = tempfile::tempdir().unwrap();
-    let recording = run(dir.path(), backend, seed, 400, "normal");
+    let recording = run(dir.path(), seed, 400, load);
     let marks = recording.events.iter().filter(|event| matches!(event, Event::Mark(_))).count();
     assert!(marks > 250, "{marks} acknowledged ops");
     let wrong = recording.cut(mode, images, seed ^ 2, false);
@@ -176,43 +177,39 @@ fn survives(backend: Backend, mode: Mode, seed: u64) {
 
 #[test]
 fn sled_survives_a_power_cut_that_drops_what_was_not_synced() {
-    survives(Backend::Sled, Mode::Dropped, 11);
+    survives(Mode::Dropped, 11, "light");
 }
 
 #[test]
 fn sled_survives_a_power_cut_that_tears_what_was_not_synced() {
-    survives(Backend::Sled, Mode::Torn, 12);
+    survives(Mode::Torn, 12, "light");
 }
 
 #[test]
-fn segments_survive_a_power_cut_that_drops_what_was_not_synced() {
-    survives(Backend::Segments, Mode::Dropped, 13);
+fn sled_survives_dropped_writes_while_it_reuses_space_and_restarts() {
+    survives(Mode::Dropped, 21, "heavy");
 }
 
 #[test]
-fn segments_survive_a_power_cut_that_tears_what_was_not_synced() {
-    survives(Backend::Segments, Mode::Torn, 14);
+fn sled_survives_torn_writes_while_it_reuses_space_and_restarts() {
+    survives(Mode::Torn, 22, "heavy");
 }
 
-/// The test can fail: a store that acknowledges before it has synced is caught, by either back-end's images.
+/// The test can fail: a store that acknowledges before it has synced is caught.
 #[test]
 fn acknowledging_before_the_sync_is_caught() {
-    for backend in [Backend::Segments, Backend::Sled] {
-        let dir = tempfile::tempdir().unwrap();
-        let recording = run(dir.path(), backend, 15, 200, "early");
-        let wrong = recording.cut(Mode::Dropped, 40, 16, false);
-        assert!(wrong.len() > 4, "{backend:?}: {} of 40 images were caught", wrong.len());
-        assert!(wrong.iter().all(|what| what.contains("no prefix of the ops")), "{}", wrong.join("\n"));
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let recording = run(dir.path(), 15, 200, "early");
+    let wrong = recording.cut(Mode::Dropped, 40, 16, false);
+    assert!(wrong.len() > 4, "{} of 40 images were caught", wrong.len());
+    assert!(wrong.iter().all(|what| what.contains("no prefix of the ops")), "{}", wrong.join("\n"));
 }
 
 /// The test can fail: where `fdatasync` does nothing, as `sync_file_range` here, everything acknowledged is lost.
 #[test]
 fn a_sync_that_does_nothing_is_caught() {
-    for backend in [Backend::Segments, Backend::Sled] {
-        let dir = tempfile::tempdir().unwrap();
-        let recording = run(dir.path(), backend, 17, 200, "normal");
-        let wrong = recording.cut(Mode::Dropped, 40, 18, true);
-        assert!(wrong.len() > 10, "{backend:?}: {} of 40 images were caught", wrong.len());
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let recording = run(dir.path(), 17, 200, "light");
+    let wrong = recording.cut(Mode::Dropped, 40, 18, true);
+    assert!(wrong.len() > 10, "{} of 40 images were caught", wrong.len());
 }

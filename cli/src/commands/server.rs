@@ -114,7 +114,6 @@ fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> dae
         data_dir: config.data_dir.value.clone(),
         listener,
         advertise: config.advertise.value.clone(),
-        log_store: config.log_store.value,
         timings: daemon::server::Timings {
             heartbeat: config.raft_heartbeat.value,
             election_min: election.least,

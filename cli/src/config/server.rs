@@ -8,7 +8,6 @@ use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
 use server::backup::scheduled::Scheduled;
-use server::raft::storage::Backend;
 use server_core::state::backup::schedule::Schedule;
 
 use super::entry::{self, Entry};
@@ -27,7 +26,6 @@ const KEYS: &[Key] = &[
     acted("heartbeat"),
     acted("node_timeout"),
     acted("raft"),
-    acted("log_store"),
     acted("limits"),
     acted("log_level"),
     acted("log_json"),
@@ -79,9 +77,6 @@ pub struct Flags {
     /// The shortest and the longest silence before a server stands for election [default: 600ms..900ms]
     #[arg(long, env = "MINIJOB_RAFT_ELECTION_TIMEOUT", value_name = "TIME..TIME", value_parser = values::span, hide_env_values = true)]
     pub raft_election_timeout: Option<Span>,
-    /// What keeps the replicated log: segments or sled [default: what the data directory has; segments in a new one]
-    #[arg(long, env = "MINIJOB_LOG_STORE", value_name = "STORE", value_parser = values::log_store, hide_env_values = true)]
-    pub log_store: Option<Backend>,
     /// The other servers of its cluster, tried in turn; its own address may be among them [default: it is alone]
     #[arg(long, env = "MINIJOB_JOIN", value_name = "ADDR,..", hide_env_values = true)]
     pub join: Option<String>,
@@ -130,8 +125,6 @@ pub struct Config {
     pub raft_heartbeat: Setting<Duration>,
     /// The silence before an election.
     pub raft_election_timeout: Setting<Span>,
-    /// What keeps the replicated log; none: as the data directory has it.
-    pub log_store: Setting<Option<Backend>>,
     /// The other servers, maybe with its own address.
     pub join: Setting<Vec<Address>>,
     /// How many servers make a new cluster; 1: it makes none with others.
@@ -161,7 +154,6 @@ struct File {
     node_timeout: Option<Setting<Option<Duration>>>,
     raft_heartbeat: Option<Setting<Duration>>,
     raft_election_timeout: Option<Setting<Span>>,
-    log_store: Option<Setting<Option<Backend>>>,
     join: Option<Setting<Vec<Address>>>,
     bootstrap_expect: Option<Setting<u32>>,
     key_file: Option<Setting<Option<PathBuf>>>,
@@ -207,7 +199,6 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
             file.raft_election_timeout,
             election,
         ),
-        log_store: given.choose("log_store", flags.log_store.map(Some), file.log_store, None),
         join: given.choose("join", join, file.join, Vec::new()),
         bootstrap_expect: given.choose("bootstrap_expect", flags.bootstrap_expect, file.bootstrap_expect, 1),
         key_file: given.choose("key_file", flags.key_file.clone().map(Some), file.key_file, None),
@@ -268,9 +259,6 @@ fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -> File {
             .get(reader, "heartbeat", |reader, node| reader.duration(node, "heartbeat", least)),
         raft_election_timeout: raft.get(reader, "election_timeout", |reader, node| {
             values::parsed(reader, node, "election_timeout", values::span)
-        }),
-        log_store: table.get(reader, "log_store", |reader, node| {
-            values::parsed(reader, node, "log_store", values::log_store).map(Some)
         }),
         join: table.get(reader, "join", values::servers_or_none),
         bootstrap_expect: table.get(reader, "bootstrap_expect", |reader, node| {
@@ -386,7 +374,6 @@ impl Config {
             Entry::new("node_timeout", &self.node_timeout, optional),
             Entry::new("raft.heartbeat", &self.raft_heartbeat, |beat| Some(show_duration(*beat))),
             Entry::new("raft.election_timeout", &self.raft_election_timeout, |election| Some(span(election))),
-            Entry::new("log_store", &self.log_store, |store| store.map(|store| store.name().to_owned())),
             Entry::new("join", &self.join, |join| {
                 let servers: Vec<String> = join.iter().map(Address::host_and_port).collect();
                 (!servers.is_empty()).then(|| entry::list(servers.iter().map(String::as_str)))
@@ -422,7 +409,7 @@ mod tests {
     #[test]
     fn what_is_printed_reads_back_as_the_same() {
         let text = "name: s1\ndata_dir: /data\nlisten: 10.0.0.1:4650\nadvertise: h:1\nheartbeat: 500ms\nnode_timeout: 4s\n\
-                    raft: {heartbeat: 100ms, election_timeout: 500ms..1s}\nlog_store: sled\njoin: [a, b:1]\nbootstrap_expect: 3\nkey_file: /k\nsnapshots: {to: /b, every: 5m, keep: 7}\nlimits: {job_file: 1MiB}\nlog_level: debug\nlog_json: true\n";
+                    raft: {heartbeat: 100ms, election_timeout: 500ms..1s}\njoin: [a, b:1]\nbootstrap_expect: 3\nkey_file: /k\nsnapshots: {to: /b, every: 5m, keep: 7}\nlimits: {job_file: 1MiB}\nlog_level: debug\nlog_json: true\n";
         let config = of(text, &[]).expect("valid");
         let again = of(&config::print(&config.entries()), &[]).expect("valid");
         assert!(config::changes(&config.entries(), &again.entries()).is_empty(), "{again:?}");
@@ -458,12 +445,6 @@ mod tests {
         let error = of("node_timeout: 1s\n", &[]).expect_err("too short");
         assert!(error.message.contains("every node would be lost"), "{error:?}");
         assert!(of("raft: {heartbeat: 1s}\n", &[]).is_err());
-    }
-
-    #[test]
-    fn a_log_store_that_there_is_none_of_is_refused_with_those_that_there_are() {
-        let error = of("log_store: rocks\n", &[]).expect_err("none of that name");
-        assert!(error.details[0].contains("expected `segments` or `sled`"), "{error:?}");
     }
 
     #[test]

@@ -16,8 +16,6 @@ pub use server::backup::scheduled::Scheduled;
 pub use server::leader::Overrides;
 /// Heartbeats and elections.
 pub use server::raft::Timings;
-/// What keeps the replicated log.
-pub use server::raft::storage::Backend;
 
 /// What a server is given.
 #[derive(Debug)]
@@ -30,8 +28,6 @@ pub struct Options {
     pub listener: TcpListener,
     /// The address that others reach it at; none: the one it listens on.
     pub advertise: Option<String>,
-    /// What keeps the log; none: as the data directory has it.
-    pub log_store: Option<Backend>,
     /// Heartbeats and elections.
     pub timings: Timings,
     /// Settings of the cluster that it puts when it begins to lead.
@@ -73,7 +69,6 @@ pub async fn start(options: Options) -> Result<Serving, Error> {
         data_dir,
         listener,
         advertise,
-        log_store,
         timings,
         overrides,
         key,
@@ -84,7 +79,7 @@ pub async fn start(options: Options) -> Result<Serving, Error> {
     } = options;
     let token_file = data_dir.join(server::identity::TOKEN_FILE);
     let mut config = Config::new(data_dir, name, listener);
-    (config.advertise, config.backend) = (advertise, log_store);
+    config.advertise = advertise;
     (config.timings, config.overrides) = (timings, overrides);
     (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, expect);
     config.snapshots = snapshots;

@@ -76,7 +76,6 @@ node_timeout: 6s                  # MINIJOB_NODE_TIMEOUT
 raft:
   heartbeat: 100ms                # server.yml:3
   election_timeout: 600ms..900ms  # default
-# log_store: not set              # default
 # join: not set                   # default
 bootstrap_expect: 1               # default
 # key_file: not set               # default

@@ -8,7 +8,6 @@ use openraft::SnapshotPolicy;
 
 use super::error::StartError;
 use super::snapshot::compaction;
-use super::storage;
 use super::transport::dial::{Dial, Plain};
 use super::transport::route::ClusterId;
 
@@ -28,8 +27,6 @@ pub struct Config {
     pub addr: String,
     /// What people call it.
     pub name: String,
-    /// The log store.
-    pub store: storage::Options,
     /// Elections and heartbeats.
     pub timings: Timings,
     /// When a snapshot is taken.
@@ -96,7 +93,6 @@ impl Config {
             server_id,
             addr: addr.into(),
             name: name.into(),
-            store: storage::Options::new(None),
             timings: Timings::default(),
             snapshots: compaction::Policy::default(),
             propose_timeout: PROPOSE_TIMEOUT,

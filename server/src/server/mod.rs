@@ -17,6 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 
 use crate::alerts::secrets::SecretStore;
 use crate::alerts::{Alerting, notify_when_leaderless};
+use crate::api;
 use crate::backup::scheduled::Scheduled;
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
@@ -24,9 +25,8 @@ use crate::leader::{self, Duties, Overrides};
 use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
-use crate::raft::{self, Backend, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
+use crate::raft::{self, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
 use crate::sessions::{Hub, LeaseTable};
-use crate::{api, peers};
 
 /// What a server is given.
 #[derive(Debug)]
@@ -39,8 +39,6 @@ pub struct Config {
     pub listener: TcpListener,
     /// Where others reach it, if not where it listens.
     pub advertise: Option<String>,
-    /// Where the log is kept; fixed by the first start of a data directory. None: as the directory has it.
-    pub backend: Option<Backend>,
     /// Elections.
     pub timings: Timings,
     /// Settings that it puts into the state when it begins to lead.
@@ -66,7 +64,6 @@ impl Config {
             name: name.into(),
             listener,
             advertise: None,
-            backend: None,
             timings: Timings::default(),
             overrides: Overrides::default(),
             key: None,
@@ -125,7 +122,7 @@ pub struct Handle {
 /// # Errors
 /// See [`StartError`].
 pub async fn start(config: Config) -> Result<Handle, StartError> {
-    let Config { data_dir, name, listener, advertise, backend, timings, .. } = config;
+    let Config { data_dir, name, listener, advertise, timings, .. } = config;
     let Config { overrides, key, old_key, join, expect, snapshots, .. } = config;
     let is_one_of_several = !join.is_empty() || expect > 1;
     needs_key(is_one_of_several, key.as_ref())?;
@@ -142,7 +139,6 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let enrolment = enrolment(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
     let (dialers, cluster_id) = (Dialers::of(enrolment.as_ref()), ClusterId::default());
     let log = raft::Config {
-        store: raft::storage::Options::new(backend),
         timings,
         bootstrap: if waits { Bootstrap::Wait } else { Bootstrap::Alone },
         cluster: cluster_id.clone(),
@@ -258,7 +254,7 @@ fn bound(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, Soc
 fn services(hub: &Hub, forming: &Membership, enrolment: Option<&Certificates>, cluster: &Cluster) -> Routes {
     let services = Routes::new(hub.service());
     let Some(enrolment) = enrolment else { return services };
-    let raft = InterceptedService::new(cluster.raft().service(), peers::only(Role::Server));
+    let raft = InterceptedService::new(cluster.raft().service(), raft::require_role(Role::Server));
     services.add_service(raft).add_service(forming.service()).add_service(enrolment.service(cluster.clone()))
 }
 

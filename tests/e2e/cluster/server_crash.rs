@@ -88,8 +88,7 @@ impl Write {
 /// Promise 20, at the moments that matter most: a server that dies right before a sync, or right after one and before it could
 /// say so, loses no acknowledged write and applies none twice, and a client that asks again hears what it would have heard.
 ///
-/// Method: a preloaded library kills the server around its n-th sync while four clients write; then it is started without. Only
-/// the database that the program uses is tested here; both back-ends have their power cuts in `power_loss`.
+/// Method: a preloaded library kills the server around its n-th sync while four clients write; then it is started without.
 #[test]
 fn a_write_is_applied_once_when_the_server_dies_around_a_sync() {
     const ROUNDS: u32 = 24;

@@ -27,26 +27,40 @@ impl Random {
 /// One call of the store.
 #[derive(Clone, Debug)]
 pub enum Op {
-    Append { first: u64, lengths: Vec<usize> },
+    Append {
+        first: u64,
+        lengths: Vec<usize>,
+    },
     Vote,
     Committed,
     Truncate(u64),
     Purge(u64),
+    /// Closes the store and opens it again.
+    Reopen,
+}
+
+/// The kind of workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// Mostly small entries, which fit into the first segment of a fresh store.
+    Light,
+    /// Large entries, frequent purges and restarts, so that the store reuses disk space and recovers from earlier runs.
+    Heavy,
 }
 
 /// The log begins here: a purge and an append soon cross the edge of one of sled's trees.
 const START: u64 = 4096 - 60;
 
 /// The ops of a seed. They keep the contract of the store.
-pub fn script(seed: u64, count: usize) -> Vec<Op> {
+pub fn script(seed: u64, count: usize, load: Load) -> Vec<Op> {
     let mut random = Random(seed);
     let mut ops = vec![Op::Purge(START - 1)];
     let (mut first, mut next) = (START, START);
     while ops.len() < count {
-        ops.push(match random.below(20) {
+        ops.push(match random.below(if load == Load::Heavy { 24 } else { 20 }) {
             0..=12 => {
                 let records = 1 + random.below(6);
-                let lengths = (0..records).map(|_| length(&mut random)).collect();
+                let lengths = (0..records).map(|_| length(&mut random, load)).collect();
                 let op = Op::Append { first: next, lengths };
                 next += records;
                 op
@@ -61,14 +75,26 @@ pub fn script(seed: u64, count: usize) -> Vec<Op> {
                 first += random.below(30) + 1;
                 Op::Purge(first - 1)
             }
+            20..=21 if next > first + 20 => {
+                first = next - 10;
+                Op::Purge(first - 1)
+            }
+            22 if random.chance(2) => Op::Reopen,
+            // A follower that installs a snapshot purges beyond the end of its log.
+            23 if random.chance(4) => {
+                next = (next + 60).next_multiple_of(4096) + START;
+                first = next;
+                Op::Purge(first - 1)
+            }
             _ => continue,
         });
     }
     ops
 }
 
-fn length(random: &mut Random) -> usize {
+fn length(random: &mut Random, load: Load) -> usize {
     match random.below(60) {
+        30.. if load == Load::Heavy => random.below(256 << 10) as usize,
         0 => 0,
         // More than one part in sled.
         1 => 150_000,
@@ -110,7 +136,7 @@ impl Model {
             }
             Op::Vote => self.vote = Some(note(number)),
             // Written along with what comes next, so that no prefix of the ops says which one there is.
-            Op::Committed => {}
+            Op::Committed | Op::Reopen => {}
             Op::Truncate(index) => drop(self.entries.split_off(index)),
             Op::Purge(index) => {
                 self.entries = self.entries.split_off(&(index + 1));

@@ -1,5 +1,7 @@
-//! Writes to a log store through the thread that owns it and marks each acknowledged op; run under the recorder of
-//! `power_loss`. Arguments: directory, back-end, seed, ops, and `early` for the planted bug of acknowledging too soon.
+//! The workload of the power-loss tests. It writes to a log store through the writer thread and marks each acknowledged op.
+//!
+//! Arguments: the directory, the seed, the number of ops, and the mode. The mode is `light`, `heavy`, or `early` for the
+//! planted bug of acknowledging before the sync.
 
 #[allow(dead_code, missing_docs)]
 #[path = "../../power_loss/recorder/script.rs"]
@@ -11,18 +13,16 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 
-use script::{Op, Random, note, record};
+use script::{Load, Op, Random, note, record};
+use server::raft::storage::open;
 use server::raft::storage::writer::{Done, Job, Writer};
-use server::raft::storage::{Backend, Options, open};
 
 /// Ops sent and not yet acknowledged, at most; some share a sync.
 const WINDOW: u64 = 6;
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
-    let [_, dir, backend, seed, count, mode] = &args[..] else { panic!("wrong arguments: {args:?}") };
-    let backend = Backend::from_name(backend).expect("a back-end");
-    let options = Options { segment_bytes: 24 << 10, ..Options::new(backend) };
+    let [_, dir, seed, count, mode] = &args[..] else { panic!("wrong arguments: {args:?}") };
     let seed = seed.parse().expect("a seed");
     let early = mode == "early";
     let marks = File::create(std::env::var("RECORDER_MARKS").expect("marks")).expect("the file of marks");
@@ -31,11 +31,13 @@ fn main() {
         marks.lock().expect("marks").write_all(&(op as u64).to_le_bytes()).expect("a mark");
     };
 
-    let writer = Writer::start(open(Path::new(dir), options).expect("the store opens")).expect("a thread");
+    let start = || Writer::start(open(Path::new(dir)).expect("the store opens")).expect("a thread");
+    let mut writer = start();
+    let load = if mode == "heavy" { Load::Heavy } else { Load::Light };
     let mut random = Random(seed ^ 1);
     let (acknowledge, acknowledged) = mpsc::channel();
     let mut waiting = 0;
-    for (number, op) in script::script(seed, count.parse().expect("a count")).into_iter().enumerate() {
+    for (number, op) in script::script(seed, count.parse().expect("a count"), load).into_iter().enumerate() {
         let (mark_done, acknowledge) = (mark.clone(), acknowledge.clone());
         let done: Done = Box::new(move |result| {
             result.expect("the op is durable");
@@ -50,6 +52,13 @@ fn main() {
             if is_mine {
                 writer.blocking_send(Job::SaveCommitted).expect("the writer runs");
             }
+            continue;
+        }
+        if matches!(op, Op::Reopen) {
+            let (done, closed) = tokio::sync::oneshot::channel();
+            writer.blocking_send(Job::Stop { done }).expect("the writer runs");
+            closed.blocking_recv().expect("the store closes");
+            writer = start();
             continue;
         }
         waiting += 1;
@@ -78,7 +87,7 @@ fn job(number: usize, op: Op, done: Done) -> Job {
             Job::Append { first_index: first, records, done }
         }
         Op::Vote => Job::SaveVote { vote: note, done },
-        Op::Committed => Job::SaveCommitted,
+        Op::Committed | Op::Reopen => unreachable!("not a write that is acknowledged"),
         Op::Truncate(index) => Job::TruncateFrom { index, done },
         Op::Purge(index) => Job::PurgeThrough { index, last_purged: note, done },
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::identity::Member;
-use crate::raft::{Backend, Config, Timings, storage};
+use crate::raft::{Config, Timings};
 use proto::ids::{JobKey, ServerId};
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -10,7 +10,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 async fn cluster(dir: &std::path::Path) -> Cluster {
     let millis = Duration::from_millis;
     let config = Config {
-        store: storage::Options::new(Backend::Segments),
         timings: Timings { heartbeat: millis(50), election_min: millis(150), election_max: millis(300) },
         ..Config::new(dir, 1, "127.0.0.1:1", "s1")
     };

@@ -320,7 +320,7 @@ type Opened<M> = (Writer, Applier<M>, Arc<Snapshots>);
 /// Opens what is on disk; blocks.
 fn open<M: Fsm>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
     let dir = config.data_dir.join("raft");
-    let store = storage::open(&dir, config.store).map_err(StartError::Store)?;
+    let store = storage::open(&dir).map_err(StartError::Store)?;
     let purged = store.state().purged.map(|(index, _)| index);
     let opened: Result<_, snapshot::file::Error> = Snapshots::open(&dir.join("snapshots"));
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;

@@ -3,7 +3,6 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::raft::config::Timings;
-use crate::raft::storage::{Backend, Options};
 use crate::raft::testing::{Adder, Sum, add};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -13,9 +12,8 @@ struct Server {
     published: Arc<Mutex<Sum>>,
 }
 
-fn config(dir: &Path, backend: Backend) -> Config {
+fn config(dir: &Path) -> Config {
     Config {
-        store: Options { segment_bytes: 4096, ..Options::new(backend) },
         timings: Timings {
             heartbeat: Duration::from_millis(50),
             election_min: Duration::from_millis(150),
@@ -53,35 +51,33 @@ impl Server {
 
 #[tokio::test]
 async fn a_restart_gives_back_everything_acknowledged_before_it_leads_again() {
-    for backend in [Backend::Sled, Backend::Segments] {
-        let dir = tempfile::tempdir().unwrap();
-        let server = start(config(dir.path(), backend)).await;
-        server.lead().await;
-        let leader = server.handle.leadership().borrow().leader.clone();
-        assert_eq!(leader.as_deref(), Some("127.0.0.1:4650"));
-        for number in 1..=50u64 {
-            assert_eq!(server.handle.propose(add(number)).await.unwrap(), Ok(number * (number + 1) / 2));
-        }
-        let before = server.sum();
-        assert_eq!(before.total, 1275, "readers see what was acknowledged");
-        server.handle.stop().await;
-        assert_eq!(server.handle.propose(add(1)).await, Err(ProposeError::Stopped));
-        assert_eq!(*server.handle.fatal().borrow(), None, "stopping is no failure");
-
-        let server = start(config(dir.path(), backend)).await;
-        assert_eq!(server.sum(), before, "{backend:?}");
-        server.lead().await;
-        assert_eq!(server.handle.propose(add(5)).await.unwrap(), Ok(1280));
-        assert_eq!(server.handle.metrics().blobs, 0);
-        server.handle.stop().await;
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(config(dir.path())).await;
+    server.lead().await;
+    let leader = server.handle.leadership().borrow().leader.clone();
+    assert_eq!(leader.as_deref(), Some("127.0.0.1:4650"));
+    for number in 1..=50u64 {
+        assert_eq!(server.handle.propose(add(number)).await.unwrap(), Ok(number * (number + 1) / 2));
     }
+    let before = server.sum();
+    assert_eq!(before.total, 1275, "readers see what was acknowledged");
+    server.handle.stop().await;
+    assert_eq!(server.handle.propose(add(1)).await, Err(ProposeError::Stopped));
+    assert_eq!(*server.handle.fatal().borrow(), None, "stopping is no failure");
+
+    let server = start(config(dir.path())).await;
+    assert_eq!(server.sum(), before);
+    server.lead().await;
+    assert_eq!(server.handle.propose(add(5)).await.unwrap(), Ok(1280));
+    assert_eq!(server.handle.metrics().blobs, 0);
+    server.handle.stop().await;
 }
 
 /// How far the log was committed is written a moment later than it is acknowledged: who is killed in between finds less.
 #[tokio::test]
 async fn a_server_that_was_killed_leads_alone_only_when_it_knows_all_that_it_had_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let mut server = start(config(dir.path(), Backend::Segments)).await;
+    let mut server = start(config(dir.path())).await;
     for number in 1..=20u64 {
         server.lead().await;
         server.handle.propose(add(1)).await.unwrap().unwrap();
@@ -89,7 +85,7 @@ async fn a_server_that_was_killed_leads_alone_only_when_it_knows_all_that_it_had
         server = loop {
             let machine = Adder::default();
             let published = machine.published.clone();
-            match Handle::start(config(dir.path(), Backend::Segments), machine).await {
+            match Handle::start(config(dir.path()), machine).await {
                 Ok(handle) => break Server { handle, published },
                 // Its predecessor still closes its store.
                 Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
@@ -106,36 +102,34 @@ async fn a_server_that_was_killed_leads_alone_only_when_it_knows_all_that_it_had
 
 #[tokio::test]
 async fn a_snapshot_and_the_log_after_it_give_back_the_state() {
-    for backend in [Backend::Sled, Backend::Segments] {
-        let dir = tempfile::tempdir().unwrap();
-        let server = start(config(dir.path(), backend)).await;
-        server.lead().await;
-        let mut taken = Vec::new();
-        for round in 0..3 {
-            for number in 0..40 {
-                server.handle.propose(add(round * 100 + number)).await.unwrap().unwrap();
-            }
-            taken.push(server.handle.snapshot_now().await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(config(dir.path())).await;
+    server.lead().await;
+    let mut taken = Vec::new();
+    for round in 0..3 {
+        for number in 0..40 {
+            server.handle.propose(add(round * 100 + number)).await.unwrap().unwrap();
         }
-        assert!(taken.is_sorted() && taken[0] < taken[2], "{taken:?}");
-        assert_eq!(server.handle.snapshot_now().await.unwrap(), taken[2], "nothing new, no new snapshot");
-        server.wait_for("the log is purged up to the older snapshot", |seen| seen.purged == taken[1]).await;
-        server.handle.propose(add(1)).await.unwrap().unwrap();
-        let before = server.sum();
-        server.handle.stop().await;
-
-        let server = start(config(dir.path(), backend)).await;
-        assert_eq!(server.sum(), before, "{backend:?}");
-        server.handle.stop().await;
-        damage_newest_snapshot(dir.path());
-        let server = start(config(dir.path(), backend)).await;
-        assert_eq!(server.sum(), before, "{backend:?}: the older snapshot and the log are enough");
-        server.handle.stop().await;
-        damage_newest_snapshot(dir.path());
-        let error = Handle::start(config(dir.path(), backend), Adder::default()).await.err().unwrap();
-        let cause = std::error::Error::source(&error).unwrap().to_string();
-        assert!(cause.contains("no intact snapshot") && cause.contains("join again"), "{cause}");
+        taken.push(server.handle.snapshot_now().await.unwrap());
     }
+    assert!(taken.is_sorted() && taken[0] < taken[2], "{taken:?}");
+    assert_eq!(server.handle.snapshot_now().await.unwrap(), taken[2], "nothing new, no new snapshot");
+    server.wait_for("the log is purged up to the older snapshot", |seen| seen.purged == taken[1]).await;
+    server.handle.propose(add(1)).await.unwrap().unwrap();
+    let before = server.sum();
+    server.handle.stop().await;
+
+    let server = start(config(dir.path())).await;
+    assert_eq!(server.sum(), before);
+    server.handle.stop().await;
+    damage_newest_snapshot(dir.path());
+    let server = start(config(dir.path())).await;
+    assert_eq!(server.sum(), before, "the older snapshot and the log are enough");
+    server.handle.stop().await;
+    damage_newest_snapshot(dir.path());
+    let error = Handle::start(config(dir.path()), Adder::default()).await.err().unwrap();
+    let cause = std::error::Error::source(&error).unwrap().to_string();
+    assert!(cause.contains("no intact snapshot") && cause.contains("join again"), "{cause}");
 }
 
 fn damage_newest_snapshot(dir: &Path) {
@@ -150,7 +144,7 @@ fn damage_newest_snapshot(dir: &Path) {
 #[tokio::test]
 async fn a_leader_that_is_alone_and_has_nothing_to_do_rests() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start(config(dir.path(), Backend::Segments)).await;
+    let server = start(config(dir.path())).await;
     server.lead().await;
     server.handle.propose(add(1)).await.unwrap().unwrap();
     // The core tells its metrics whenever anything woke it.
@@ -171,7 +165,7 @@ async fn snapshots_are_taken_and_the_log_is_purged_as_it_grows() {
         interval_min: Duration::from_millis(10),
         check_every: Duration::from_millis(5),
     };
-    let server = start(Config { snapshots, ..config(dir.path(), Backend::Segments) }).await;
+    let server = start(Config { snapshots, ..config(dir.path()) }).await;
     server.lead().await;
     let deadline = Instant::now() + PATIENCE;
     while server.handle.metrics().purged < Some(200) {
@@ -185,7 +179,7 @@ async fn snapshots_are_taken_and_the_log_is_purged_as_it_grows() {
 #[tokio::test]
 async fn a_bad_command_does_not_fail_its_neighbours() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start(config(dir.path(), Backend::Segments)).await;
+    let server = start(config(dir.path())).await;
     server.lead().await;
     let syncs_before = server.handle.metrics().syncs;
     let commands = (0..300).map(|i| if i % 3 == 0 { Bytes::from_static(b"bad") } else { add(1) });
@@ -211,7 +205,7 @@ async fn a_bad_command_does_not_fail_its_neighbours() {
 #[tokio::test]
 async fn a_dropped_server_loses_nothing_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start(config(dir.path(), Backend::Sled)).await;
+    let server = start(config(dir.path())).await;
     server.lead().await;
     for _ in 0..20 {
         server.handle.propose(add(2)).await.unwrap().unwrap();
@@ -219,7 +213,7 @@ async fn a_dropped_server_loses_nothing_acknowledged() {
     drop(server);
     let deadline = Instant::now() + PATIENCE;
     let server = loop {
-        match Handle::start(config(dir.path(), Backend::Sled), Adder::default()).await {
+        match Handle::start(config(dir.path()), Adder::default()).await {
             Ok(handle) => break handle,
             Err(StartError::Store(storage::Error::Locked { .. })) => {}
             Err(error) => panic!("{error:?}"),
@@ -234,26 +228,23 @@ async fn a_dropped_server_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn a_data_directory_of_another_server_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start(config(dir.path(), Backend::Segments)).await;
+    let server = start(config(dir.path())).await;
     server.lead().await;
     server.handle.stop().await;
-    let other = Config { server_id: 8, ..config(dir.path(), Backend::Segments) };
+    let other = Config { server_id: 8, ..config(dir.path()) };
     let error = Handle::start(other, Adder::default()).await.err().unwrap();
     assert!(matches!(&error, StartError::OtherServer { members, .. } if *members == ["7"]), "{error}");
-    let other = config(dir.path(), Backend::Sled);
-    let error = Handle::start(other, Adder::default()).await.err().unwrap();
-    assert!(matches!(error, StartError::Store(storage::Error::OtherBackend { .. })), "{error}");
-    let server = start(config(dir.path(), Backend::Segments)).await;
+    let server = start(config(dir.path())).await;
     server.handle.stop().await;
 }
 
 #[tokio::test]
 async fn a_store_that_fails_is_told_as_fatal() {
     let dir = tempfile::tempdir().unwrap();
-    let server = start(config(dir.path(), Backend::Segments)).await;
+    let server = start(config(dir.path())).await;
     server.lead().await;
     server.handle.propose(add(1)).await.unwrap().unwrap();
-    // The next segment cannot be created without its directory.
+    // Every sync lists the blob directory, so the next sync fails.
     std::fs::remove_dir_all(dir.path().join("raft/log")).unwrap();
     let mut fatal = server.handle.fatal();
     let failed = async {
@@ -266,7 +257,7 @@ async fn a_store_that_fails_is_told_as_fatal() {
     };
     assert!(tokio::time::timeout(PATIENCE, failed).await.is_ok(), "the failure is told");
     let reason = fatal.borrow().clone().unwrap();
-    assert!(reason.contains("log store failed") && reason.contains("cannot create"), "{reason}");
+    assert!(reason.contains("log store failed") && reason.contains("cannot sync"), "{reason}");
     let refused = server.handle.propose(add(1)).await;
     assert!(matches!(refused, Err(ProposeError::Stopped | ProposeError::Unknown)), "{refused:?}");
 }

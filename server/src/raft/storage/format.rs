@@ -1,14 +1,13 @@
-//! Which format and back-end a directory holds; the lock on it.
+//! The format version of the store directory, and the lock on it.
 //!
-//! The file `format` is the first thing written and the first thing read, so that no back-end ever guesses at files
-//! it did not write.
+//! The `format` file is written first and read first, so that sled never opens files of another format.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Backend, Error};
+use super::Error;
 use crate::raft::storage::durable;
 
 /// The newest format this binary reads, and the one it writes.
@@ -24,16 +23,16 @@ const FIRST_LINE: &str = "minijob log";
 const LOCK_PATIENCE: Duration = Duration::from_millis(300);
 pub(super) const LOCK_RETRY: Duration = Duration::from_millis(2);
 
-/// A directory that is ours: of a known format, of the right back-end, and locked for as long as this lives.
+/// A directory that is ours: of a known format, and locked for as long as this lives.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    /// Where the back-end keeps its files.
+    /// Where sled keeps its files.
     pub(crate) data: PathBuf,
     _lock: File,
 }
 
-/// Claims a directory for a back-end; writes the format file if the directory is fresh.
-pub(crate) fn claim(dir: &Path, backend: Backend) -> Result<Claim, Error> {
+/// Locks a directory, and writes the format file if the directory is fresh.
+pub(crate) fn claim(dir: &Path) -> Result<Claim, Error> {
     durable::create_dir(dir).map_err(Error::io("create", dir))?;
     let path = dir.join(FILE);
     let known = match std::fs::read_to_string(&path) {
@@ -43,7 +42,7 @@ pub(crate) fn claim(dir: &Path, backend: Backend) -> Result<Claim, Error> {
         Err(source) => return Err(Error::Io { doing: "read", path, source }),
     };
     if let Some(text) = &known {
-        check(&path, text, backend)?;
+        check(&path, text)?;
     }
     let lock = lock(&dir.join(LOCK))?;
     let data = dir.join(DATA);
@@ -51,20 +50,14 @@ pub(crate) fn claim(dir: &Path, backend: Backend) -> Result<Claim, Error> {
         if data.exists() {
             return Err(Error::corrupt(&path, "the file is missing beside a log"));
         }
-        let text = format!("{FIRST_LINE}\nformat {FORMAT}\nbackend {}\n", backend.name());
+        let text = format!("{FIRST_LINE}\nformat {FORMAT}\n");
         durable::write_file(&path, text.as_bytes()).map_err(Error::io("write", &path))?;
     }
     durable::create_dir(&data).map_err(Error::io("create", &data))?;
     Ok(Claim { data, _lock: lock })
 }
 
-/// Returns the back-end that wrote a directory, if it is one that can be read.
-pub(super) fn kept(dir: &Path) -> Option<Backend> {
-    let text = std::fs::read_to_string(dir.join(FILE)).ok()?;
-    text.lines().find_map(|line| Backend::from_name(line.strip_prefix("backend ")?))
-}
-
-/// Moves the back-end's files out of the way, in place of what was moved before.
+/// Moves sled's files out of the way, in place of what was moved before.
 pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     let (data, aside) = (dir.join(DATA), dir.join(ASIDE));
     if !data.exists() {
@@ -80,8 +73,8 @@ pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     durable::sync_dir(dir).map_err(Error::io("sync", dir))
 }
 
-/// Refuses what a newer release or another back-end wrote.
-fn check(path: &Path, text: &str, backend: Backend) -> Result<(), Error> {
+/// Rejects a directory that a newer release wrote.
+fn check(path: &Path, text: &str) -> Result<(), Error> {
     let mut lines = text.lines();
     let unreadable = || Error::corrupt(path, "not a format file of minijob");
     if lines.next() != Some(FIRST_LINE) {
@@ -91,14 +84,6 @@ fn check(path: &Path, text: &str, backend: Backend) -> Result<(), Error> {
     let found = found.ok_or_else(unreadable)?;
     if found > FORMAT {
         return Err(Error::Newer { path: path.to_path_buf(), found, supported: FORMAT });
-    }
-    let name = lines.next().and_then(|line| line.strip_prefix("backend ")).ok_or_else(unreadable)?;
-    if name != backend.name() {
-        return Err(Error::OtherBackend {
-            path: path.to_path_buf(),
-            found: name.into(),
-            wanted: backend.name(),
-        });
     }
     Ok(())
 }
@@ -140,8 +125,8 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused_by_name() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(FILE), "minijob log\nformat 3\nbackend hovercraft\nmore\n").unwrap();
-        let error = claim(dir.path(), Backend::Sled).unwrap_err();
+        std::fs::write(dir.path().join(FILE), "minijob log\nformat 3\nmore\n").unwrap();
+        let error = claim(dir.path()).unwrap_err();
         assert!(
             error
                 .to_string()
@@ -152,46 +137,26 @@ mod tests {
     }
 
     #[test]
-    fn another_back_end_is_refused_by_name() {
-        let dir = tempfile::tempdir().unwrap();
-        drop(claim(dir.path(), Backend::Segments).unwrap());
-        let error = claim(dir.path(), Backend::Sled).unwrap_err();
-        assert!(matches!(&error, Error::OtherBackend { found, .. } if found == "segments"), "{error}");
-        assert!(error.to_string().contains("`sled` is configured"), "{error}");
-    }
-
-    #[test]
-    fn a_directory_is_opened_by_the_back_end_that_wrote_it_unless_another_is_asked_for() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(kept(dir.path()), None);
-        drop(claim(dir.path(), Backend::Sled).unwrap());
-        assert_eq!(kept(dir.path()), Some(Backend::Sled));
-        drop(super::super::open(dir.path(), super::super::Options::new(None)).unwrap());
-        let other = super::super::open(dir.path(), super::super::Options::new(Backend::Segments));
-        assert!(matches!(other.err(), Some(Error::OtherBackend { .. })));
-    }
-
-    #[test]
     fn a_second_owner_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let first = claim(dir.path(), Backend::Segments).unwrap();
-        let error = claim(dir.path(), Backend::Segments).unwrap_err();
+        let first = claim(dir.path()).unwrap();
+        let error = claim(dir.path()).unwrap_err();
         assert!(matches!(error, Error::Locked { .. }), "{error}");
         drop(first);
-        claim(dir.path(), Backend::Segments).unwrap();
+        claim(dir.path()).unwrap();
     }
 
     #[test]
     fn garbage_and_a_missing_format_file_are_damage() {
         let dir = tempfile::tempdir().unwrap();
-        for garbage in [&b""[..], b"\xff\xfe\x00", b"minijob log\nformat one\n", b"minijob log\nformat 1\n"] {
+        for garbage in [&b""[..], b"\xff\xfe\x00", b"minijob log\nformat one\n", b"minijob log\n"] {
             std::fs::write(dir.path().join(FILE), garbage).unwrap();
-            let error = claim(dir.path(), Backend::Sled).unwrap_err();
+            let error = claim(dir.path()).unwrap_err();
             assert!(matches!(error, Error::Corrupt { .. }), "{error}");
         }
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         std::fs::create_dir(dir.path().join(DATA)).unwrap();
-        let error = claim(dir.path(), Backend::Sled).unwrap_err();
+        let error = claim(dir.path()).unwrap_err();
         assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     }
 }

@@ -14,7 +14,7 @@ use super::{Error, LogStore, State, Usage};
 use crate::raft::storage::durable;
 
 const FILE: &str = "high_water_mark";
-const FIRST_LINE: &str = "minijob log high_water_mark";
+const FIRST_LINE: &str = "minijob log high-water mark";
 
 /// A store and the note beside it.
 pub(super) struct Checked {
@@ -138,30 +138,28 @@ impl LogStore for Checked {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Backend, Options, open};
+    use super::super::open;
     use super::*;
 
     #[test]
     fn a_log_that_has_vanished_or_gone_back_is_damage() {
-        for backend in [Backend::Sled, Backend::Segments] {
-            let dir = tempfile::tempdir().unwrap();
-            let options = Options::new(backend);
-            let mut store = open(dir.path(), options).unwrap();
-            store.sync().unwrap();
-            assert!(!dir.path().join(FILE).exists(), "an empty store has nothing to high_water_mark");
-            store.save_vote(b"v").unwrap();
-            store.sync().unwrap();
-            store.purge_through(8, b"p").unwrap();
-            store.sync().unwrap();
-            drop(store);
-            drop(open(dir.path(), options).unwrap());
-            std::fs::write(dir.path().join(FILE), Note { written: true, purged_end: 10 }.encode()).unwrap();
-            let error = open(dir.path(), options).err().unwrap().to_string();
-            assert!(error.contains("purged before entry 10, now before 9"), "{error}");
-            std::fs::remove_dir_all(dir.path().join("log")).unwrap();
-            let error = open(dir.path(), options).err().unwrap().to_string();
-            assert!(error.contains("it is empty, but something was stored in it"), "{error}");
-        }
+        let dir = tempfile::tempdir().unwrap();
+
+        let mut store = open(dir.path()).unwrap();
+        store.sync().unwrap();
+        assert!(!dir.path().join(FILE).exists(), "an empty store has no high-water mark");
+        store.save_vote(b"v").unwrap();
+        store.sync().unwrap();
+        store.purge_through(8, b"p").unwrap();
+        store.sync().unwrap();
+        drop(store);
+        drop(open(dir.path()).unwrap());
+        std::fs::write(dir.path().join(FILE), Note { written: true, purged_end: 10 }.encode()).unwrap();
+        let error = open(dir.path()).err().unwrap().to_string();
+        assert!(error.contains("purged before entry 10, now before 9"), "{error}");
+        std::fs::remove_dir_all(dir.path().join("log")).unwrap();
+        let error = open(dir.path()).err().unwrap().to_string();
+        assert!(error.contains("it is empty, but something was stored in it"), "{error}");
     }
 
     #[test]

@@ -5,12 +5,8 @@
 
 pub(super) mod durable;
 pub mod format;
-pub mod frame;
 mod high_water_mark;
 pub(super) mod log;
-mod parts;
-mod segment;
-mod segments;
 mod sled;
 pub mod writer;
 
@@ -24,50 +20,6 @@ use bytes::Bytes;
 
 /// The largest record that the store accepts, with ample space for a full entry or a large membership.
 pub(crate) const RECORD_BYTES_MAX: usize = 4 << 20;
-
-/// The size at which a segment file is closed.
-const SEGMENT_BYTES: u64 = 8 << 20;
-
-/// Where log and votes are kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Backend {
-    /// The embedded database sled, version 0.34.
-    Sled,
-    /// Our own append-only segment files.
-    #[default]
-    Segments,
-}
-
-impl Backend {
-    /// The word for it in configuration and in the format file.
-    pub fn name(self) -> &'static str {
-        match self {
-            Backend::Sled => "sled",
-            Backend::Segments => "segments",
-        }
-    }
-
-    /// The back-end of that name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        [Backend::Sled, Backend::Segments].into_iter().find(|backend| backend.name() == name)
-    }
-}
-
-/// Settings of a store.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// Which back-end; fixed when the directory is first used. None: the one that it holds, in a fresh one the default.
-    pub backend: Option<Backend>,
-    /// Size at which a segment file is closed, in bytes (segmented log only).
-    pub segment_bytes: u64,
-}
-
-impl Options {
-    /// The defaults with this back-end.
-    pub fn new(backend: impl Into<Option<Backend>>) -> Self {
-        Options { backend: backend.into(), segment_bytes: SEGMENT_BYTES }
-    }
-}
 
 /// What a store holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,7 +48,7 @@ impl State {
 pub struct Usage {
     /// Bytes of the records present.
     pub log_bytes: u64,
-    /// Files that the back-end wrote outside its log; always 0, or the recipe for sled was broken.
+    /// Files that sled wrote outside its log; always 0, or the recipe for sled was broken.
     pub blobs: u64,
 }
 
@@ -141,29 +93,21 @@ pub trait LogStore: Send {
 ///
 /// # Errors
 ///
-/// [`Error::Newer`] and [`Error::OtherBackend`] when the directory is not ours to read, [`Error::Locked`] when another
+/// [`Error::Newer`] when a later release wrote the directory, [`Error::Locked`] when another
 /// process has it open, [`Error::Corrupt`] when it is damaged, [`Error::Io`] and [`Error::Sled`] when the disk or the
 /// database failed. None of them changes what the directory holds.
-pub fn open(dir: &Path, options: Options) -> Result<Box<dyn LogStore>, Error> {
-    let store = match open_backend(dir, options) {
+pub fn open(dir: &Path) -> Result<Box<dyn LogStore>, Error> {
+    let open = || sled::Store::open(format::claim(dir)?);
+    let store = match open() {
         Err(Error::Corrupt { path, what }) if !high_water_mark::exists(dir) => {
             // Nothing was ever made durable here, so the power failed while the store was made. It is made again.
             tracing::warn!(path = %path.display(), what, "a first start was cut off; starting over");
             format::set_aside(dir)?;
-            open_backend(dir, options)?
+            open()?
         }
         opened => opened?,
     };
-    Ok(Box::new(high_water_mark::Checked::open(dir, store)?))
-}
-
-fn open_backend(dir: &Path, options: Options) -> Result<Box<dyn LogStore>, Error> {
-    let backend = options.backend.or_else(|| format::kept(dir)).unwrap_or_default();
-    let claim = format::claim(dir, backend)?;
-    Ok(match backend {
-        Backend::Sled => Box::new(sled::Store::open(claim)?),
-        Backend::Segments => Box::new(segments::Store::open(claim, options.segment_bytes)?),
-    })
+    Ok(Box::new(high_water_mark::Checked::open(dir, Box::new(store))?))
 }
 
 /// Why a store could not be opened, read or written.
@@ -198,16 +142,6 @@ pub enum Error {
         found: u32,
         /// The newest format this binary knows.
         supported: u32,
-    },
-    /// The directory belongs to another back-end.
-    #[error("{} holds a log kept by `{found}`, but `{wanted}` is configured; set it back to `{found}`", path.display())]
-    OtherBackend {
-        /// The format file.
-        path: PathBuf,
-        /// The back-end it names.
-        found: String,
-        /// The back-end that was asked for.
-        wanted: &'static str,
     },
     /// Another process uses the directory.
     #[error("{} is in use by another process", path.display())]

@@ -3,15 +3,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::raft::storage::parts::SLED_PART_BYTES;
 use crate::raft::storage::sled::SLED_TREE_ENTRIES;
-
-const BACKENDS: [Backend; 2] = [Backend::Sled, Backend::Segments];
-
-/// Small segments, so that tests roll and purge files.
-fn options(backend: Backend) -> Options {
-    Options { segment_bytes: 2000, ..Options::new(backend) }
-}
+use crate::raft::storage::sled::parts::SLED_PART_BYTES;
 
 fn record(index: u64, len: usize) -> Bytes {
     (0..len).map(|i| (index as usize * 31 + i) as u8).collect()
@@ -72,9 +65,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-fn run(backend: Backend, start: u64, steps: Vec<Step>) {
+fn run(start: u64, steps: Vec<Step>) {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path(), options(backend)).unwrap();
+    let mut store = open(dir.path()).unwrap();
     let mut model = Model::default();
     // Consensus votes before it writes, and a vote is never taken back: a store that held something and is empty was damaged.
     store.save_vote(b"first").unwrap();
@@ -118,14 +111,14 @@ fn run(backend: Backend, start: u64, steps: Vec<Step>) {
             Step::Reopen => {
                 store.sync().unwrap();
                 drop(store);
-                store = open(dir.path(), options(backend)).unwrap();
+                store = open(dir.path()).unwrap();
             }
         }
         model.check(&*store);
     }
     store.sync().unwrap();
     drop(store);
-    model.check(&*open(dir.path(), options(backend)).unwrap());
+    model.check(&*open(dir.path()).unwrap());
 }
 
 proptest! {
@@ -133,161 +126,45 @@ proptest! {
 
     #[test]
     fn sled_holds_what_it_was_given(near_edge: bool, steps in steps()) {
-        run(Backend::Sled, if near_edge { SLED_TREE_ENTRIES - 20 } else { 0 }, steps);
-    }
-
-    #[test]
-    fn segments_hold_what_they_were_given(near_edge: bool, steps in steps()) {
-        run(Backend::Segments, if near_edge { SLED_TREE_ENTRIES - 20 } else { 0 }, steps);
-    }
-
-    /// The last segment may be damaged in any way: the store opens with a prefix that was really written, or refuses.
-    #[test]
-    fn a_damaged_segment_never_gives_wrong_data(
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-        cut: Option<prop::sample::Index>,
-        last: bool,
-    ) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path(), options(Backend::Segments)).unwrap();
-        for from in (0..60).step_by(5) {
-            append(&mut *store, from, 5, 60);
-            store.sync().unwrap();
-        }
-        drop(store);
-        let mut files: Vec<PathBuf> =
-            std::fs::read_dir(dir.path().join("log")).unwrap().map(|entry| entry.unwrap().path()).collect();
-        files.sort();
-        let victim = if last { files.last().unwrap() } else { &files[0] };
-        let mut bytes = std::fs::read(victim).unwrap();
-        for (at, value) in damage {
-            let at = at.index(bytes.len());
-            bytes[at] ^= value;
-        }
-        if let Some(cut) = cut {
-            bytes.truncate(cut.index(bytes.len()));
-        }
-        std::fs::write(victim, bytes).unwrap();
-        match open(dir.path(), options(Backend::Segments)) {
-            Ok(store) => {
-                let records = store.read(0..u64::MAX, usize::MAX).unwrap();
-                for (index, found) in records.iter().enumerate() {
-                    prop_assert_eq!(found, &record(index as u64, 60));
-                }
-            }
-            Err(error) => prop_assert!(matches!(error, Error::Corrupt { .. }), "{error:?}"),
-        }
+        run(if near_edge { SLED_TREE_ENTRIES - 20 } else { 0 }, steps);
     }
 }
 
 #[test]
 fn a_read_stops_at_its_bytes_but_gives_one_entry() {
-    for backend in BACKENDS {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path(), options(backend)).unwrap();
-        append(&mut *store, 10, 5, 100);
-        assert_eq!(store.read(11..15, 250).unwrap(), [record(11, 100), record(12, 100)]);
-        assert_eq!(store.read(11..15, 1).unwrap(), [record(11, 100)]);
-        assert!(store.read(15..20, 1000).unwrap().is_empty());
-        assert!(store.read(0..10, 1000).unwrap().is_empty());
-    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path()).unwrap();
+    append(&mut *store, 10, 5, 100);
+    assert_eq!(store.read(11..15, 250).unwrap(), [record(11, 100), record(12, 100)]);
+    assert_eq!(store.read(11..15, 1).unwrap(), [record(11, 100)]);
+    assert!(store.read(15..20, 1000).unwrap().is_empty());
+    assert!(store.read(0..10, 1000).unwrap().is_empty());
 }
 
 #[test]
 fn what_would_leave_a_hole_is_refused_and_changes_nothing() {
-    for backend in BACKENDS {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path(), options(backend)).unwrap();
-        append(&mut *store, 0, 5, 10);
-        store.purge_through(2, b"p").unwrap();
-        let before = store.state();
-        for wrong in [4, 6] {
-            assert!(matches!(store.append(wrong, &[record(wrong, 1)]), Err(Error::Misuse { .. })));
-        }
-        assert!(matches!(store.truncate_from(2), Err(Error::Misuse { .. })));
-        let large = Bytes::from(vec![0; RECORD_BYTES_MAX + 1]);
-        assert!(matches!(store.append(5, &[large]), Err(Error::Misuse { .. })));
-        store.purge_through(1, b"older").unwrap();
-        assert_eq!(store.state(), before);
-        append(&mut *store, 5, 1, 10);
-        store.sync().unwrap();
-    }
-}
-
-#[test]
-fn damage_in_an_older_segment_is_refused_with_the_file_and_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path(), options(Backend::Segments)).unwrap();
-    for from in (0..60).step_by(5) {
-        append(&mut *store, from, 5, 60);
+    let mut store = open(dir.path()).unwrap();
+    append(&mut *store, 0, 5, 10);
+    store.purge_through(2, b"p").unwrap();
+    let before = store.state();
+    for wrong in [4, 6] {
+        assert!(matches!(store.append(wrong, &[record(wrong, 1)]), Err(Error::Misuse { .. })));
     }
+    assert!(matches!(store.truncate_from(2), Err(Error::Misuse { .. })));
+    let large = Bytes::from(vec![0; RECORD_BYTES_MAX + 1]);
+    assert!(matches!(store.append(5, &[large]), Err(Error::Misuse { .. })));
+    store.purge_through(1, b"older").unwrap();
+    assert_eq!(store.state(), before);
+    append(&mut *store, 5, 1, 10);
     store.sync().unwrap();
-    drop(store);
-    let first = dir.path().join("log/0000000000000001.seg");
-    let whole = std::fs::read(&first).unwrap();
-    let mut damaged = whole.clone();
-    *damaged.last_mut().unwrap() ^= 1;
-    std::fs::write(&first, damaged).unwrap();
-    let error = open(dir.path(), options(Backend::Segments)).err().unwrap().to_string();
-    assert!(
-        error.contains("0000000000000001.seg is damaged") && error.contains("move the whole data dir"),
-        "{error}"
-    );
-    std::fs::remove_file(&first).unwrap();
-    let error = open(dir.path(), options(Backend::Segments)).err().unwrap().to_string();
-    assert!(error.contains("the segments before number 2 are missing"), "{error}");
-    std::fs::write(&first, whole).unwrap();
-    std::fs::remove_file(dir.path().join("log/0000000000000002.seg")).unwrap();
-    let error = open(dir.path(), options(Backend::Segments)).err().unwrap().to_string();
-    assert!(error.contains("missing"), "{error}");
-}
-
-#[test]
-fn damage_below_what_was_synced_is_not_taken_for_a_torn_tail() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path(), Options::new(Backend::Segments)).unwrap();
-    append(&mut *store, 0, 1, 100);
-    store.sync().unwrap();
-    append(&mut *store, 1, 1, 100);
-    store.sync().unwrap();
-    drop(store);
-    let path = dir.path().join("log/0000000000000001.seg");
-    let whole = std::fs::read(&path).unwrap();
-    let mut damaged = whole.clone();
-    damaged[whole.len() - 150] ^= 1;
-    std::fs::write(&path, damaged).unwrap();
-    let error = open(dir.path(), Options::new(Backend::Segments)).err().unwrap();
-    assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-    // The same damage where nothing says that it was synced is a torn tail.
-    std::fs::write(&path, &whole[..whole.len() - 50]).unwrap();
-    let store = open(dir.path(), Options::new(Backend::Segments)).unwrap();
-    assert_eq!(store.state().last, Some(0));
-}
-
-#[test]
-fn a_frame_with_an_impossible_index_is_refused_and_not_counted_on() {
-    use super::frame::{Frame, Kind, Place, encode};
-    for kind in [Kind::Entry, Kind::Truncate, Kind::Purge] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path(), Options::new(Backend::Segments)).unwrap();
-        append(&mut *store, 1, 3, 10);
-        store.sync().unwrap();
-        drop(store);
-        let path = dir.path().join("log/0000000000000001.seg");
-        let mut bytes = std::fs::read(&path).unwrap();
-        let place = Place { segment: 1, offset: bytes.len() as u64 };
-        encode(Frame { kind, index: u64::MAX, durable: 0, payload: b"x" }, place, &mut bytes);
-        std::fs::write(&path, bytes).unwrap();
-        let error = open(dir.path(), Options::new(Backend::Segments)).err().unwrap();
-        assert!(error.to_string().contains("impossible index"), "{kind:?}: {error}");
-    }
 }
 
 #[test]
 fn a_damaged_database_is_refused_with_what_to_do() {
     for damaged in ["conf", "db"] {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path(), options(Backend::Sled)).unwrap();
+        let mut store = open(dir.path()).unwrap();
         append(&mut *store, 0, 50, 100);
         store.sync().unwrap();
         drop(store);
@@ -296,7 +173,7 @@ fn a_damaged_database_is_refused_with_what_to_do() {
         let end = bytes.len().min(1 << 16);
         bytes[10..end].iter_mut().for_each(|byte| *byte ^= 0x55);
         std::fs::write(&path, bytes).unwrap();
-        match open(dir.path(), options(Backend::Sled)) {
+        match open(dir.path()) {
             Err(error @ Error::Corrupt { .. }) => {
                 let error = error.to_string();
                 assert!(error.contains("move the whole data directory aside"), "{error}");
@@ -316,47 +193,39 @@ fn a_full_disk_is_fatal_and_the_directory_opens_intact_afterwards() {
         fill(Path::new(&dir));
         return;
     }
-    for backend in BACKENDS {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(backend.name());
-        let output = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", name, "--nocapture"])
-            .env(DIR, &path)
-            .output()
-            .unwrap();
-        let text =
-            String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{text}");
-        let synced: u64 = text
-            .lines()
-            .find_map(|line| line.split("synced through ").nth(1))
-            .unwrap()
-            .trim()
-            .parse()
-            .unwrap();
-        let mut store = open(&path, Options::new(backend)).unwrap();
-        let state = store.state();
-        assert!(state.last >= Some(synced), "{backend:?}: {synced} was synced, {state:?}");
-        for (index, found) in store.read(0..u64::MAX, usize::MAX).unwrap().iter().enumerate() {
-            assert_eq!(found, &record(index as u64, 10_000));
-        }
-        let next = state.next_index().unwrap();
-        append(&mut *store, next, 3, 100);
-        store.sync().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store");
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", name, "--nocapture"])
+        .env(DIR, &path)
+        .output()
+        .unwrap();
+    let text =
+        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
+    let synced: u64 =
+        text.lines().find_map(|line| line.split("synced through ").nth(1)).unwrap().trim().parse().unwrap();
+    let mut store = open(&path).unwrap();
+    let state = store.state();
+    assert!(state.last >= Some(synced), "{synced} was synced, {state:?}");
+    for (index, found) in store.read(0..u64::MAX, usize::MAX).unwrap().iter().enumerate() {
+        assert_eq!(found, &record(index as u64, 10_000));
     }
+    let next = state.next_index().unwrap();
+    append(&mut *store, next, 3, 100);
+    store.sync().unwrap();
 }
 
 fn fill(path: &Path) {
-    let backend = Backend::from_name(path.file_name().unwrap().to_str().unwrap()).unwrap();
     // sled extends its file by whole segments.
-    let limit = if backend == Backend::Sled { 20 << 20 } else { 1 << 20 };
+    let limit = 20 << 20;
     // SAFETY: plain system calls with valid arguments; they concern only this process, which was started for it.
     unsafe {
         libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
         let limit = libc::rlimit { rlim_cur: limit, rlim_max: limit };
         assert_eq!(libc::setrlimit(libc::RLIMIT_FSIZE, &limit), 0);
     }
-    let mut store = open(path, Options::new(backend)).unwrap();
+    let mut store = open(path).unwrap();
     for index in 0..10_000 {
         let written = store.append(index, &[record(index, 10_000)]).and_then(|()| store.sync());
         if let Err(error) = written {
@@ -364,9 +233,8 @@ fn fill(path: &Path) {
             assert!(matches!(store.sync(), Err(Error::Failed)), "a failed sync is not tried again");
             assert!(matches!(store.save_vote(b"v"), Err(Error::Failed)));
             eprintln!("synced through {}", index - 1);
-            // Without a drop, as a server that stops at once.
-            // SAFETY: ends the process; nothing runs after it.
-            unsafe { libc::_exit(0) };
+            // Dropping the failed store must neither hang nor panic.
+            return;
         }
     }
     panic!("the limit did not bite");
@@ -375,13 +243,24 @@ fn fill(path: &Path) {
 #[test]
 fn a_first_start_that_was_cut_off_starts_over_but_only_where_nothing_was_stored() {
     let dir = tempfile::tempdir().unwrap();
-    drop(open(dir.path(), options(Backend::Sled)).unwrap());
+    drop(open(dir.path()).unwrap());
     std::fs::write(dir.path().join("log/conf"), [0; 64]).unwrap();
-    let mut store = open(dir.path(), options(Backend::Sled)).unwrap();
+    let mut store = open(dir.path()).unwrap();
     append(&mut *store, 0, 1, 10);
     store.sync().unwrap();
     drop(store);
     std::fs::write(dir.path().join("log/conf"), [0; 64]).unwrap();
-    let error = open(dir.path(), options(Backend::Sled)).err().unwrap();
+    let error = open(dir.path()).err().unwrap();
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
+}
+
+#[test]
+fn opens_after_a_crash_while_sled_wrote_its_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path()).unwrap();
+    append(&mut *store, 0, 1, 10);
+    store.sync().unwrap();
+    drop(store);
+    std::fs::write(dir.path().join("log/snap.00000000FFFFFFFF.generating"), b"").unwrap();
+    assert_eq!(open(dir.path()).unwrap().read(0..1, usize::MAX).unwrap(), [record(0, 10)]);
 }

@@ -6,19 +6,18 @@ use openraft::testing::{StoreBuilder, Suite};
 
 use crate::raft::fsm::applier::Applier;
 use crate::raft::snapshot::Snapshots;
+use crate::raft::storage;
 use crate::raft::storage::log::Log;
 use crate::raft::storage::writer::Writer;
-use crate::raft::storage::{self, Backend, Options};
 use crate::raft::testing::Adder;
 use crate::raft::types::{StorageError, TypeConfig};
 
-struct Builder(Backend);
+struct Builder;
 
 impl StoreBuilder<TypeConfig<Adder>, Log<Adder>, Applier<Adder>, tempfile::TempDir> for Builder {
     async fn build(&self) -> Result<(tempfile::TempDir, Log<Adder>, Applier<Adder>), StorageError> {
         let dir = tempfile::tempdir().unwrap();
-        let store =
-            storage::open(dir.path(), Options { segment_bytes: 500, ..Options::new(self.0) }).unwrap();
+        let store = storage::open(dir.path()).unwrap();
         let (snapshots, damaged) = Snapshots::open(&dir.path().join("snapshots")).unwrap();
         let applier = Applier::load(Adder::default(), Arc::new(snapshots), damaged, None, 1).unwrap();
         Ok((dir, Log::new(Writer::start(store).unwrap()), applier))
@@ -27,10 +26,5 @@ impl StoreBuilder<TypeConfig<Adder>, Log<Adder>, Applier<Adder>, tempfile::TempD
 
 #[test]
 fn sled_passes_the_suite() {
-    Suite::test_all(Builder(Backend::Sled)).unwrap();
-}
-
-#[test]
-fn segments_pass_the_suite() {
-    Suite::test_all(Builder(Backend::Segments)).unwrap();
+    Suite::test_all(Builder).unwrap();
 }

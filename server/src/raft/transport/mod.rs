@@ -2,6 +2,7 @@
 //!
 //! Calls to an unreachable peer are retried with exponential backoff.
 
+pub(super) mod auth;
 pub(super) mod dial;
 mod in_flight;
 pub(super) mod links;

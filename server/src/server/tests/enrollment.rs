@@ -38,11 +38,7 @@ impl TlsServer {
 
     async fn start_again(&mut self) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let config = Config {
-            backend: Some(Backend::Segments),
-            key: Some(self.key.clone()),
-            ..Config::new(self.dir.path(), "s0", listener)
-        };
+        let config = Config { key: Some(self.key.clone()), ..Config::new(self.dir.path(), "s0", listener) };
         self.server = Some(start(config).await.expect("it starts"));
         self.until("it leads, and the CA is in its state", |server| {
             server.cluster().reign().is_some() && server.cluster().snapshot().authority.is_some()

@@ -1,4 +1,4 @@
-//! Opening sled so that what it says is durable can be made so.
+//! Configures and opens the sled database.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,7 @@ pub(super) fn open(dir: &Path) -> Result<(Db, File), Error> {
         .segment_size(SEGMENT_BYTES)
         .mode(::sled::Mode::HighThroughput)
         .cache_capacity(CACHE_BYTES);
+    remove_partial_snapshots(dir).map_err(Error::io("clean up", dir))?;
     let db = open_when_unlocked(&config, dir)?;
     let path = dir.join("db");
     let file = File::open(&path).map_err(Error::io("open", &path))?;
@@ -36,6 +37,18 @@ pub(super) fn open(dir: &Path) -> Result<(Db, File), Error> {
     }
     durable::sync_parent(dir).map_err(Error::io("sync", dir))?;
     Ok((db, file))
+}
+
+/// Removes the temporary files of sled's own index snapshots, which it writes at every start. sled takes a file that a
+/// crash left incomplete for its newest snapshot, and then refuses to open an intact database.
+fn remove_partial_snapshots(dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "generating") {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Opens the database. sled keeps its own lock for a moment after the last handle in this process is gone, and we hold

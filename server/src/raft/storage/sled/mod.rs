@@ -1,11 +1,12 @@
-//! sled, by the recipe that survives power cuts.
+//! The log store on sled, with the additions that make it survive a power loss.
 //!
-//! `flush` alone is not durable on Linux: it ends in `sync_file_range`. So this store syncs the database file itself,
-//! through a second descriptor, and syncs once what sled never does: its `conf` file and the directories. Blob files
-//! are avoided by small parts and large segments. The log lives in trees of a fixed number of entries, so that purging
-//! drops trees instead of deleting keys. sled recovers a prefix of the writes, across trees, and a batch as a whole.
+//! On Linux, sled's `flush` ends in `sync_file_range`, which is not durable. So this store syncs the database file through
+//! a second descriptor. It also syncs the `conf` file and the directories, which sled never does. Small values and large
+//! segments keep sled from writing blob files. Each tree holds a fixed number of entries, so that a purge drops whole
+//! trees. After a crash sled recovers a prefix of the writes across all trees, and each batch completely or not at all.
 
 mod database;
+pub(super) mod parts;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -15,7 +16,7 @@ use ::sled::{Batch, Db, Tree};
 use bytes::Bytes;
 
 use super::format::Claim;
-use super::{Error, LogStore, State, Usage, check_append, check_truncate, parts};
+use super::{Error, LogStore, State, Usage, check_append, check_truncate};
 use crate::raft::storage::durable;
 
 /// Log entries per sled tree. A purge drops whole trees.

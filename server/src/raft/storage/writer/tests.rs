@@ -185,11 +185,10 @@ fn a_failed_write_fails_the_whole_round_because_nothing_is_synced_after_it() {
 #[tokio::test]
 async fn after_a_stop_the_directory_is_free_and_senders_are_told() {
     let dir = tempfile::tempdir().unwrap();
-    let options = super::super::Options::new(super::super::Backend::Segments);
-    let writer = Writer::start(super::super::open(dir.path(), options).unwrap()).unwrap();
+    let writer = Writer::start(super::super::open(dir.path()).unwrap()).unwrap();
     writer.complete(|done| append(0, done)).await.unwrap();
     writer.stop().await;
     assert!(matches!(writer.complete(|done| append(1, done)).await, Err(Failure::Closed)));
     writer.stop().await;
-    assert_eq!(super::super::open(dir.path(), options).unwrap().state().last, Some(0));
+    assert_eq!(super::super::open(dir.path()).unwrap().state().last, Some(0));
 }

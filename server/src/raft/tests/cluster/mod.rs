@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::TcpListenerStream;
 
 use self::network::Lines;
-use crate::raft::storage::{self, Backend, Options};
+use crate::raft::storage;
 use crate::raft::testing::{Adder, Sum, add};
 use crate::raft::{Bootstrap, ClusterId, Config, Handle, Member, ProposeError, StartError, Timings};
 
@@ -122,7 +122,6 @@ impl TestCluster {
         let Member { addr, name, .. } = self.member(id);
         let cluster_id = ClusterId::default();
         let config = Config {
-            store: Options { segment_bytes: 4096, ..Options::new(Backend::Segments) },
             timings: TIMINGS,
             bootstrap,
             cluster: cluster_id.clone(),
@@ -164,9 +163,7 @@ impl TestCluster {
     /// Waits until a server that was killed has closed its store.
     async fn wait_closed(&self, id: u64) {
         let dir = self.dirs[&id].path().join("raft");
-        let is_open = || {
-            matches!(storage::open(&dir, Options::new(Backend::Segments)), Err(storage::Error::Locked { .. }))
-        };
+        let is_open = || matches!(storage::open(&dir), Err(storage::Error::Locked { .. }));
         while is_open() {
             sleep(Duration::from_millis(5)).await;
         }

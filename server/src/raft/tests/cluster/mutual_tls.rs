@@ -15,7 +15,7 @@ use tonic::transport::server::Connected;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::peers;
+use crate::raft::require_role;
 use crate::raft::{Dial, Plain, Purpose, Secured, codec};
 
 /// A connection whose other end is known.
@@ -84,7 +84,6 @@ impl Mutual {
         let addr = listener.local_addr().unwrap().to_string();
         let credentials = credentials(&self.ca, Role::Server, &name, id);
         let config = Config {
-            store: Options { segment_bytes: 4096, ..Options::new(Backend::Segments) },
             timings: TIMINGS,
             bootstrap: Bootstrap::Wait,
             dial: Arc::new(Secured::new(credentials.clone())),
@@ -93,7 +92,7 @@ impl Mutual {
         let machine = Adder::default();
         let published = machine.published.clone();
         let handle = Handle::start(config, machine).await.unwrap();
-        let service = InterceptedService::new(handle.service(), peers::only(Role::Server));
+        let service = InterceptedService::new(handle.service(), require_role(Role::Server));
         let acceptor = credentials.acceptor();
         let incoming = TcpListenerStream::new(listener).then(move |accepted| {
             let acceptor = acceptor.clone();

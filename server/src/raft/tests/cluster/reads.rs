@@ -64,6 +64,9 @@ async fn a_leader_that_comes_back_answers_nobody_before_it_knows_what_it_had_ack
         let image = tempfile::tempdir().unwrap();
         let dir = cluster.dirs[&leader].path().to_owned();
         copy(&dir.join("raft"), image.path());
+        // Keep the followers from electing a new leader, however long the restart takes.
+        let followers = cluster.others(leader);
+        cluster.lines.set_cut(followers[0], followers[1], true);
         cluster.kill(leader);
         cluster.wait_closed(leader).await;
         std::fs::remove_dir_all(dir.join("raft")).unwrap();
@@ -81,6 +84,7 @@ async fn a_leader_that_comes_back_answers_nobody_before_it_knows_what_it_had_ack
             sleep(Duration::from_millis(1)).await;
         }
         lines.iter().for_each(|line| line.log_rate.store(0, SeqCst));
+        cluster.lines.set_cut(followers[0], followers[1], false);
     }
     assert!(answered > 0, "another one was always faster");
 }

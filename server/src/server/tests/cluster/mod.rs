@@ -60,7 +60,6 @@ impl TestCluster {
         let millis = Duration::from_millis;
         let listener = TcpListener::bind(self.addrs[number]).unwrap();
         Config {
-            backend: Some(Backend::Segments),
             timings: Timings { heartbeat: millis(100), election_min: millis(400), election_max: millis(700) },
             key: Some(self.key.clone()),
             join: self.addrs.iter().take(3).map(ToString::to_string).collect(),

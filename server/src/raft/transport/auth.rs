@@ -1,12 +1,12 @@
-//! Which members may call which service.
+//! Restricts a gRPC service to members with a given role.
 
 use pki::Role;
 use pki::tls::Peer;
 use tonic::{Request, Status};
 
-/// Lets members with a role call a service, and nobody else: to be put before a service (`InterceptedService::new(service, only(role))`)
-/// on a port with TLS. There is no token that opens it, and without TLS it is shut.
-pub fn only(
+/// Returns an interceptor that accepts only callers whose client certificate has `role`. It ignores tokens, and rejects
+/// every request without TLS.
+pub fn require_role(
     role: Role,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| match request.extensions().get::<Peer>() {

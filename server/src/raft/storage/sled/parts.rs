@@ -7,7 +7,7 @@
 use crate::raft::storage::RECORD_BYTES_MAX;
 
 /// The largest value under one key. A leaf of 17 values stays below 2 MiB, above which sled writes a blob file.
-pub(super) const SLED_PART_BYTES: usize = 100 << 10;
+pub(crate) const SLED_PART_BYTES: usize = 100 << 10;
 
 const VALUE_HEADER_BYTES: usize = 8;
 const _: () = assert!(RECORD_BYTES_MAX / SLED_PART_BYTES < u16::MAX as usize);

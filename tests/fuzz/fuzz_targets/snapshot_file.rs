@@ -1,0 +1,42 @@
+//! Damaged or forged snapshot files. The reader never panics, and a file that it accepts can be written and read again.
+#![no_main]
+
+use std::io::Read as _;
+use std::path::Path;
+
+use fuzz::seed;
+use libfuzzer_sys::fuzz_target;
+use server::raft::snapshot::file as snapshot_file;
+
+fuzz_target!(init: seed(seeds), |input: &[u8]| snapshot(input));
+
+/// A folder in memory where there is some: every open syncs.
+fn scratch() -> tempfile::TempDir {
+    let memory = Path::new("/dev/shm");
+    let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
+    made.expect("a folder")
+}
+
+fn snapshot(bytes: &[u8]) {
+    let folder = scratch();
+    let path = folder.path().join("1.snap");
+    std::fs::write(&path, bytes).expect("written");
+    let Ok(mut reader) = snapshot_file::Reader::open(&path) else { return };
+    let (meta, length) = (reader.meta().to_vec(), reader.content_bytes());
+    let mut content = Vec::new();
+    if reader.read_to_end(&mut content).is_err() {
+        return;
+    }
+    assert_eq!(content.len() as u64, length);
+    snapshot_file::write(&path, &meta, |out| out.write_all(&content)).expect("written");
+    let mut again = snapshot_file::Reader::open(&path).expect("what was written is read");
+    assert_eq!(again.meta(), meta);
+    assert_eq!(again.drain().expect("it is whole"), length);
+}
+
+fn seeds() -> Vec<Vec<u8>> {
+    let folder = scratch();
+    let path = folder.path().join("1.snap");
+    snapshot_file::write(&path, b"meta", |out| out.write_all(b"the content")).expect("written");
+    vec![std::fs::read(&path).expect("it is there")]
+}
