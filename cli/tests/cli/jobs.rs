@@ -134,8 +134,8 @@ fn run_says_why_a_job_waits_and_gives_up_at_the_timeout() {
     let reply = Some(placed(1, &[], Some(waiting)));
     let server = Server::start(Script { reply, statuses: statuses(vec![status]), ..Script::default() });
     let began = Instant::now();
-    let shown = world().ask(&server.url(), &["run", "web.yml", "--timeout", "500ms"]);
-    assert!(began.elapsed() >= Duration::from_millis(500), "it waits");
+    let shown = world().ask(&server.url(), &["run", "web.yml", "--timeout", "2s"]);
+    assert!(began.elapsed() >= Duration::from_secs(2), "it waits");
     let line = "web: 1 of 1 waits: 1 of 1 nodes lack memory (64GiB asked, at most 8GiB free)\n";
     assert_eq!(shown.stdout, format!("web: submitted, version 1\n{line}"), "it is said once");
     assert!(
