@@ -1,11 +1,8 @@
-//! What differs between two descriptions of a job, as keys of its file.
+//! Compares two versions of a job by the keys of its job file.
 //!
-//! The full form of a job file names every key with its value, so the two full forms are compared: a key that the language gains
-//! is seen here without a word about it.
+//! The keys come from the renderer of job files, so a new key needs no code here.
 
-use std::collections::BTreeMap;
-
-use jobspec::jobfile::explain;
+use jobspec::jobfile::key_values;
 use proto::model::Job;
 
 use crate::state::passwords::{hidden, hidden_beside};
@@ -31,8 +28,7 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
         return Vec::new();
     }
     // The values are for people.
-    let (old, new) = (explain(&hidden(before)), explain(&hidden_beside(after, Some(before))));
-    let (old, new) = (entries(&old), entries(&new));
+    let (old, new) = (key_values(&hidden(before)), key_values(&hidden_beside(after, Some(before))));
     let mut found: Vec<Difference> = Vec::new();
     let keys: std::collections::BTreeSet<&Vec<String>> = old.keys().chain(new.keys()).collect();
     let mut covered: Option<&Vec<String>> = None;
@@ -45,8 +41,10 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
             (Some(was), Some(is)) if was == is || was.is_none() || is.is_none() => {}
             (was, is) => {
                 covered = Some(key);
-                let shown =
-                    |value: Option<&Option<String>>| value.map(|value| value.clone().unwrap_or_default());
+                let shown = |value: Option<&Option<String>>| {
+                    let lines = value?.iter().flat_map(|text| text.lines()).map(str::trim_start);
+                    Some(lines.collect::<Vec<_>>().join("\n"))
+                };
                 found.push(Difference { key: key.join("."), before: shown(was), after: shown(is) });
             }
         }
@@ -72,59 +70,6 @@ pub fn changed_keys(before: &Job, after: &Job) -> String {
         keys.push(format!("and {left_out} more"));
     }
     keys.join(", ")
-}
-
-/// Reads a full form: for every key its path, with its value; none for a key that holds others.
-fn entries(text: &str) -> BTreeMap<Vec<String>, Option<String>> {
-    let mut entries: BTreeMap<Vec<String>, Option<String>> = BTreeMap::new();
-    // The keys above the line, each with its indentation.
-    let mut above: Vec<(usize, String)> = Vec::new();
-    let mut lines = text.lines().peekable();
-    while let Some(line) = lines.next() {
-        let indent = indent_of(line);
-        let Some((key, value)) = split(line.trim_start()) else { continue };
-        above.retain(|(there, _)| *there < indent);
-        above.push((indent, key));
-        let path: Vec<String> = above.iter().map(|(_, key)| key.clone()).collect();
-        let inside = |next: &&str| next.is_empty() || indent_of(next) > indent;
-        let is_list =
-            value.is_empty() && lines.peek().is_some_and(|next| next.trim_start().starts_with("- "));
-        let mut whole = value.to_owned();
-        // A block and a list are texts, whatever they hold.
-        while let Some(next) = lines.next_if(|next| (value.starts_with('|') || is_list) && inside(next)) {
-            whole.push('\n');
-            whole.push_str(next.trim_start());
-        }
-        let holds_others = whole.is_empty() || whole == "{}";
-        entries.insert(path, (!holds_others).then(|| whole.trim().to_owned()));
-    }
-    entries
-}
-
-fn indent_of(line: &str) -> usize {
-    line.len() - line.trim_start_matches(' ').len()
-}
-
-/// Splits `key: value`; none for a comment and for what is no key.
-fn split(line: &str) -> Option<(String, &str)> {
-    if line.starts_with('#') || line.is_empty() {
-        return None;
-    }
-    let end = match line.strip_prefix('"') {
-        Some(rest) => closing_quote(rest)? + 2,
-        None => line.find(": ").or_else(|| line.ends_with(':').then(|| line.len() - 1))?,
-    };
-    let key = line[..end].trim_matches('"').to_owned();
-    Some((key, line[end..].strip_prefix(':')?.trim_start()))
-}
-
-fn closing_quote(text: &str) -> Option<usize> {
-    let mut escaped = false;
-    text.char_indices().find_map(|(at, char)| {
-        let closes = char == '"' && !escaped;
-        escaped = char == '\\' && !escaped;
-        closes.then_some(at)
-    })
 }
 
 #[cfg(test)]

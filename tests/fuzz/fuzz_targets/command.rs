@@ -5,8 +5,8 @@
 use std::cell::OnceCell;
 
 use fuzz::{commands, join, parts, seed, world};
+use jobspec::validate::validate;
 use libfuzzer_sys::fuzz_target;
-use server::api::handlers::bounds::check;
 use server_core::state::{Kind, State, decode_command, encode_command, read_snapshot, write_snapshot};
 
 /// More commands in one input find nothing that fewer do not.
@@ -26,7 +26,7 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
     for bytes in parts(input).take(COMMANDS) {
         let Ok(command) = decode_command(bytes) else { continue };
         // Nothing proposes a job that is outside of the limits: names that are none would be lost in events.
-        if matches!(&command.kind, Kind::PutJob { job, .. } if check(job).is_err()) {
+        if matches!(&command.kind, Kind::PutJob { job, .. } if validate(job).is_err()) {
             continue;
         }
         let again = decode_command(&encode_command(&command)).expect("what was written is read");

@@ -30,7 +30,7 @@ fn submitted(message: v1::Job) {
     let Ok(value) = job::from_wire(message) else { return };
     assert_eq!(job::from_wire(job::to_wire(&value)).expect("what was written is read"), value);
     // What a server does with it first, and what it may show of it: neither may panic, whatever it holds.
-    let _ = server::api::handlers::bounds::check(&value);
+    let _ = jobspec::validate::validate(&value);
     let _ = explain(&value);
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobspec::validate::docker;
+use jobspec::validate::{Step, docker};
 use jobspec::yaml::quote;
 use proto::model::{Condition, Container, ImageName, Placement, Program, Restart, Task};
 
@@ -149,10 +149,13 @@ fn check(project: &mut Project<'_>, node: &Node, container: &Container) {
             project.needs_leave(key.at, "`allow_root`", text);
         }
     }
-    for (key, right) in docker::faults(container).into_iter().filter(|(key, _)| *key != "image") {
+    for violation in docker::violations(container) {
+        // Errors in `image` are reported above.
+        let [_, Step::Key(key), ..] = violation.path.as_slice() else { continue };
         let theirs = if key == "dns_options" { "dns_opt" } else { key };
         let at = node.get(theirs).map_or(node.at, |node| node.at);
-        project.fault(at, format!("`{theirs}` is not what it can be: expected {right}"), "");
+        let why = violation.expected.map_or(violation.message, |what| format!("expected {what}"));
+        project.fault(at, format!("`{theirs}` is not what it can be: {why}"), violation.hint);
     }
 }
 

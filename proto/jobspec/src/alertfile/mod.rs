@@ -21,10 +21,9 @@ pub use secret::{Secret, SecretFrom};
 
 use self::entries::Entries;
 use crate::notification::NotificationTemplate;
+use crate::validate::ALERT_CHANNELS;
 use crate::yaml::{self, Diagnostics, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
-/// Each channel has a task on the leader and a queue in the state.
-pub const ALERT_CHANNELS: usize = 50;
 /// Maximum size of a channel secret. Large enough for a few CA certificates.
 pub const ALERT_SECRET_BYTES: usize = 32 << 10;
 

@@ -1,13 +1,16 @@
 //! Whether an expression can be answered at all: told when a job is submitted, not when it finds no node.
 
-use cel::common::ast::Expr as Node;
+use cel::common::ast::{EntryExpr, Expr as Node};
 use cel::{ExecutionError, IdedExpr, ParseErrors, Value};
 
 use super::facts::Facts;
-use super::{Expr, Wrong};
+use super::{Expr, MAX_DEPTH, Wrong};
 
 /// Says where and why a text is no expression.
 pub(super) fn syntax(text: &str, errors: &ParseErrors) -> Wrong {
+    if errors.errors.iter().any(|error| error.msg.contains("Recursion limit")) {
+        return too_deep();
+    }
     // The first is where reading went wrong; what follows comes of that.
     let first = errors.errors.first();
     let column = first.map_or(0, |error| usize::try_from(error.pos.1).unwrap_or(0).saturating_sub(1));
@@ -28,6 +31,27 @@ pub(super) fn syntax(text: &str, errors: &ParseErrors) -> Wrong {
         _ => "for example `meta.rack != \"r1\"`",
     };
     Wrong::new(at, message, hint)
+}
+
+/// Refuses a tree so deep that evaluating it could overflow the stack.
+pub(super) fn depth(tree: &IdedExpr) -> Result<(), Wrong> {
+    let mut level = vec![tree];
+    for _ in 0..MAX_DEPTH {
+        for part in std::mem::take(&mut level) {
+            push_parts(part, &mut level);
+            if let Node::Map(map) = &part.expr {
+                level.extend(map.entries.iter().flat_map(|entry| match &entry.expr {
+                    EntryExpr::MapEntry(entry) => vec![&entry.key, &entry.value],
+                    EntryExpr::StructField(field) => vec![&field.value],
+                }));
+            }
+        }
+    }
+    if level.is_empty() { Ok(()) } else { Err(too_deep()) }
+}
+
+fn too_deep() -> Wrong {
+    Wrong::new(0, "the expression is nested too deeply", "split it into several expressions")
 }
 
 /// Words of the language, which are no names behind a dot.
@@ -51,7 +75,7 @@ fn from(text: &str, at: usize, first: char) -> String {
 pub(super) fn types(expr: &Expr) -> Result<(), Wrong> {
     let nothing = Facts::default();
     let context = expr.context(&nothing);
-    let mut parts = vec![expr.program.expression()];
+    let mut parts = vec![&expr.tree];
     while let Some(part) = parts.pop() {
         push_parts(part, &mut parts);
         if matches!(part.expr, Node::Call(_)) {
@@ -61,7 +85,7 @@ pub(super) fn types(expr: &Expr) -> Result<(), Wrong> {
             }
         }
     }
-    match context.resolve(expr.program.expression()) {
+    match context.resolve(&expr.tree) {
         Ok(Value::Bool(_)) | Err(_) => Ok(()),
         Ok(Value::String(_)) => Err(Wrong::new(
             0,

@@ -9,18 +9,23 @@ mod facts; // what a node is
 mod reads; // what an expression asks for
 mod version; // texts of versions in the order of their numbers
 
-use cel::{Context, Program, Value};
+use cel::parser::Parser;
+use cel::{Context, IdedExpr, Value};
 pub use facts::{Facts, Path};
 use reads::Reads;
 
 /// Maximum length of an expression. Parsing takes more than linear time.
 const EXPRESSION_BYTES: usize = 1024;
+/// Maximum nesting of brackets. In the dev profile the parser needs 170 KiB of stack per level, and a thread has 2 MiB.
+const MAX_NESTING: u16 = 8;
+/// Maximum depth of the syntax tree. In the dev profile evaluation needs 40 KiB of stack per level.
+const MAX_DEPTH: usize = 24;
 
 /// A checked expression.
 #[derive(Debug)]
 pub struct Expr {
     text: String,
-    program: Program,
+    tree: IdedExpr,
     reads: Reads,
 }
 
@@ -46,16 +51,18 @@ impl Expr {
     /// Reads an expression and checks that it can be answered: its names and functions are known, and it is true or false.
     ///
     /// # Errors
-    /// [`Wrong`]: it is longer than `EXPRESSION_BYTES`, is no CEL, names what no node has, calls what there is not, or is
+    /// [`Wrong`]: it is longer than `EXPRESSION_BYTES`, is nested too deeply, is no CEL, names what no node has, calls what there is not, or is
     /// something else than true or false.
     pub fn parse(text: &str) -> Result<Self, Wrong> {
         if text.len() > EXPRESSION_BYTES {
             let message = format!("an expression of {} bytes, at most {}", text.len(), EXPRESSION_BYTES);
             return Err(Wrong::new(0, message, "several expressions must hold all together: write several"));
         }
-        let program = Program::compile(text).map_err(|errors| check::syntax(text, &errors))?;
-        let reads = Reads::of(program.expression())?;
-        let expr = Self { text: text.to_owned(), program, reads };
+        let parser = Parser::new().max_recursion_depth(MAX_NESTING);
+        let tree = parser.parse(text).map_err(|errors| check::syntax(text, &errors))?;
+        check::depth(&tree)?;
+        let reads = Reads::of(&tree)?;
+        let expr = Self { text: text.to_owned(), tree, reads };
         check::types(&expr)?;
         Ok(expr)
     }
@@ -69,7 +76,7 @@ impl Expr {
     /// Returns whether it holds on a node. What cannot be answered there, such as the number of a text that is none, does not hold.
     #[must_use]
     pub fn holds(&self, facts: &Facts) -> bool {
-        matches!(self.program.execute(&self.context(facts)), Ok(Value::Bool(true)))
+        matches!(self.context(facts).resolve(&self.tree), Ok(Value::Bool(true)))
     }
 
     /// Returns whether nodes of the same attributes may answer differently: it asks for a name, an id or an address.

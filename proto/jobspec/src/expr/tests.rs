@@ -158,6 +158,19 @@ fn deeply_nested_expressions_do_not_take_long() {
     }
 }
 
+/// These used to overflow the stack.
+#[test]
+fn nesting_is_limited() {
+    let calls = |levels| format!("{}1{} > 0", "int(".repeat(levels), ")".repeat(levels));
+    let sum = |terms| format!("{}1 > 0", "1+".repeat(terms));
+    for text in [calls(8), sum(22), "true&&".repeat(150) + "true"] {
+        assert!(holds(&text, &in_rack()), "{text}");
+    }
+    for text in [calls(9), calls(200), sum(23), sum(500), format!("{{1: {}}}[1]", sum(490))] {
+        assert_eq!(Expr::parse(&text).expect_err(&text).message, "the expression is nested too deeply");
+    }
+}
+
 /// Compares the CPU time for `text` with that for a valid expression of the maximum length, so that the bound holds in every
 /// build profile and on every machine. Exponential backtracking in the parser would exceed it.
 fn assert_is_fast(text: &str) {

@@ -1,15 +1,47 @@
-//! What a task may use of the machine, and do to it: limits, rlimits, capabilities, namespaces.
+//! Resource limits and isolation of a task: `resources`, `rlimits`, `capabilities`, `isolate`.
 
 use std::collections::BTreeMap;
 
-use proto::model::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Resources, Rlimit, Task};
+use proto::model::{CAPABILITIES, Confinement, Isolate, Limits, Resources, Rlimit, Task};
 use proto::units::{show_cpu, show_size};
 
-use super::files;
-use super::keys::Level;
-use super::table::Table;
-use crate::validate::rules;
-use crate::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
+use super::emit::Lines;
+use super::keys::Shape::{Bool, Cpu, Either, Size, Whole, Words};
+use super::keys::{Key, Level, NONE, Shape, key, later, whole};
+use super::table::{Table, texts};
+use crate::validate::rules::MEMORY_LIMIT_LEAST;
+use crate::validate::{NICE, OOM_SCORE, PIDS};
+use crate::yaml::{Node, Reader, Value, pairs, quote};
+
+pub(super) const RESOURCES_KEYS: &[Key] = &[
+    key("cpu", Cpu, "Reserved on the node: cores or thousandths of one; 50m if it is not written"),
+    key("memory", Size, "Reserved on the node and the limit; 32MiB and no limit if it is not written"),
+    key("memory_limit", Either(&Size, &NONE), "Beyond this much memory the kernel ends it, at least 1MiB"),
+    key("cpu_limit", Either(&Cpu, &NONE), "The most CPU that it gets; `none` if it is not written"),
+    key(
+        "pids",
+        Either(&whole(PIDS), &NONE),
+        "Processes and threads it may have; `none` if it is not written",
+    ),
+    later("disk", "disk is neither reserved nor limited"),
+];
+
+pub(super) const RLIMIT: Shape = Either(&Whole(0, i64::MAX), &Words(&["unlimited"]));
+pub(super) const RLIMIT_KEYS: &[Key] = &[
+    key("soft", RLIMIT, "What applies; the task may raise it up to `hard`"),
+    key("hard", RLIMIT, "What `soft` may be raised to"),
+];
+
+pub(super) const ISOLATE_KEYS: &[Key] = &[
+    key("pid", Bool, "It sees only its own processes"),
+    key("ipc", Bool, "Its own message queues, semaphores and shared memory"),
+    key("mount", Bool, "Its own mounts, with a /tmp of its own"),
+    key(
+        "network",
+        Words(&["none", "host"]),
+        "`none`: nothing but a loopback of its own; `host` if it is not written",
+    ),
+];
 
 /// Reads `resources`: what is reserved, and what the kernel enforces.
 pub(super) fn resources(reader: &mut Reader<'_>, node: &Node) -> (Resources, Limits) {
@@ -17,19 +49,14 @@ pub(super) fn resources(reader: &mut Reader<'_>, node: &Node) -> (Resources, Lim
     let cpu = table.get("cpu").and_then(|node| reader.cpu(node, "cpu")).map(u64::from);
     let memory = table.get("memory").and_then(|node| reader.size(node, "memory", 1));
     let limits = Limits {
-        memory_bytes: memory_limit(reader, &table, memory),
-        cpu_millis: written(&table, "cpu_limit")
-            .and_then(|node| reader.cpu(node, "cpu_limit"))
-            .map(u64::from),
-        pids: written(&table, "pids")
-            .and_then(|node| reader.whole(node, "pids", 1..=i64::from(rules::PIDS_MOST)))
-            .map(|pids| pids as u32),
+        // `memory` is also the limit, unless `memory_limit` is written.
+        memory_bytes: match table.get("memory_limit") {
+            None => memory.inspect(|memory| check_implied_limit(reader, &table, *memory)),
+            Some(_) => table.written("memory_limit").and_then(|node| reader.size(node, "memory_limit", 0)),
+        },
+        cpu_millis: table.written("cpu_limit").and_then(|node| reader.cpu(node, "cpu_limit")).map(u64::from),
+        pids: table.written("pids").and_then(|_| table.whole(reader, "pids", PIDS)),
     };
-    if let (Some(cpu), Some(limit)) = (cpu, limits.cpu_millis.filter(|limit| Some(*limit) < cpu)) {
-        let (cpu, limit) = (show_cpu(cpu as u32), show_cpu(limit as u32));
-        let message = format!("`cpu_limit` is {limit}, less than `cpu`, which is {cpu}");
-        reader.fault(table.key_at("cpu_limit"), message, format!("at least `{cpu}`"));
-    }
     // What is not written is reserved as usual, but never more than may be used.
     let Resources { cpu_millis, memory_bytes } = Task::DEFAULT_RESOURCES;
     let default_cpu = limits.cpu_millis.map_or(cpu_millis, |limit| limit.min(cpu_millis));
@@ -39,48 +66,25 @@ pub(super) fn resources(reader: &mut Reader<'_>, node: &Node) -> (Resources, Lim
     (resources, limits)
 }
 
-fn memory_limit(reader: &mut Reader<'_>, table: &Table<'_>, memory: Option<u64>) -> Option<u64> {
-    let least = rules::MEMORY_LIMIT_LEAST;
-    if table.get("memory_limit").is_none() {
-        if memory.is_some_and(|memory| memory < least) {
-            let hint = "it is the limit, too, unless `memory_limit` is written";
-            let message = format!("`memory` is below `{}`, which no program fits into", show_size(least));
-            reader.fault(table.get("memory").map_or(table.at, |node| node.at), message, hint);
-        }
-        return memory;
+/// Explains a memory limit that is too low at `memory`, because the file has no `memory_limit` to point at.
+fn check_implied_limit(reader: &mut Reader<'_>, table: &Table<'_>, memory: u64) {
+    if let Some(node) = table.get("memory").filter(|_| memory < MEMORY_LIMIT_LEAST) {
+        let message =
+            format!("`memory` is below `{}`, which no program fits into", show_size(MEMORY_LIMIT_LEAST));
+        reader.fault(node.at, message, "it is the limit, too, unless `memory_limit` is written");
     }
-    let limit = written(table, "memory_limit").and_then(|node| reader.size(node, "memory_limit", least));
-    if let (Some(memory), Some(limit)) = (memory, limit.filter(|limit| Some(*limit) < memory)) {
-        let (memory, limit) = (show_size(memory), show_size(limit));
-        let message = format!("`memory_limit` is {limit}, less than `memory`, which is {memory}");
-        reader.fault(table.key_at("memory_limit"), message, format!("at least `{memory}`"));
-    }
-    limit
-}
-
-/// Returns the value of a key unless it is empty or `none`.
-pub(super) fn written<'n>(table: &Table<'n>, key: &str) -> Option<&'n Node> {
-    let says_none = |node: &&Node| match &node.value {
-        Value::Null => true,
-        Value::Text { text, .. } => text == "none",
-        _ => false,
-    };
-    table.get(key).filter(|node| !says_none(node))
 }
 
 /// Reads what sets a task apart from the rest of the machine.
 pub(super) fn confinement(reader: &mut Reader<'_>, table: &Table<'_>) -> Confinement {
     // The word `none` says nothing here: no capabilities, or those of its user?
     let given = |key| table.get(key).filter(|node| !matches!(node.value, Value::Null));
-    let nice = given("nice").and_then(|node| reader.whole(node, "nice", -20..=19));
-    let oom = given("oom_score_adj").and_then(|node| reader.whole(node, "oom_score_adj", -1000..=1000));
-    let new_privileges = table.get("new_privileges").and_then(|node| reader.bool(node, "new_privileges"));
     Confinement {
         rlimits: table.get("rlimits").map(|node| rlimits(reader, node, "rlimits")).unwrap_or_default(),
-        nice: nice.map(|nice| nice as i8),
-        oom_score_adj: oom.map(|score| score as i16),
+        nice: given("nice").and_then(|_| table.whole(reader, "nice", NICE)),
+        oom_score_adj: given("oom_score_adj").and_then(|_| table.whole(reader, "oom_score_adj", OOM_SCORE)),
         capabilities: given("capabilities").map(|node| capabilities(reader, node)),
-        new_privileges: new_privileges.unwrap_or(false),
+        new_privileges: table.flag(reader, "new_privileges"),
         isolate: table.get("isolate").map(|node| isolate(reader, node)).unwrap_or_default(),
     }
 }
@@ -92,13 +96,6 @@ pub(super) fn rlimits(reader: &mut Reader<'_>, node: &Node, key: &str) -> BTreeM
         let (at, Some(written)) = (name.at, reader.text(name, key)) else { continue };
         let name = written.to_ascii_lowercase();
         let name = name.strip_prefix("rlimit_").unwrap_or(&name);
-        let known = || RLIMITS.iter().map(|(name, _)| *name);
-        if !known().any(|known| known == name) {
-            let all = || format!("the kernel has {}", known().collect::<Vec<_>>().join(", "));
-            let hint = nearest(name, known()).map_or_else(all, did_you_mean);
-            reader.fault(at, format!("{} is no limit of the kernel", quote(written)), hint);
-            continue;
-        }
         if limits.contains_key(name) {
             reader.fault(at, format!("{} is written twice", quote(name)), "");
         }
@@ -121,10 +118,6 @@ fn rlimit(reader: &mut Reader<'_>, node: &Node, name: &str) -> Option<Rlimit> {
         return None;
     };
     let (soft, hard) = (rlimit_value(reader, soft, "soft")?, rlimit_value(reader, hard, "hard")?);
-    if hard.is_some_and(|hard| soft.is_none_or(|soft| soft > hard)) {
-        let message = format!("the soft limit of {} is above its hard one", quote(name));
-        reader.fault(table.key_at("soft"), message, "a soft limit can be raised up to the hard one");
-    }
     Some(Rlimit { soft, hard })
 }
 
@@ -137,31 +130,27 @@ fn rlimit_value(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Optio
         return Some(None);
     }
     match text.parse::<u64>() {
-        Ok(number) if number <= rules::RLIMIT_MOST && !text.starts_with('+') => Some(Some(number)),
+        Ok(number) if !text.starts_with('+') => Some(Some(number)),
         _ => reader.expected(node, key, "a whole number or `unlimited`", ""),
     }
 }
 
 fn capabilities(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     let hint = "write `capabilities: [net_bind_service]`";
-    let mut names = Vec::new();
-    for item in files::entries(reader, node, "capabilities", CAPABILITIES.len(), hint) {
-        let Some(text) = reader.text(item, "capabilities") else { continue };
-        let lower = text.to_ascii_lowercase();
-        let name = lower.strip_prefix("cap_").unwrap_or(&lower);
-        if CAPABILITIES.contains(&name) {
-            names.push(name.to_owned());
-            continue;
-        }
-        let begun = CAPABILITIES.into_iter().find(|known| name.len() > 2 && known.starts_with(name));
-        let near = begun.or_else(|| nearest(name, CAPABILITIES.into_iter())).map(did_you_mean);
-        let hint =
-            near.unwrap_or_else(|| "capabilities(7) lists them, such as `net_bind_service`".to_owned());
-        reader.fault(item.at, format!("{} is no capability", quote(text)), hint);
+    let mut names = texts(reader, node, "capabilities", hint);
+    names.iter_mut().for_each(|name| *name = capability(name));
+    // An invalid list keeps its order, so that validation can point at the item.
+    if names.iter().all(|name| CAPABILITIES.contains(&name.as_str())) {
+        names.sort_unstable();
+        names.dedup();
     }
-    names.sort_unstable();
-    names.dedup();
     names
+}
+
+/// Normalizes the name of a capability: `CAP_NET_ADMIN` becomes `net_admin`.
+pub(super) fn capability(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    lower.strip_prefix("cap_").unwrap_or(&lower).to_owned()
 }
 
 fn isolate(reader: &mut Reader<'_>, node: &Node) -> Isolate {
@@ -171,9 +160,97 @@ fn isolate(reader: &mut Reader<'_>, node: &Node) -> Isolate {
         return reader.expected(node, "isolate", "a mapping", hint).unwrap_or_default();
     }
     let table = Table::read(reader, node, &[Level::Isolate], "isolate");
-    let mut flag = |key| table.get(key).and_then(|node| reader.bool(node, key)).unwrap_or(false);
+    let mut flag = |key| table.flag(reader, key);
     let (pid, ipc, mount) = (flag("pid"), flag("ipc"), flag("mount"));
     let word = |node| reader.word(node, "network", &[("none", true), ("host", false)]);
     let network = table.get("network").and_then(word).unwrap_or(false);
     Isolate { pid, ipc, mount, network }
+}
+
+pub(super) fn render_resources(lines: &mut Lines, task: &Task) {
+    let none = || "none".to_owned();
+    let cpu = |millis: u64| show_cpu(u32::try_from(millis).unwrap_or(u32::MAX));
+    let (resources, limits) = (&task.resources, &task.limits);
+    let (memory, memory_limit) = needs_memory_keys(task);
+    // What is not written is reserved as usual, but never more than may be used.
+    let usual = Task::DEFAULT_RESOURCES.cpu_millis;
+    let usual_cpu = limits.cpu_millis.map_or(usual, |limit| limit.min(usual));
+    let is_special = [
+        resources.cpu_millis != usual_cpu,
+        memory,
+        limits.cpu_millis.is_some(),
+        memory_limit,
+        limits.pids.is_some(),
+    ];
+    if !lines.wants(is_special.contains(&true)) {
+        return;
+    }
+    lines.open(8, "resources");
+    let values = [
+        ("cpu", cpu(resources.cpu_millis)),
+        ("memory", show_size(resources.memory_bytes)),
+        ("cpu_limit", limits.cpu_millis.map_or_else(none, cpu)),
+        ("memory_limit", limits.memory_bytes.map_or_else(none, show_size)),
+        ("pids", limits.pids.map_or_else(none, |pids| pids.to_string())),
+    ];
+    for ((key, value), is_special) in values.iter().zip(is_special) {
+        if lines.wants(is_special) {
+            lines.yaml(10, key, value);
+        }
+    }
+}
+
+/// Returns whether `memory` and `memory_limit` have to be written: each stands for the other where that is written alone.
+fn needs_memory_keys(task: &Task) -> (bool, bool) {
+    let (reserved, usual) = (task.resources.memory_bytes, Task::DEFAULT_RESOURCES.memory_bytes);
+    match task.limits.memory_bytes {
+        None => (reserved != usual, reserved != usual),
+        Some(limit) if limit == reserved => (true, false),
+        Some(limit) => (reserved != limit.min(usual), true),
+    }
+}
+
+pub(super) fn render_rlimits(lines: &mut Lines, indent: usize, key: &str, limits: &BTreeMap<String, Rlimit>) {
+    lines.open_map(indent, key, limits.is_empty());
+    for (name, Rlimit { soft, hard }) in limits {
+        let shown = |value: &Option<u64>| value.map_or_else(|| "unlimited".to_owned(), |n| n.to_string());
+        let (soft, hard) = (shown(soft), shown(hard));
+        let both = format!("{{soft: {soft}, hard: {hard}}}");
+        lines.yaml(indent + 2, name, if soft == hard { &soft } else { &both });
+    }
+}
+
+pub(super) fn render_oom_score(lines: &mut Lines, score: Option<i16>) {
+    match score {
+        Some(score) => lines.yaml(8, "oom_score_adj", &score.to_string()),
+        None => lines.remark(8, "oom_score_adj: the default of the kernel"),
+    }
+}
+
+pub(super) fn render_confinement(lines: &mut Lines, confinement: &Confinement) {
+    render_rlimits(lines, 8, "rlimits", &confinement.rlimits);
+    match confinement.nice {
+        Some(nice) => lines.yaml(8, "nice", &nice.to_string()),
+        None => lines.remark(8, "nice: the agent's own"),
+    }
+    render_oom_score(lines, confinement.oom_score_adj);
+    match &confinement.capabilities {
+        Some(names) => lines.list(8, "capabilities", names),
+        None => lines.remark(8, "capabilities: those of its user"),
+    }
+    lines.flag(8, "new_privileges", confinement.new_privileges);
+    render_isolate(lines, confinement.isolate);
+}
+
+fn render_isolate(lines: &mut Lines, isolate: Isolate) {
+    if !lines.wants(isolate != Isolate::default()) {
+        return;
+    }
+    lines.open(8, "isolate");
+    for (key, value) in [("pid", isolate.pid), ("ipc", isolate.ipc), ("mount", isolate.mount)] {
+        lines.flag(10, key, value);
+    }
+    if lines.wants(isolate.network) {
+        lines.yaml(10, "network", if isolate.network { "none" } else { "host" });
+    }
 }

@@ -1,15 +1,94 @@
-//! A task that is a container: its image, and what stands under `docker`.
+//! The keys of a container task: `image`, `entrypoint` and `docker`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use proto::model::{Auth, CAPABILITIES, Container, Healthcheck, ImageName, Logging, Network, Port, Pull};
+use proto::model::{Auth, Container, Healthcheck, Logging, Network, Pull};
+use proto::units::{show_duration, show_size};
 
-use super::keys::Level;
-use super::table::Table;
-use super::{confine, files};
-use crate::validate::{ARGS_PER_TASK, CONTAINER_ENTRIES, docker};
-use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote, shown};
+use super::confine;
+use super::emit::Lines;
+use super::keys::Shape::{Bool, Either, List, Map, Name, Section, Size, Text, Time, Words};
+use super::keys::{Key, Level, NONE, key, whole};
+use super::table::{Table, texts};
+use crate::validate::RETRIES;
+use crate::yaml::{Node, Reader, Value, shown};
+
+pub(super) const DOCKER_KEYS: &[Key] = &[
+    key(
+        "network",
+        Words(&["bridge", "shared", "host", "none"]),
+        "`bridge`: one of the allocation's own, where its tasks find each other by name; `shared`: the same with one localhost",
+    ),
+    key(
+        "ports",
+        List(&Name),
+        "Ports of the group that it listens on; all of them where it is the only main task",
+    ),
+    key("aliases", List(&Text), "Further names under which the tasks of the allocation find it"),
+    key("hostname", Text, "Its own name for itself; that of the task if it is not written"),
+    key("extra_hosts", List(&Text), "Entries of its /etc/hosts: `NAME:ADDRESS`"),
+    key("dns", List(&Text), "Addresses of name servers"),
+    key("dns_search", List(&Text), "Domains that names are looked up in"),
+    key("dns_options", List(&Text), "Options of resolv.conf(5)"),
+    key(
+        "pull",
+        Words(&["missing", "always", "never"]),
+        "When its image is pulled; `missing` if it is not written",
+    ),
+    key("auth", Section(Level::Auth), "Who pulls the image, where its registry asks"),
+    key(
+        "healthcheck",
+        Either(&NONE, &Section(Level::Healthcheck)),
+        "Says whether it is well; that of the image if it is not written",
+    ),
+    key("logging", Section(Level::Logging), "A logging driver of the engine that gets its output, too"),
+    key("init", Bool, "Whether a small init reaps what its program leaves behind; true if it is not written"),
+    key("read_only", Bool, "Whether its root file system is read-only"),
+    key("tmpfs", List(&Text), "Directories in memory: `PATH` or `PATH:OPTIONS`"),
+    key("shm_size", Size, "Size of its /dev/shm; 64MiB if it is not written"),
+    key("tty", Bool, "Whether it has a terminal"),
+    key("stdin_open", Bool, "Whether its standard input stays open"),
+    key(
+        "privileged",
+        Bool,
+        "Whether it may do all that root of the node may; only an agent that allows root takes it",
+    ),
+    key("cap_add", List(&Text), "Capabilities beyond those that the engine gives: `net_admin`, `all`"),
+    key("cap_drop", List(&Text), "Capabilities that it lacks"),
+    key("security_opt", List(&Text), "What security modules are told: `no-new-privileges:true`"),
+    key("devices", List(&Text), "Devices of the node: `/dev/kvm`, `/dev/sda:/dev/xvda:r`"),
+    key("group_add", List(&Text), "Further groups of its user, names or numbers"),
+    key(
+        "ulimits",
+        Map(&Either(&confine::RLIMIT, &Section(Level::Rlimit))),
+        "Limits of the kernel by name (`nofile: 65536`)",
+    ),
+    key("sysctls", Map(&Text), "Parameters of the kernel in its namespaces"),
+    key("labels", Map(&Text), "Texts that people and programs find on the container"),
+    key("pid", Words(&["host", "none"]), "`host`: it sees all processes of the node"),
+    key("ipc", Words(&["private", "shareable", "host"]), "Whose shared memory it sees"),
+    key("cpuset", Text, "The CPUs that it may run on: `0-3,7`"),
+    key("platform", Text, "The platform of its image: `linux/arm64`"),
+    key("runtime", Text, "The runtime that the engine uses for it"),
+];
+
+pub(super) const AUTH_KEYS: &[Key] =
+    &[key("username", Text, "The name"), key("password", Text, "The password, or a token")];
+
+pub(super) const HEALTHCHECK_KEYS: &[Key] = &[
+    key("test", Either(&List(&Text), &Text), "A line for the image's shell, or `[CMD, PROGRAM, ARGS..]`"),
+    key("interval", Time, "Between two of them; 30s if neither file nor image say so"),
+    key("timeout", Time, "After that one has failed; 30s if neither file nor image say so"),
+    key("start_period", Time, "During that time failures do not count"),
+    key(
+        "retries",
+        whole(RETRIES),
+        "Failures in a row that make it unhealthy; 3 if neither file nor image say so",
+    ),
+];
+
+pub(super) const LOGGING_KEYS: &[Key] =
+    &[key("driver", Text, "Its name: `syslog`"), key("options", Map(&Text), "What it is told")];
 
 /// What a process has and a container says otherwise, if it can.
 const OF_PROCESSES: [(&str, &str); 6] = [
@@ -27,12 +106,7 @@ pub(super) fn image<'n>(table: &Table<'n>) -> Option<&'n Node> {
 }
 
 /// Reads the container of a task whose `image` this is.
-pub(super) fn container(
-    reader: &mut Reader<'_>,
-    table: &Table<'_>,
-    image: &Node,
-    ports: &BTreeMap<String, Port>,
-) -> Container {
+pub(super) fn container(reader: &mut Reader<'_>, table: &Table<'_>, image: &Node) -> Container {
     for (key, hint) in OF_PROCESSES {
         if table.get(key).is_some_and(|node| !matches!(node.value, Value::Null)) {
             reader.fault(
@@ -42,18 +116,11 @@ pub(super) fn container(
             );
         }
     }
-    let name = reader.text(image, "image").unwrap_or_default();
-    let mut container = Container::new(name);
-    if (!name.is_empty() || matches!(image.value, Value::Text { .. }))
-        && let Err(why) = ImageName::parse(name)
-    {
-        let hint = "for example `nginx:1.25` or `registry.local:5000/shop:1.4`";
-        reader.fault(image.at, format!("`image` is {}, which is {why}", quote(name)), hint);
-    }
+    let mut container = Container::new(reader.text(image, "image").unwrap_or_default());
     let entrypoint = table.get("entrypoint").filter(|node| !matches!(node.value, Value::Null));
     container.entrypoint = entrypoint.map(|node| entrypoint_of(reader, node));
     if let Some(node) = table.get("docker") {
-        settings(reader, node, &mut container, ports);
+        settings(reader, node, &mut container);
     }
     container
 }
@@ -80,106 +147,36 @@ fn entrypoint_of(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
         let hint = "a string with spaces is not split: write `entrypoint: [first, second]`";
         return reader.expected(node, "entrypoint", "a list", hint).unwrap_or_default();
     }
-    texts(reader, node, "entrypoint", ARGS_PER_TASK, "write `entrypoint: [/bin/sh, -c]`")
+    texts(reader, node, "entrypoint", "write `entrypoint: [/bin/sh, -c]`")
 }
 
-fn texts(reader: &mut Reader<'_>, node: &Node, key: &str, most: usize, hint: &str) -> Vec<String> {
-    let items = files::entries(reader, node, key, most, hint);
-    items.into_iter().filter_map(|item| reader.text(item, key).map(str::to_owned)).collect()
-}
-
-fn settings(reader: &mut Reader<'_>, node: &Node, container: &mut Container, ports: &BTreeMap<String, Port>) {
+fn settings(reader: &mut Reader<'_>, node: &Node, container: &mut Container) {
     let table = Table::read(reader, node, &[Level::Docker], "docker");
     for (key, list) in container.lists_mut() {
-        if let Some(node) = table.get(key) {
-            *list = list_of(reader, node, key);
-        }
+        *list = table
+            .get(key)
+            .map(|node| texts(reader, node, key, &format!("write `{key}: [...]`")))
+            .unwrap_or_default();
+    }
+    for name in container.cap_add.iter_mut().chain(&mut container.cap_drop) {
+        *name = confine::capability(name);
     }
     for (key, text) in container.texts_mut() {
-        *text = confine::written(&table, key).and_then(|node| one(reader, node, key));
+        *text = table.written(key).and_then(|_| table.text(reader, key));
     }
     for (key, flag) in container.flags_mut() {
         *flag = table.get(key).and_then(|node| reader.bool(node, key)).unwrap_or(*flag);
     }
-    if let Some(node) = table.get("ports") {
-        known_ports(reader, node, &container.ports, ports);
-    }
-    let pull = table.get("pull").and_then(|node| reader.word(node, "pull", &Pull::WORDS));
-    let network = table.get("network").and_then(|node| reader.word(node, "network", &Network::WORDS));
-    let shm = confine::written(&table, "shm_size");
-    (container.pull, container.network) = (pull.unwrap_or_default(), network.unwrap_or_default());
-    container.shm_bytes = shm.and_then(|node| reader.size(node, "shm_size", docker::SHM_LEAST));
+    container.pull = table.word(reader, "pull", &Pull::WORDS).unwrap_or_default();
+    container.network = table.word(reader, "network", &Network::WORDS).unwrap_or_default();
+    container.shm_bytes = table.written("shm_size").and_then(|node| reader.size(node, "shm_size", 0));
     container.ulimits =
         table.get("ulimits").map(|node| confine::rlimits(reader, node, "ulimits")).unwrap_or_default();
-    container.sysctls = table.get("sysctls").map(|node| sysctls(reader, node)).unwrap_or_default();
-    container.labels = map(reader, &table, "labels", "write `labels: {owner: shop}`");
-    container.auth = confine::written(&table, "auth").and_then(|node| auth(reader, node));
+    container.sysctls = table.text_map(reader, "sysctls", "write `sysctls: {net.core.somaxconn: 1024}`");
+    container.labels = table.text_map(reader, "labels", "write `labels: {owner: shop}`");
+    container.auth = table.written("auth").and_then(|node| auth(reader, node));
     container.healthcheck = table.get("healthcheck").and_then(|node| healthcheck(reader, node));
-    container.logging = confine::written(&table, "logging").and_then(|node| logging(reader, node));
-}
-
-fn list_of(reader: &mut Reader<'_>, node: &Node, key: &str) -> Vec<String> {
-    let hint = format!("write `{key}: [...]`");
-    let mut list = Vec::new();
-    for item in files::entries(reader, node, key, CONTAINER_ENTRIES, &hint) {
-        list.extend(one(reader, item, key));
-    }
-    list
-}
-
-/// Reads one text of a setting.
-fn one(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
-    let written = reader.text(node, key)?;
-    let is_capability = matches!(key, "cap_add" | "cap_drop");
-    let lower = written.to_ascii_lowercase();
-    let text = if is_capability { lower.strip_prefix("cap_").unwrap_or(&lower) } else { written };
-    if let Err(right) = docker::text(key, text) {
-        let near = if is_capability { nearest(text, CAPABILITIES.into_iter()) } else { None };
-        return reader.expected(node, key, right, &near.map(did_you_mean).unwrap_or_default());
-    }
-    Some(text.to_owned())
-}
-
-fn known_ports(reader: &mut Reader<'_>, node: &Node, named: &[String], ports: &BTreeMap<String, Port>) {
-    for name in named.iter().filter(|name| !ports.contains_key(*name)) {
-        let known: Vec<String> = ports.keys().map(|port| quote(port)).collect();
-        let hint = match nearest(name, ports.keys().map(String::as_str)) {
-            Some(near) => did_you_mean(near),
-            None if known.is_empty() => format!("write `ports: {{{name}: {{to: 80}}}}` in the group"),
-            None => format!("the group has {}", known.join(", ")),
-        };
-        reader.fault_within(node, name, format!("the group has no port {}", quote(name)), hint);
-    }
-}
-
-fn map(reader: &mut Reader<'_>, table: &Table<'_>, key: &str, hint: &str) -> BTreeMap<String, String> {
-    let Some(node) = table.get(key) else { return BTreeMap::new() };
-    let entries = pairs(reader, node, key, hint);
-    if entries.len() > CONTAINER_ENTRIES {
-        let message = format!("{} entries of `{key}`, at most {}", entries.len(), CONTAINER_ENTRIES);
-        reader.fault(node.at, message, "");
-    }
-    let mut map = BTreeMap::new();
-    for (name, value) in entries {
-        let (Some(name), Some(value)) = (reader.text(name, key), reader.text(value, key)) else { continue };
-        map.insert(name.to_owned(), value.to_owned());
-    }
-    map
-}
-
-fn sysctls(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, String> {
-    let mut sysctls = BTreeMap::new();
-    for (name, value) in pairs(reader, node, "sysctls", "write `sysctls: {net.core.somaxconn: 1024}`") {
-        let (Some(text), Some(value)) = (reader.text(name, "sysctls"), reader.text(value, "sysctls")) else {
-            continue;
-        };
-        if !docker::is_sysctl(text) {
-            let hint = "for example `net.core.somaxconn`";
-            reader.fault(name.at, format!("{} is no parameter of the kernel", quote(text)), hint);
-        }
-        sysctls.insert(text.to_owned(), value.to_owned());
-    }
-    sysctls
+    container.logging = table.written("logging").and_then(|node| logging(reader, node));
 }
 
 fn auth(reader: &mut Reader<'_>, node: &Node) -> Option<Auth> {
@@ -208,19 +205,12 @@ fn healthcheck(reader: &mut Reader<'_>, node: &Node) -> Option<Healthcheck> {
         _ => {}
     }
     let table = Table::read(reader, node, &[Level::Healthcheck], "healthcheck");
-    // What engines know: less is no time at all.
-    const LEAST: Duration = Duration::from_millis(1);
-    let mut time = |key, least| table.get(key).and_then(|node| reader.duration(node, key, least));
-    let (interval, timeout, start_period) =
-        (time("interval", LEAST), time("timeout", LEAST), time("start_period", Duration::ZERO));
-    let retries = table.get("retries").and_then(|node| reader.whole(node, "retries", 1..=1_000_000));
-    let test = table.get("test").map(|node| test(reader, node)).unwrap_or_default();
     Some(Healthcheck {
-        test,
-        interval,
-        timeout,
-        start_period,
-        retries: retries.map(|retries| retries as u32),
+        test: table.get("test").map(|node| test(reader, node)).unwrap_or_default(),
+        interval: table.duration(reader, "interval"),
+        timeout: table.duration(reader, "timeout"),
+        start_period: table.duration(reader, "start_period"),
+        retries: table.whole(reader, "retries", RETRIES),
     })
 }
 
@@ -229,21 +219,12 @@ fn test(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     if let Value::Text { text, .. } = &node.value {
         return vec!["CMD-SHELL".into(), text.clone()];
     }
-    let test = texts(reader, node, "test", ARGS_PER_TASK, "write `test: [CMD, curl, -f, http://localhost/]`");
-    if !docker::is_test(&test) {
-        let hint = "write `[CMD, PROGRAM, ARGS..]`, or one line for the shell of the image";
-        reader.fault(
-            node.at,
-            "`test` begins with none of `CMD`, `CMD-SHELL` and `NONE`, or lacks what follows",
-            hint,
-        );
-    }
-    test
+    texts(reader, node, "test", "write `test: [CMD, curl, -f, http://localhost/]`")
 }
 
 fn logging(reader: &mut Reader<'_>, node: &Node) -> Option<Logging> {
     let table = Table::read(reader, node, &[Level::Logging], "logging");
-    let options = map(reader, &table, "options", "write `options: {max-size: 10m}`");
+    let options = table.text_map(reader, "options", "write `options: {max-size: 10m}`");
     let Some(driver) = table.get("driver") else {
         table.lacks(reader, "driver", "`logging` has no `driver`", "for example `driver: syslog`");
         return None;
@@ -252,37 +233,79 @@ fn logging(reader: &mut Reader<'_>, node: &Node) -> Option<Logging> {
     Some(Logging { driver, options })
 }
 
-/// Notes ports that nobody is known to listen on, and those that say of a process what only a container can have.
-pub(super) fn check_ports(reader: &mut Reader<'_>, at: Mark, group: &proto::model::Group) {
-    for (name, port) in &group.ports {
-        let holders = |task: &proto::model::Task| {
-            task.container().is_some_and(|container| container.ports.iter().any(|port| port == name))
-        };
-        if group.tasks.values().filter(|task| holders(task)).count() > 1 {
-            let hint = "one container listens on a port; another one gets a port of its own";
-            reader.fault(at, format!("two tasks have port `{name}` among their `docker.ports`"), hint);
-            continue;
+pub(super) fn render_container(lines: &mut Lines, container: &Container) {
+    match &container.digest {
+        Some(digest) => lines.remarked(8, "image", &container.image, digest),
+        None => lines.text(8, "image", &container.image),
+    }
+    match &container.entrypoint {
+        Some(program) => lines.list(8, "entrypoint", program),
+        None => lines.remark(8, "entrypoint: that of the image"),
+    }
+    let (entrypoint, digest) = (container.entrypoint.clone(), container.digest.clone());
+    let plain = Container { entrypoint, digest, ..Container::new(&container.image) };
+    if !lines.wants(*container != plain) {
+        return;
+    }
+    lines.open(8, "docker");
+    if lines.wants(container.network != plain.network) {
+        lines.yaml(10, "network", container.network.word());
+    }
+    if lines.wants(container.pull != plain.pull) {
+        lines.yaml(10, "pull", container.pull.word());
+    }
+    for (key, list) in container.lists() {
+        if lines.wants(!list.is_empty()) {
+            lines.list(10, key, list);
         }
-        let container = group.listener(name).and_then(|task| group.tasks.get(task)?.container());
-        let containers = || group.tasks.values().filter_map(|task| task.container());
-        let only_containers = containers().count() == group.tasks.len();
-        let has_own_network = containers().any(|container| container.network.publishes());
-        match container {
-            Some(container) if container.network.publishes() => {}
-            None if only_containers && has_own_network => {
-                let message = format!("port `{name}`: which of the containers listens on it?");
-                reader.fault(at, message, format!("say it in that task: `docker: {{ports: [{name}]}}`"));
-            }
-            _ if port.to.is_some() || port.address.is_some() => {
-                let key = if port.to.is_some() { "to" } else { "address" };
-                let message = format!(
-                    "port `{name}` has `{key}`, and no container on a network of its own listens on it"
-                );
-                let hint = "a process, and a container with `network: host`, listens on the port of the node itself: \
-                            `{}` or `{static: N}`";
-                reader.fault(at, message, hint);
-            }
-            _ => {}
+    }
+    for (key, text) in container.texts() {
+        match text {
+            Some(text) => lines.text(10, key, text),
+            None => lines.remark(10, &format!("{key}: the engine's default")),
         }
+    }
+    for ((key, value), (_, usual)) in container.flags().into_iter().zip(plain.flags()) {
+        if lines.wants(value != usual) {
+            lines.bool(10, key, value);
+        }
+    }
+    match container.shm_bytes {
+        Some(bytes) => lines.yaml(10, "shm_size", &show_size(bytes)),
+        None => lines.remark(10, "shm_size: the engine's default"),
+    }
+    confine::render_rlimits(lines, 10, "ulimits", &container.ulimits);
+    lines.map(10, "sysctls", &container.sysctls);
+    lines.map(10, "labels", &container.labels);
+    if let Some(auth) = &container.auth {
+        lines.open(10, "auth");
+        lines.text(12, "username", &auth.username);
+        lines.text(12, "password", &auth.password);
+    }
+    match &container.healthcheck {
+        Some(check) => render_healthcheck(lines, check),
+        None => lines.remark(10, "healthcheck: that of the image"),
+    }
+    container.logging.iter().for_each(|logging| render_logging(lines, logging));
+}
+
+fn render_healthcheck(lines: &mut Lines, check: &Healthcheck) {
+    lines.open(10, "healthcheck");
+    // Also where it is empty: a mapping has to hold something.
+    lines.list(12, "test", &check.test);
+    let times =
+        [("interval", check.interval), ("timeout", check.timeout), ("start_period", check.start_period)];
+    for (key, time) in times {
+        time.into_iter().for_each(|time| lines.yaml(12, key, &show_duration(time)));
+    }
+    check.retries.iter().for_each(|retries| lines.yaml(12, "retries", &retries.to_string()));
+}
+
+fn render_logging(lines: &mut Lines, logging: &Logging) {
+    lines.open(10, "logging");
+    lines.text(12, "driver", &logging.driver);
+    let options: &BTreeMap<String, String> = &logging.options;
+    if !options.is_empty() {
+        lines.map(12, "options", options);
     }
 }

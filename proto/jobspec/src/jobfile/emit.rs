@@ -1,4 +1,43 @@
-//! Writes YAML that people read: texts are quoted only where they must be, several lines become a block.
+//! Writes readable YAML: texts are quoted only where necessary, and multi-line texts become blocks.
+//!
+//! The same calls can also be recorded as [`Values`], to compare two jobs key by key.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use proto::units::show_duration;
+
+/// Maps the path of each key to its value as YAML, or to `None` if the key holds a mapping. A list is one value.
+pub type Values = BTreeMap<Vec<String>, Option<String>>;
+
+#[derive(Default)]
+struct Recorder {
+    values: Values,
+    /// The path of the latest key, with the indentation of each part.
+    path: Vec<(usize, String)>,
+    /// Whether the latest key holds a list.
+    in_list: bool,
+}
+
+impl Recorder {
+    /// Records a line: a key with its value, or without a key the start of a list item.
+    fn record(&mut self, indent: usize, entry: Option<(&str, &str)>, line: &str) {
+        self.in_list =
+            (self.in_list || entry.is_none()) && self.path.last().is_some_and(|(above, _)| *above < indent);
+        if let Some((key, _)) = entry.filter(|_| !self.in_list) {
+            self.path.retain(|(above, _)| *above < indent);
+            self.path.push((indent, key.to_owned()));
+        }
+        let value = self.values.entry(self.path.iter().map(|(_, key)| key.clone()).collect()).or_default();
+        match (entry.filter(|_| !self.in_list), value) {
+            (Some((_, "" | "{}")), _) => {}
+            (Some((_, text)), value) => *value = Some(text.to_owned()),
+            (None, Some(list)) => list.extend(["\n", line]),
+            (None, value) => *value = Some(line.to_owned()),
+        }
+    }
+}
 
 /// Text that grows line by line.
 #[derive(Default)]
@@ -8,12 +47,20 @@ pub(super) struct Lines {
     brief: bool,
     /// Columns that every line stands further to the left than its writer says.
     left: usize,
+    recorder: Option<Recorder>,
 }
 
 impl Lines {
     /// Begins a text that leaves out what goes without saying.
     pub fn brief() -> Self {
         Self { brief: true, ..Self::default() }
+    }
+
+    /// Returns the values that `render` writes.
+    pub fn record(render: impl FnOnce(&mut Self)) -> Values {
+        let mut lines = Self { recorder: Some(Recorder::default()), ..Self::default() };
+        render(&mut lines);
+        lines.recorder.unwrap_or_default().values
     }
 
     /// Returns whether a value is written: of a brief text only one that is not what is read without it.
@@ -28,8 +75,7 @@ impl Lines {
 
     /// Writes `key: text` at an indentation, in quotes or as a block where needed.
     pub fn text(&mut self, indent: usize, key: &str, text: &str) {
-        let (key, value) = (scalar(key), scalar_or_block(text, self.column(indent)));
-        self.raw(indent, &format!("{key}: {value}"));
+        self.yaml(indent, key, &scalar_or_block(text, self.column(indent)));
     }
 
     /// Writes `key: text # remark`, where the text is one line.
@@ -40,7 +86,7 @@ impl Lines {
     /// Writes `- key: text`, the first line of an entry that is a mapping; its other keys stand two columns deeper.
     pub fn first_text(&mut self, indent: usize, key: &str, text: &str) {
         let (key, value) = (scalar(key), scalar_or_block(text, self.column(indent) + 2));
-        self.raw(indent, &format!("- {key}: {value}"));
+        self.yaml_item(indent, &format!("{key}: {value}"));
     }
 
     /// Writes `key: true` or `key: false`.
@@ -50,22 +96,88 @@ impl Lines {
 
     /// Writes an entry of a list.
     pub fn item(&mut self, indent: usize, text: &str) {
-        let value = scalar_or_block(text, self.column(indent));
-        self.raw(indent, &format!("- {value}"));
+        self.yaml_item(indent, &scalar_or_block(text, self.column(indent)));
+    }
+
+    /// Writes an item of a list that is YAML already.
+    pub fn yaml_item(&mut self, indent: usize, yaml: &str) {
+        self.line(indent, None, &format!("- {yaml}"));
     }
 
     /// Writes `key:` for what follows deeper.
     pub fn open(&mut self, indent: usize, key: &str) {
-        self.raw(indent, &format!("{}:", scalar(key)));
+        self.line(indent, Some((key, "")), &format!("{}:", scalar(key)));
     }
 
     /// Writes `key: value`, where the value is YAML already.
     pub fn yaml(&mut self, indent: usize, key: &str, value: &str) {
-        self.raw(indent, &format!("{}: {value}", scalar(key)));
+        self.line(indent, Some((key, value)), &format!("{}: {value}", scalar(key)));
     }
 
-    /// Writes a line as it is.
-    pub fn raw(&mut self, indent: usize, line: &str) {
+    /// Writes a boolean that defaults to false.
+    pub fn flag(&mut self, indent: usize, key: &str, value: bool) {
+        self.number(indent, key, value, false);
+    }
+
+    pub fn number<T: Display + PartialEq>(&mut self, indent: usize, key: &str, value: T, default: T) {
+        if self.wants(value != default) {
+            self.yaml(indent, key, &value.to_string());
+        }
+    }
+
+    pub fn duration(&mut self, indent: usize, key: &str, value: Duration, default: Duration) {
+        self.number(indent, key, show_duration(value), show_duration(default));
+    }
+
+    /// Writes a list of texts, even an empty one.
+    pub fn list(&mut self, indent: usize, key: &str, items: &[String]) {
+        if items.is_empty() {
+            return self.yaml(indent, key, "[]");
+        }
+        self.open(indent, key);
+        items.iter().for_each(|item| self.item(indent + 2, item));
+    }
+
+    /// Writes a mapping of texts.
+    pub fn map(&mut self, indent: usize, key: &str, texts: &BTreeMap<String, String>) {
+        self.open_map(indent, key, texts.is_empty());
+        texts.iter().for_each(|(name, text)| self.text(indent + 2, name, text));
+    }
+
+    /// Starts a list that defaults to empty.
+    pub fn open_list(&mut self, indent: usize, key: &str, is_empty: bool) {
+        self.open_or(indent, key, is_empty.then_some("[]"));
+    }
+
+    /// Starts a mapping that defaults to empty.
+    pub fn open_map(&mut self, indent: usize, key: &str, is_empty: bool) {
+        self.open_or(indent, key, is_empty.then_some("{}"));
+    }
+
+    fn open_or(&mut self, indent: usize, key: &str, empty: Option<&str>) {
+        match empty {
+            None => self.open(indent, key),
+            Some(empty) if !self.brief => self.yaml(indent, key, empty),
+            Some(_) => {}
+        }
+    }
+
+    /// Writes a comment, in the full form only.
+    pub fn remark(&mut self, indent: usize, text: &str) {
+        if !self.brief {
+            self.write(indent, &format!("# {text}"));
+        }
+    }
+
+    /// Writes and records a line whose key and value are `entry`.
+    pub fn line(&mut self, indent: usize, entry: Option<(&str, &str)>, line: &str) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.record(indent, entry, line);
+        }
+        self.write(indent, line);
+    }
+
+    fn write(&mut self, indent: usize, line: &str) {
         self.text.extend(std::iter::repeat_n(' ', self.column(indent)));
         self.text.push_str(line);
         self.text.push('\n');
@@ -79,6 +191,11 @@ impl Lines {
     pub fn finish(self) -> String {
         self.text
     }
+}
+
+/// Returns the word for `value` in a decoder's table of words.
+pub(super) fn word_of<T: PartialEq>(words: &[(&'static str, T)], value: &T) -> &'static str {
+    words.iter().find(|(_, meaning)| meaning == value).map_or("", |(word, _)| word)
 }
 
 /// Writes a text as a block of lines if it has several and a block can hold it unchanged.

@@ -1,4 +1,4 @@
-//! What a task finds on disk: files that travel with the job, environment files, mounts of volumes.
+//! `volumes`, `mounts`, `files` and `env_files`.
 
 use std::collections::BTreeMap;
 
@@ -7,57 +7,58 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use proto::model::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 
-use super::keys::Level;
+use super::emit::Lines;
+use super::keys::Shape::{Bool, Mode, Name, Text};
+use super::keys::{Key, Level, key};
 use super::names::{Env, Scope};
-use super::table::Table;
+use super::table::{Table, is_within, list, tables};
 use super::{paths, variables};
 use crate::envfile;
-use crate::validate::{
-    ENV_FILES_PER_TASK, FILES_PER_TASK, MOUNTS_PER_TASK, TRAVELLING_FILE_BYTES, VOLUMES_PER_GROUP, docker,
-    rules,
-};
-use crate::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote, shown};
+use crate::validate::{ENV_FILES_PER_TASK, TRAVELLING_FILE_BYTES, rules};
+use crate::yaml::{Node, Reader, Value, pairs, quote, shown};
 
-/// Returns the entries of a list, or notes why it is none or too long.
-pub(super) fn entries<'n>(
-    reader: &mut Reader<'_>,
-    node: &'n Node,
-    key: &str,
-    most: usize,
-    hint: &str,
-) -> Vec<&'n Node> {
-    let items = match &node.value {
-        Value::List(items) => items,
-        Value::Null => return Vec::new(),
-        _ => return reader.expected(node, key, "a list", hint).unwrap_or_default(),
-    };
-    if items.len() > most {
-        reader.fault(node.at, format!("{} entries of `{key}`, at most {most}", items.len()), "");
-        return Vec::new();
-    }
-    items.iter().map(|item| &**item).collect()
-}
+pub(super) const VOLUME_KEYS: &[Key] = &[
+    key("host", Name, "The volume that the agent declares under this name"),
+    key("path", Text, "An absolute path of the node, where the agent allows it"),
+    key("read_only", Bool, "Whether nobody may write to it"),
+    key("docker", Text, "The volume that the node's container engine keeps under this name, for containers"),
+    key("shared", Bool, "Whether its data is on every node that has it, or need not be"),
+];
+
+pub(super) const MOUNT_KEYS: &[Key] = &[
+    key("volume", Name, "A volume of the group"),
+    key("to", Text, "The absolute path at which the task finds it"),
+    key("read_only", Bool, "Whether this task may not write to it"),
+];
+
+pub(super) const FILE_KEYS: &[Key] = &[
+    key("to", Text, "Where, relative to the task's directory, or an absolute path in a container"),
+    key("content", Text, "What is in it"),
+    key("from", Text, "The file whose content it has, relative to the job file; at most 256KiB"),
+    key("base64", Text, "What is in it, where that is no text, in Base64"),
+    key("mode", Mode, "Permission bits in octal; 0644 if it is not written"),
+];
+
+pub(super) const ENV_FILE_KEYS: &[Key] = &[
+    key("path", Text, "The file: relative to the job file, or absolute on the node"),
+    key("on_node", Bool, "Whether the agent reads it before each start"),
+    key("optional", Bool, "Whether it may be missing"),
+];
 
 /// Reads `volumes` of a group. One whose description is wrong is still known by its name.
 pub(super) fn volumes(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Volume> {
     let hint = "volumes have names: `volumes: {data: {host: pgdata}}`, or `{data: {path: /srv/data}}`";
-    let entries = pairs(reader, node, "volumes", hint);
-    if entries.len() > VOLUMES_PER_GROUP {
-        let most = VOLUMES_PER_GROUP;
-        reader.fault(node.at, format!("{} volumes, at most {most} in a group", entries.len()), "");
-        return BTreeMap::new();
-    }
     let mut volumes = BTreeMap::new();
-    for (key, value) in entries {
-        let Some(name) = reader.name(key, "volume") else { continue };
-        let volume = volume(reader, value, &name);
-        volumes.insert(name, volume);
+    for (key, value) in pairs(reader, node, "volumes", hint) {
+        let Some(name) = reader.text(key, "volume") else { continue };
+        volumes.insert(name.to_owned(), volume(reader, value, name));
     }
     volumes
 }
 
 fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
-    let nowhere = VolumeSource::Host(String::new());
+    // Stands in for a source that could not be decoded.
+    let nowhere = VolumeSource::Host("unknown".to_owned());
     if let Value::Text { .. } = &node.value {
         let hint = format!("write `{name}: {{path: /srv/data}}`, or `{name}: {{host: NAME}}`");
         let message = format!("volume `{name}` is {}, expected a mapping", shown(node));
@@ -65,9 +66,9 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
         return Volume::of(nowhere);
     }
     let table = Table::read(reader, node, &[Level::Volume], name);
-    let host = table.get("host").map(|node| reader.name(node, "volume of the agent"));
-    let path = table.get("path").map(|node| paths::of_node(reader, node, "path"));
-    let docker = table.get("docker").map(|node| engine_volume(reader, node));
+    let host = table.get("host").map(|_| table.text(reader, "host"));
+    let path = table.get("path").map(|node| paths::literal(reader, node, "path"));
+    let docker = table.get("docker").map(|_| table.text(reader, "docker"));
     let source = match (host, path, docker) {
         (Some(host), None, None) => VolumeSource::Host(host.unwrap_or_default()),
         (None, Some(path), None) => VolumeSource::Path(path.unwrap_or_default()),
@@ -89,106 +90,37 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
             nowhere
         }
     };
-    let mut flag = |key: &str| table.get(key).and_then(|node| reader.bool(node, key)).unwrap_or(false);
-    Volume { source, read_only: flag("read_only"), shared: flag("shared") }
+    Volume { source, read_only: table.flag(reader, "read_only"), shared: table.flag(reader, "shared") }
 }
 
-fn engine_volume(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
-    let text = reader.text(node, "docker")?;
-    if !docker::is_volume(text) {
-        return reader.expected(
-            node,
-            "docker",
-            "the name of a volume of the container engine",
-            "for example `shop_data`",
-        );
-    }
-    Some(text.to_owned())
-}
-
-/// Reads `mounts` of a task.
-pub(super) fn mounts(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    volumes: &BTreeMap<String, Volume>,
-    is_container: bool,
-) -> Vec<Mount> {
+pub(super) fn mounts(reader: &mut Reader<'_>, node: &Node) -> Vec<Mount> {
     let hint = "write `mounts: [{volume: data, to: /var/lib/data}]`";
-    let mut mounts: Vec<Mount> = Vec::new();
-    for item in entries(reader, node, "mounts", MOUNTS_PER_TASK, hint) {
-        if !matches!(item.value, Value::Map(_)) {
-            reader.expected::<()>(item, "mounts", "a mapping", hint);
-            continue;
-        }
-        let table = Table::read(reader, item, &[Level::Mount], "mounts");
-        let volume = mounted(reader, &table, volumes);
-        let is_engines = matches!(volumes.get(&volume), Some(Volume { source: VolumeSource::Docker(_), .. }));
-        if is_engines && !is_container {
-            let hint = "a process can have `path` and `host` volumes";
-            let message = format!("volume `{volume}` is the container engine's, and this task is a process");
-            reader.fault(table.key_at("volume"), message, hint);
-        }
-        let Some(to) = table.get("to") else {
-            table.lacks(reader, "to", "the mount has no `to`", "for example `to: /var/lib/data`");
-            continue;
-        };
-        let at = to.at;
-        let Some(to) = paths::of_node(reader, to, "to") else { continue };
-        if mounts.iter().any(|other| other.to.trim_end_matches('/') == to.trim_end_matches('/')) {
-            reader.fault(at, format!("two mounts are at {}", quote(&to)), "");
-        }
-        let read_only = table.get("read_only").and_then(|node| reader.bool(node, "read_only"));
-        mounts.push(Mount { volume, to, read_only: read_only.unwrap_or(false) });
-    }
-    mounts
+    tables(reader, node, "mounts", Level::Mount, hint, |reader, table| {
+        let volume = table.require(
+            reader,
+            "volume",
+            "the mount has no `volume`",
+            "name one of the `volumes` of the group",
+        );
+        let to = table.require(reader, "to", "the mount has no `to`", "for example `to: /var/lib/data`");
+        Some(Mount {
+            volume: volume.and_then(|node| reader.name(node, "volume")).unwrap_or_default(),
+            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
+            read_only: table.flag(reader, "read_only"),
+        })
+    })
 }
 
-fn mounted(reader: &mut Reader<'_>, table: &Table<'_>, volumes: &BTreeMap<String, Volume>) -> String {
-    let Some(node) = table.get("volume") else {
-        table.lacks(reader, "volume", "the mount has no `volume`", "name one of the `volumes` of the group");
-        return String::new();
-    };
-    let Some(name) = reader.name(node, "volume") else { return String::new() };
-    if !volumes.contains_key(&name) {
-        let known = || volumes.keys().map(String::as_str);
-        let hint = match (nearest(&name, known()), volumes.is_empty()) {
-            (Some(near), _) => did_you_mean(near),
-            (None, true) => format!("declare it: `volumes: {{{name}: {{path: /srv/{name}}}}}` in the group"),
-            (None, false) => format!("the group has {}", known().map(quote).collect::<Vec<_>>().join(", ")),
-        };
-        reader.fault(node.at, format!("the group has no volume {}", quote(&name)), hint);
-    }
-    name
-}
-
-/// Reads `files` of a task.
-pub(super) fn files(reader: &mut Reader<'_>, node: &Node, is_container: bool) -> Vec<TaskFile> {
+pub(super) fn files(reader: &mut Reader<'_>, node: &Node) -> Vec<TaskFile> {
     let hint = "write `files: [{to: local/app.conf, content: ...}]`";
-    let before = reader.count();
-    let mut files = Vec::new();
-    for item in entries(reader, node, "files", FILES_PER_TASK, hint) {
-        if !matches!(item.value, Value::Map(_)) {
-            reader.expected::<()>(item, "files", "a mapping", hint);
-            continue;
-        }
-        let table = Table::read(reader, item, &[Level::File], "files");
-        let to = table.get("to").and_then(|node| paths::of_task(reader, node, "to", is_container));
-        if table.get("to").is_none() {
-            table.lacks(reader, "to", "the file has no `to`", "for example `to: local/app.conf`");
-        }
-        let content = file_content(reader, &table);
-        let mode = table.get("mode").and_then(|node| mode(reader, node)).unwrap_or(TaskFile::DEFAULT_MODE);
-        files.extend(to.zip(content).map(|(to, content)| TaskFile { to, content, mode }));
-    }
-    let overlap = rules::overlap(files.iter().map(|file| file.to.as_str()));
-    if let Some((one, other)) = overlap.filter(|_| reader.count() == before) {
-        let message = match one == other {
-            true => format!("two files are written to {}", quote(one)),
-            false => format!("{} is a file, and {} would lie in it", quote(one), quote(other)),
-        };
-        reader.fault(node.at, message, "");
-    }
-    files
+    tables(reader, node, "files", Level::File, hint, |reader, table| {
+        let to = table.require(reader, "to", "the file has no `to`", "for example `to: local/app.conf`");
+        Some(TaskFile {
+            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
+            content: file_content(reader, table).unwrap_or_default(),
+            mode: table.get("mode").and_then(|node| mode(reader, node)).unwrap_or(TaskFile::DEFAULT_MODE),
+        })
+    })
 }
 
 /// Reads what is in a file that travels with the job.
@@ -249,37 +181,40 @@ pub(super) struct EnvFiles {
 pub(super) fn env_files(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>) -> EnvFiles {
     let hint = "write `env_files: [app.env]`";
     let mut files = EnvFiles::default();
-    let mut travelling = None;
-    for item in entries(reader, node, "env_files", ENV_FILES_PER_TASK, hint) {
-        if let Value::Text { .. } = &item.value {
-            if let Some(path) = reader.text(item, "env_files") {
-                travelling = Some(path);
-                env_file(reader, item, path, false, &mut files);
-            }
-            continue;
-        }
-        let table = Table::read(reader, item, &[Level::EnvFile], "env_files");
-        let mut flag = |key| table.get(key).and_then(|node| reader.bool(node, key)).unwrap_or(false);
-        let (on_node, optional) = (flag("on_node"), flag("optional"));
-        let Some(path) = table.get("path") else {
-            table.lacks(reader, "path", "the file has no `path`", "for example `path: app.env`");
-            continue;
+    if !is_within(reader, node, "env_files", ENV_FILES_PER_TASK, "") {
+        return files;
+    }
+    let mut embedded: Option<String> = None;
+    let mut after_node_file = false;
+    files.on_node = list(reader, node, "env_files", hint, |reader, item| {
+        let (path, on_node, optional) = if let Value::Text { .. } = &item.value {
+            (item, false, false)
+        } else {
+            let table = Table::read(reader, item, &[Level::EnvFile], "env_files");
+            let (on_node, optional) = (table.flag(reader, "on_node"), table.flag(reader, "optional"));
+            (
+                table.require(reader, "path", "the file has no `path`", "for example `path: app.env`")?,
+                on_node,
+                optional,
+            )
         };
-        if let (true, Some(earlier)) = (on_node, travelling) {
+        if !on_node {
+            let text = reader.text(path, "path")?;
+            embedded = Some(text.to_owned());
+            env_file(reader, path, text, optional, &mut files);
+            return None;
+        }
+        if let Some(earlier) = &embedded {
             let message =
                 format!("a file that is read on the node stands after {}, which travels", quote(earlier));
             let hint =
                 "a later file wins, and what travels is already part of the job: put those `on_node` first";
             reader.fault(path.at, message, hint);
-        } else if on_node {
-            let known = Env { own: None, files: None, on_node: !files.on_node.is_empty() };
-            let path = paths::of_node_filled(reader, path, "path", scope, &known);
-            files.on_node.extend(path.map(|path| NodeEnvFile { path, optional }));
-        } else if let Some(text) = reader.text(path, "path") {
-            travelling = Some(text);
-            env_file(reader, path, text, optional, &mut files);
+            return None;
         }
-    }
+        let known = Env { own: None, files: None, on_node: std::mem::replace(&mut after_node_file, true) };
+        Some(NodeEnvFile { path: paths::interpolated(reader, path, "path", scope, &known)?, optional })
+    });
     files
 }
 
@@ -300,5 +235,51 @@ fn env_file(reader: &mut Reader<'_>, node: &Node, path: &str, optional: bool, fi
             let hint = "each line is `NAME=VALUE`, a comment (`# ...`) or empty";
             reader.fault(node.at, format!("{}, {bad}", quote(path)), hint);
         }
+    }
+}
+
+pub(super) fn render_volumes(lines: &mut Lines, volumes: &BTreeMap<String, Volume>) {
+    lines.open_map(4, "volumes", volumes.is_empty());
+    for (name, volume) in volumes {
+        lines.open(6, name);
+        match &volume.source {
+            VolumeSource::Host(host) => lines.text(8, "host", host),
+            VolumeSource::Path(path) => lines.text(8, "path", path),
+            VolumeSource::Docker(name) => lines.text(8, "docker", name),
+        }
+        lines.flag(8, "read_only", volume.read_only);
+        lines.flag(8, "shared", volume.shared);
+    }
+}
+
+pub(super) fn render_env_files(lines: &mut Lines, files: &[NodeEnvFile]) {
+    lines.open_list(8, "env_files", files.is_empty());
+    for file in files {
+        lines.first_text(10, "path", &file.path);
+        lines.bool(12, "on_node", true);
+        lines.flag(12, "optional", file.optional);
+    }
+}
+
+pub(super) fn render_files(lines: &mut Lines, files: &[TaskFile]) {
+    lines.open_list(8, "files", files.is_empty());
+    for file in files {
+        lines.first_text(10, "to", &file.to);
+        if lines.wants(file.mode != TaskFile::DEFAULT_MODE) {
+            lines.yaml(12, "mode", &format!("0{:03o}", file.mode));
+        }
+        match std::str::from_utf8(&file.content) {
+            Ok(text) if !text.contains('\0') => lines.text(12, "content", &variables::escaped(text)),
+            _ => lines.text(12, "base64", &BASE64.encode(&file.content)),
+        }
+    }
+}
+
+pub(super) fn render_mounts(lines: &mut Lines, mounts: &[Mount]) {
+    lines.open_list(8, "mounts", mounts.is_empty());
+    for mount in mounts {
+        lines.first_text(10, "volume", &mount.volume);
+        lines.text(12, "to", &mount.to);
+        lines.flag(12, "read_only", mount.read_only);
     }
 }

@@ -1,19 +1,113 @@
-//! A group, and what its tasks share.
+//! The keys of a group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{Group, JobType, Lifecycle, Task, Volume};
+use proto::model::{Condition, Group, JobType, Migrate, Task};
+use proto::units::show_duration;
 
-use super::keys::Level;
+use super::emit::Lines;
+use super::keys::Shape::{Bool, Either, List, Map, Name, Section, Text, Time, Words};
+use super::keys::{Key, Level, NONE, Shape, key, later_unless, later_within, whole};
 use super::names::Scope;
 use super::table::Table;
-use super::{
-    after, confine, container, disconnect, files, migrate, per_node, placement, ports, restart, services,
-    task,
-};
-use crate::validate::{ALLOCATIONS_PER_GROUP, TASKS_PER_GROUP, rules};
+use super::{depends, files, placement, ports, restart, services, task};
+use crate::validate::{COUNT, MAX_PARALLEL, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
+
+pub(super) const TYPES: Shape = Words(&["service", "batch", "system", "sysbatch"]);
+pub(super) const ROLLOUT: &str =
+    "a new version replaces the old one step by step, the next when all others are healthy";
+const FENCES: &str = "a lost node's work is replaced when its lease has run out";
+const DURATION_OR_NONE: Shape = Either(&Time, &NONE);
+const DEPENDENCY: Shape = Either(&Name, &Section(Level::Dependency));
+pub(super) const GROUP_KEYS: &[Key] = &[
+    key("count", whole(COUNT), "How many allocations are wanted; 1 if it is not written"),
+    key("type", TYPES, "The `type` of this group alone, where it is not that of its job"),
+    key("tasks", Map(&Section(Level::Task)), "Tasks by name: one program each, all on one node"),
+    key(
+        "ports",
+        Map(&Section(Level::Port)),
+        "Ports of the node by name: `{}` for one that is free, `{static: 8080}` for this one",
+    ),
+    key("restart", Section(Level::Restart), "What the node does after an end"),
+    key("reschedule", Section(Level::Reschedule), "What the servers do when the node has given up"),
+    key("migrate", Section(Level::Migrate), "How its allocations leave a node that is drained"),
+    key("volumes", Map(&Section(Level::Volume)), "Places of the node that tasks may mount, by name"),
+    key(
+        "max_run",
+        DURATION_OR_NONE,
+        "Batch jobs: after this long the allocation is stopped and has failed; `none` if it is not written",
+    ),
+    placement::CONSTRAINTS,
+    placement::AFFINITIES,
+    placement::SPREAD_OVER,
+    placement::NODE,
+    key("distinct", Text, "A fact of which no two allocations have the same value: `node`, `meta.rack`"),
+    key(
+        "depends_on",
+        Either(&List(&DEPENDENCY), &DEPENDENCY),
+        "Groups, of this job or another, that must have started, be healthy or be completed before it is placed",
+    ),
+    key(
+        "disconnect",
+        Section(Level::Disconnect),
+        "What becomes of an allocation while its node cannot reach the servers",
+    ),
+    key(
+        "singleton",
+        Bool,
+        "Whether its one allocation must never run twice: the fence is `disconnect.stop_after`, or the lease of a node",
+    ),
+    key(
+        "services",
+        List(&Section(Level::Service)),
+        "What it offers, and the checks by which that is known to be well",
+    ),
+    later_within("update", Level::Update, ROLLOUT),
+    key(
+        "shutdown_delay",
+        Time,
+        "Between the end of its entries in registries and the stop signal; 0s if it is not written",
+    ),
+];
+
+pub(super) const MIGRATE_KEYS: &[Key] = &[
+    key("max_parallel", whole(MAX_PARALLEL), "How many move at once; 1 if it is not written"),
+    key(
+        "min_healthy_time",
+        Time,
+        "How long a replacement must run before the one that it replaces ends; 5s if it is not written",
+    ),
+    key(
+        "healthy_deadline",
+        Time,
+        "How long a replacement may take for that before another one is tried; 5m if it is not written",
+    ),
+];
+
+pub(super) const DISCONNECT_KEYS: &[Key] = &[
+    key(
+        "stop_after",
+        DURATION_OR_NONE,
+        "The fence, 3s to 1h: so long after its node has reached the servers last it is stopped, and only then replaced",
+    ),
+    later_unless("replace", "true", FENCES),
+    later_unless("on_return", "keep_replacement", FENCES),
+];
+
+pub(super) const UPDATE_KEYS: &[Key] = &[
+    later_unless("order", "stop_first", ROLLOUT),
+    later_unless("max_parallel", "1", ROLLOUT),
+    later_unless("surge", "0", ROLLOUT),
+    later_unless("health", "checks", ROLLOUT),
+    later_unless("min_healthy_time", "5s", ROLLOUT),
+    later_unless("healthy_deadline", "5m", ROLLOUT),
+    later_unless("progress_deadline", "10m", ROLLOUT),
+    later_unless("auto_revert", "true", ROLLOUT),
+    later_unless("canary", "0", ROLLOUT),
+    later_unless("auto_promote", "false", ROLLOUT),
+];
 
 /// Where the tasks of a group are described.
 pub(super) enum Tasks<'a> {
@@ -23,7 +117,7 @@ pub(super) enum Tasks<'a> {
     Only(&'a str),
 }
 
-/// Reads a group out of a table that may hold other levels' keys, too.
+/// Decodes a group from a table that may also hold the keys of other levels.
 pub(super) fn group(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
@@ -31,107 +125,155 @@ pub(super) fn group(
     meta: &BTreeMap<String, String>,
     tasks: &Tasks<'_>,
 ) -> Group {
-    let most = i64::from(ALLOCATIONS_PER_GROUP);
-    let count = table.get("count").and_then(|node| reader.whole(node, "count", 0..=most));
-    per_node::check(reader, table, kind, count);
     let ports = table.get("ports").map(|node| ports::ports(reader, node)).unwrap_or_default();
     let restart = table.get("restart").map(|node| restart::restart(reader, node, kind));
     let reschedule = table.get("reschedule").map(|node| restart::reschedule(reader, node, kind));
-    let migrate = table.get("migrate").map(|node| migrate::migrate(reader, node)).unwrap_or_default();
-    let volumes = table.get("volumes").map(|node| files::volumes(reader, node)).unwrap_or_default();
-    let max_run = max_run(reader, table, kind);
-    let delay = table.get("shutdown_delay");
-    let shutdown_delay = delay.and_then(|node| reader.duration(node, "shutdown_delay", Duration::ZERO));
-    let disconnect::Fence { stop_after, singleton } = disconnect::fence(reader, table, kind, count);
     let scope = Scope { meta, ports: &ports };
     let tasks = match tasks {
         Tasks::Only(name) => {
-            after::none(reader, table);
-            BTreeMap::from([((*name).to_owned(), Box::new(task::task(reader, table, &scope, &volumes)))])
+            depends::refuse_after(reader, table);
+            BTreeMap::from([((*name).to_owned(), Box::new(task::task(reader, table, &scope)))])
         }
-        Tasks::Named => named_tasks(reader, table, &scope, &volumes, kind),
+        Tasks::Named => named_tasks(reader, table, &scope, kind),
     };
-    if !tasks.is_empty() && !tasks.values().any(|task| task.lifecycle == Lifecycle::Main) {
-        let at = table.get("tasks").map_or_else(|| table.key_at("lifecycle"), |node| node.at);
-        let hint = "what runs before, beside or after needs a task without `lifecycle` that it belongs to";
-        reader.missing(at, "the group has no main task", hint);
-    }
     let mut group = Group {
         kind,
-        count: count.map_or(1, |count| count as u32),
+        count: table.whole(reader, "count", COUNT).unwrap_or(1),
         tasks,
         ports,
         restart: restart.unwrap_or(restart::default_restart(kind)),
         reschedule: reschedule.unwrap_or(restart::default_reschedule(kind)),
-        volumes,
-        max_run,
+        volumes: table.get("volumes").map(|node| files::volumes(reader, node)).unwrap_or_default(),
+        max_run: table.written("max_run").and_then(|_| table.duration(reader, "max_run")),
         placement: placement::placement(reader, table),
-        // Known when all groups of the job are.
-        depends_on: Vec::new(),
-        migrate,
-        stop_after,
-        singleton,
-        // Known when its tasks and ports are.
+        depends_on: table.get("depends_on").map(|node| depends::depends_on(reader, node)).unwrap_or_default(),
+        migrate: table.get("migrate").map(|node| migrate(reader, node)).unwrap_or_default(),
+        stop_after: table.get("disconnect").and_then(|node| stop_after(reader, node)),
+        singleton: table.flag(reader, "singleton"),
         services: Vec::new(),
-        shutdown_delay: shutdown_delay.unwrap_or_default(),
+        shutdown_delay: table.duration(reader, "shutdown_delay").unwrap_or_default(),
     };
-    services::services(reader, table, &mut group);
-    let at = table.get("ports").map_or(table.at, |node| node.at);
-    container::check_ports(reader, at, &group);
+    // The defaults of a service depend on the tasks and the ports.
+    group.services =
+        table.get("services").map(|node| services::services(reader, node, &group)).unwrap_or_default();
     group
 }
 
-fn max_run(reader: &mut Reader<'_>, table: &Table<'_>, kind: JobType) -> Option<Duration> {
-    let node = confine::written(table, "max_run")?;
-    if !kind.has_an_end() {
-        let hint = "a service runs for ever; for work that ends write `type: batch`";
-        reader.fault(table.key_at("max_run"), "`max_run` is for batch jobs", hint);
-        return None;
+fn migrate(reader: &mut Reader<'_>, node: &Node) -> Migrate {
+    let default = Migrate::default();
+    let table = Table::read(reader, node, &[Level::Migrate], "migrate");
+    Migrate {
+        max_parallel: table.whole(reader, "max_parallel", MAX_PARALLEL).unwrap_or(default.max_parallel),
+        min_healthy_time: table.duration(reader, "min_healthy_time").unwrap_or(default.min_healthy_time),
+        healthy_deadline: table.duration(reader, "healthy_deadline").unwrap_or(default.healthy_deadline),
     }
-    reader.duration(node, "max_run", rules::MAX_RUN_LEAST)
+}
+
+fn stop_after(reader: &mut Reader<'_>, node: &Node) -> Option<Duration> {
+    let table = Table::read(reader, node, &[Level::Disconnect], "disconnect");
+    table.written("stop_after").and_then(|_| table.duration(reader, "stop_after"))
 }
 
 fn named_tasks(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
     scope: &Scope<'_>,
-    volumes: &BTreeMap<String, Volume>,
     kind: JobType,
 ) -> BTreeMap<String, Box<Task>> {
-    let hint = "for example `tasks: {server: {command: /usr/bin/my-program}}`";
     let Some(node) = table.get("tasks") else {
-        table.lacks(reader, "tasks", "the group has no `tasks`", hint);
+        table.lacks(reader, "tasks", "the group has no `tasks`", TASKS_HINT);
         return BTreeMap::new();
     };
-    let (mut tasks, mut places) = (BTreeMap::new(), BTreeMap::new());
-    for (name, value) in children(reader, node, "tasks", TASKS_PER_GROUP, hint) {
-        let Some(name) = reader.name(name, "task") else { continue };
-        let table = Table::read(reader, value, &[Level::Task], &name);
-        let mut task = task::task(reader, &table, scope, volumes);
-        after::read(reader, &table, kind, &mut task);
-        places.insert(name.clone(), table.key_at("after"));
-        tasks.insert(name, Box::new(task));
+    let mut tasks = BTreeMap::new();
+    for (name, value) in children(reader, node, "tasks", TASKS_PER_GROUP, TASKS_HINT) {
+        let table = Table::read(reader, value, &[Level::Task], name);
+        let mut task = task::task(reader, &table, scope);
+        task.restart = table.written("restart").map(|node| restart::restart(reader, node, kind));
+        task.after = table.get("after").map(|node| depends::after(reader, node)).unwrap_or_default();
+        tasks.insert(name.to_owned(), Box::new(task));
     }
-    after::check(reader, &tasks, &places);
     tasks
 }
 
-/// Returns the entries of `groups` or `tasks`: at least one, and not too many.
+/// Returns the entries of `groups` or `tasks`. Too many are refused before they are decoded.
 pub(super) fn children<'n>(
     reader: &mut Reader<'_>,
     node: &'n Node,
     key: &str,
-    most: usize,
+    max: usize,
     hint: &str,
-) -> Vec<(&'n Node, &'n Node)> {
-    let before = reader.count();
+) -> Vec<(&'n str, &'n Node)> {
     let entries = pairs(reader, node, key, hint);
-    if entries.len() > most {
-        reader.fault(node.at, format!("{} {key}, at most {most}", entries.len()), "");
+    if entries.len() > max {
+        reader.fault(node.at, format!("{} {key}, at most {max}", entries.len()), "");
         return Vec::new();
     }
-    if entries.is_empty() && reader.count() == before {
-        reader.missing(node.at, format!("`{key}` is empty"), hint);
+    entries.into_iter().filter_map(|(name, value)| Some((reader.text(name, key)?, value))).collect()
+}
+
+pub(super) fn render_group(lines: &mut Lines, group: &Group) {
+    render_count(lines, group);
+    render_shared_keys(lines, group);
+    lines.open(4, "tasks");
+    for (name, task) in &group.tasks {
+        lines.open(6, name);
+        task::render_task(lines, task);
+        render_sibling_keys(lines, task, group.kind);
     }
-    entries
+}
+
+fn render_sibling_keys(lines: &mut Lines, task: &Task, kind: JobType) {
+    match &task.restart {
+        Some(own) if *own == restart::default_restart(kind) => lines.yaml(8, "restart", "{}"),
+        Some(own) => restart::render_restart(lines, 8, own, &restart::default_restart(kind)),
+        None => lines.remark(8, "restart: that of the group"),
+    }
+    lines.open_list(8, "after", task.after.is_empty());
+    for after in &task.after {
+        let condition = after.condition.word();
+        match after.condition == Condition::default() && !lines.wants(false) {
+            true => lines.item(10, &after.task),
+            false => lines.yaml_item(10, &format!("{{task: {}, condition: {condition}}}", after.task)),
+        }
+    }
+}
+
+pub(super) fn render_count(lines: &mut Lines, group: &Group) {
+    if !group.kind.is_per_node() && lines.wants(group.count != 1) {
+        lines.yaml(4, "count", &group.count.to_string());
+    }
+}
+
+pub(super) fn render_shared_keys(lines: &mut Lines, group: &Group) {
+    lines.open_map(4, "ports", group.ports.is_empty());
+    for (name, port) in &group.ports {
+        lines.yaml(6, name, &ports::render_port(port));
+    }
+    services::render_services(lines, group);
+    lines.duration(4, "shutdown_delay", group.shutdown_delay, Duration::ZERO);
+    files::render_volumes(lines, &group.volumes);
+    let max_run = group.max_run.map_or_else(|| "none".to_owned(), show_duration);
+    if lines.wants(group.max_run.is_some()) {
+        lines.yaml(4, "max_run", &max_run);
+    }
+    placement::render_placement(lines, &group.placement);
+    depends::render_depends_on(lines, &group.depends_on);
+    restart::render_restart(lines, 4, &group.restart, &restart::default_restart(group.kind));
+    restart::render_reschedule(lines, &group.reschedule, &restart::default_reschedule(group.kind));
+    render_migrate(lines, &group.migrate, &Migrate::default());
+    if lines.wants(group.stop_after.is_some()) {
+        lines.open(4, "disconnect");
+        lines.yaml(6, "stop_after", &group.stop_after.map_or_else(|| "none".to_owned(), show_duration));
+    }
+    lines.flag(4, "singleton", group.singleton);
+}
+
+fn render_migrate(lines: &mut Lines, migrate: &Migrate, usual: &Migrate) {
+    if !lines.wants(migrate != usual) {
+        return;
+    }
+    lines.open(4, "migrate");
+    lines.number(6, "max_parallel", migrate.max_parallel, usual.max_parallel);
+    lines.duration(6, "min_healthy_time", migrate.min_healthy_time, usual.min_healthy_time);
+    lines.duration(6, "healthy_deadline", migrate.healthy_deadline, usual.healthy_deadline);
 }

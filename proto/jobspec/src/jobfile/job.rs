@@ -1,24 +1,67 @@
-//! A job: which of the three forms its file has, and what belongs to the job as a whole.
+//! The keys at the top of a job, and the three forms of a job file.
 
 use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
-use proto::model::{AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType};
-use proto::wire::job::stored_size;
+use proto::model::{
+    AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType, Placement,
+};
 
-use super::depends::Dependencies;
-use super::group::{Tasks, children, group};
-use super::keys::Level;
-use super::placement::{inherited, placement};
+use super::emit::Lines;
+use super::keys::Shape::{Bool, Either, List, Map, Name, Section, Text, Words};
+use super::keys::{Key, Level, key, later_unless, later_within, whole};
+use super::locate::Locator;
 use super::table::Table;
-use super::variables;
-use crate::validate::rules::is_key;
-use crate::validate::{GROUPS_PER_JOB, JOB_STORED_BYTES, META_ENTRIES};
-use crate::yaml::{Mark, Node, Reader, Value, pairs, quote};
+use super::{group, placement, task, variables};
+use crate::validate;
+use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, Invalid, JOB_STORED_BYTES, PRIORITY};
+use crate::yaml::{Mark, Node, Reader, Value, pairs};
+
+pub(super) const JOB_KEYS: &[Key] = &[
+    key("name", Name, "The job's name, unique in its namespace"),
+    key("namespace", Name, "Isolation unit of names; `default` if it is not written"),
+    key(
+        "type",
+        group::TYPES,
+        "`service` runs for ever: exit 0 is restarted, too. `batch` runs until it exits with 0. `system` and `sysbatch` are the same, \
+         once on every node",
+    ),
+    key("priority", whole(PRIORITY), "Who is placed first; 50 if it is not written"),
+    key("meta", Map(&Text), "Texts for people, and for tasks as `${meta.NAME}` and `MINIJOB_META_<NAME>`"),
+    key(
+        "alerts",
+        Section(Level::Alerts),
+        "Who is told when something is wrong with it, where that is not as for all jobs",
+    ),
+    key("groups", Map(&Section(Level::Group)), "Groups by name: each is placed as a whole, `count` times"),
+    key(
+        "variables",
+        Map(&Section(Level::Variable)),
+        "Values that stand for `${var.NAME}`, given with `--var NAME=VALUE` or `--var-file FILE`",
+    ),
+    placement::CONSTRAINTS,
+    placement::AFFINITIES,
+    placement::SPREAD_OVER,
+    placement::NODE,
+    key(
+        "distinct",
+        Text,
+        "A fact of which no two allocations of a group have the same value: `node`, `meta.rack`",
+    ),
+    later_unless("schedule", "none", "this version runs a job once, when it is submitted"),
+    later_unless("parameters", "none", "there is no `minijob dispatch` yet"),
+    later_within("update", Level::Update, group::ROLLOUT),
+];
+
+pub(super) const ALERTS_KEYS: &[Key] = &[
+    key("channels", Either(&List(&Name), &Name), "By these channels alone; the others hear nothing of it"),
+    key("on", Either(&List(&Words(AlertKind::NAMES)), &Words(AlertKind::NAMES)), "Only of these"),
+    key("mute", Bool, "Nobody is told"),
+];
 
 /// The three ways to write a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+pub(super) enum Form {
     /// `command` at the top: one group and one task, both named after the job.
     Short,
     /// `tasks` at the top: one group named after the job.
@@ -43,33 +86,43 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
     let name = name(reader, &table);
     let namespace = table.get("namespace").and_then(|node| reader.name(node, "namespace"));
     let kind = table.get("type").and_then(|node| kind(reader, node)).unwrap_or(JobType::Service);
-    let priority = table.get("priority").and_then(|node| reader.whole(node, "priority", 1..=100));
     let meta = table.get("meta").map(|node| meta(reader, node)).unwrap_or_default();
-    let mut dependencies = Dependencies::default();
-    let mut groups = match form {
-        Form::Short | Form::Tasks => {
-            let tasks = if form == Form::Short { Tasks::Only(&name) } else { Tasks::Named };
-            BTreeMap::from([(name.clone(), Box::new(group(reader, &table, kind, &meta, &tasks)))])
+    let mut shared = Placement::default();
+    let mut violations = Vec::new();
+    let mut groups = if form == Form::Full {
+        shared = placement::placement(reader, &table);
+        violations = validate::job_placement(&shared);
+        if !violations.is_empty() {
+            shared = Placement::default();
         }
-        Form::Full => groups(reader, &table, kind, &meta, &mut dependencies),
+        groups(reader, &table, kind, &meta, &shared)
+    } else {
+        let tasks = if form == Form::Short { group::Tasks::Only(&name) } else { group::Tasks::Named };
+        BTreeMap::from([(name.clone(), Box::new(group::group(reader, &table, kind, &meta, &tasks)))])
     };
-    if form != Form::Full {
-        dependencies.read(reader, &name, &table);
+    // A dependency may name a group of its own job together with that job.
+    for dependency in groups.values_mut().flat_map(|group| &mut group.depends_on) {
+        dependency.job.take_if(|job| dependency.group.is_some() && *job == name);
     }
-    dependencies.settle(reader, &name, &mut groups);
     let job = Job {
         key: JobKey::new(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()), name),
         kind,
-        priority: priority.map_or(DEFAULT_PRIORITY, |priority| priority as u8),
+        priority: table.whole(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
         meta,
         groups,
         alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
         origin: None,
     };
     let at = table.get("name").map_or(table.at, |node| node.at);
-    if reader.count() == before {
-        check_size(reader, &job, at);
+    match validate::validate(&job) {
+        Err(Invalid::Violations(found)) => violations.extend(found),
+        Err(Invalid::TooLarge(size)) if reader.count() == before => {
+            let message = format!("the job takes {size} bytes as it is stored, at most {JOB_STORED_BYTES}");
+            reader.fault(at, message, "split it into several jobs, or shorten `args`, `env` and `files`");
+        }
+        Err(Invalid::TooLarge(_)) | Ok(()) => {}
     }
+    Locator { root: node, form, inherited_constraints: shared.constraints.len() }.report(reader, violations);
     (job, at)
 }
 
@@ -115,23 +168,15 @@ fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
     JobAlerts {
         channels: channels.into_iter().filter_map(|node| reader.name(node, "channel")).collect(),
         on: on.into_iter().filter_map(|node| reader.word(node, "on", AlertKind::WORDS)).collect(),
-        mute: table.get("mute").and_then(|node| reader.bool(node, "mute")).unwrap_or(false),
+        mute: table.flag(reader, "mute"),
     }
 }
 
 fn meta(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, String> {
     let entries = pairs(reader, node, "meta", "write `meta: {owner: shop}`");
-    if entries.len() > META_ENTRIES {
-        let message = format!("{} entries of `meta`, at most {}", entries.len(), META_ENTRIES);
-        reader.fault(node.at, message, "");
-    }
     let mut meta = BTreeMap::new();
     for (key, value) in entries {
         let Some(name) = reader.text(key, "meta") else { continue };
-        if !is_key(name) {
-            let hint = "letters, digits, `_`, `-` and `.`, not a digit first, at most 255 characters";
-            reader.fault(key.at, format!("{} is not a name of an entry of `meta`", quote(name)), hint);
-        }
         let text = reader.text(value, name).unwrap_or_default();
         meta.insert(name.to_owned(), text.to_owned());
     }
@@ -143,29 +188,85 @@ fn groups(
     table: &Table<'_>,
     kind: JobType,
     meta: &BTreeMap<String, String>,
-    dependencies: &mut Dependencies,
+    shared: &Placement,
 ) -> BTreeMap<String, Box<Group>> {
-    let hint = "for example `groups: {api: {tasks: {server: {command: /usr/bin/my-program}}}}`";
     let Some(node) = table.get("groups") else { return BTreeMap::new() };
-    let of_job = placement(reader, table);
     let mut groups = BTreeMap::new();
-    for (name, value) in children(reader, node, "groups", GROUPS_PER_JOB, hint) {
-        let Some(name) = reader.name(name, "group") else { continue };
-        let table = Table::read(reader, value, &[Level::Group], &name);
+    for (name, value) in group::children(reader, node, "groups", GROUPS_PER_JOB, GROUPS_HINT) {
+        let table = Table::read(reader, value, &[Level::Group], name);
         let kind = table.get("type").and_then(|node| self::kind(reader, node)).unwrap_or(kind);
-        let mut group = group(reader, &table, kind, meta, &Tasks::Named);
-        group.placement = inherited(&of_job, group.placement, kind);
-        dependencies.read(reader, &name, &table);
-        groups.insert(name, Box::new(group));
+        let mut group = group::group(reader, &table, kind, meta, &group::Tasks::Named);
+        group.placement = placement::inherited(shared, group.placement, kind);
+        groups.insert(name.to_owned(), Box::new(group));
     }
     groups
 }
 
-fn check_size(reader: &mut Reader<'_>, job: &Job, at: Mark) {
-    let size = stored_size(job);
-    if size > JOB_STORED_BYTES {
-        let most = JOB_STORED_BYTES;
-        let message = format!("the job takes {size} bytes as it is stored, at most {most}");
-        reader.fault(at, message, "split it into several jobs, or shorten `args`, `env` and `files`");
+pub(super) fn render_full(lines: &mut Lines, job: &Job) {
+    render_head(lines, job);
+    render_groups(lines, job);
+}
+
+pub(super) fn render_brief(job: &Job) -> String {
+    let mut lines = Lines::brief();
+    render_head(&mut lines, job);
+    let only = job.groups.get(&job.key.name).filter(|group| job.groups.len() == 1 && group.kind == job.kind);
+    let Some(group) = only else {
+        render_groups(&mut lines, job);
+        return lines.finish();
+    };
+    lines.outdent(4);
+    let only = group.tasks.get(&job.key.name).filter(|_| group.tasks.len() == 1);
+    match only.filter(|task| task.restart.is_none()) {
+        Some(task) => {
+            group::render_count(&mut lines, group);
+            lines.outdent(8);
+            task::render_task(&mut lines, task);
+            lines.outdent(4);
+            group::render_shared_keys(&mut lines, group);
+        }
+        None => group::render_group(&mut lines, group),
+    }
+    lines.finish()
+}
+
+fn render_head(lines: &mut Lines, job: &Job) {
+    lines.text(0, "name", &job.key.name);
+    if lines.wants(job.key.namespace != DEFAULT_NAMESPACE) {
+        lines.text(0, "namespace", &job.key.namespace);
+    }
+    if lines.wants(job.kind != JobType::Service) {
+        lines.yaml(0, "type", job.kind.word());
+    }
+    lines.number(0, "priority", job.priority, DEFAULT_PRIORITY);
+    lines.map(0, "meta", &job.meta);
+    if job.alerts != JobAlerts::default() {
+        render_alerts(lines, &job.alerts);
+    }
+}
+
+fn render_alerts(lines: &mut Lines, alerts: &JobAlerts) {
+    lines.open(0, "alerts");
+    let kinds: Vec<&str> = alerts.on.iter().map(|kind| kind.word()).collect();
+    let channels: Vec<&str> = alerts.channels.iter().map(String::as_str).collect();
+    for (key, items) in [("channels", channels), ("on", kinds)] {
+        if !items.is_empty() {
+            lines.open(2, key);
+            items.iter().for_each(|item| lines.item(4, item));
+        }
+    }
+    if alerts.mute {
+        lines.bool(2, "mute", true);
+    }
+}
+
+fn render_groups(lines: &mut Lines, job: &Job) {
+    lines.open(0, "groups");
+    for (name, group) in &job.groups {
+        lines.open(2, name);
+        if lines.wants(group.kind != job.kind) {
+            lines.yaml(4, "type", group.kind.word());
+        }
+        group::render_group(lines, group);
     }
 }

@@ -1,13 +1,12 @@
 //! Reads job files into [`Job`]s, and renders jobs as job files.
 //!
-//! One decoder per section reads the YAML tree. A decoder reports an error and continues with a default, so one pass finds all
-//! errors of a file.
+//! Each section of the file (job, group, task, ports, ...) has one module with its key table, its decoder and its renderer. The key
+//! tables drive the JSON schema and the hints for unknown keys. A decoder reports an error and continues with a default, so one
+//! pass finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
 
-mod after;
 mod confine;
 mod container;
 mod depends;
-mod disconnect;
 mod emit;
 mod file;
 mod files;
@@ -15,14 +14,11 @@ mod formats;
 mod group;
 mod job;
 mod keys;
-mod logs;
-mod migrate;
+mod locate;
 mod names;
 mod paths;
-mod per_node;
 mod placement;
 mod ports;
-pub mod render;
 mod restart;
 mod schema;
 mod services;
@@ -39,6 +35,8 @@ mod variables;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use emit::Lines;
+pub use emit::Values;
 use proto::model::Job;
 
 use crate::yaml::{Assigned, Diagnostics, Given};
@@ -90,14 +88,22 @@ pub fn values(file: &str, text: &str) -> Result<Vec<Assigned>, Diagnostics> {
 /// comment.
 #[must_use]
 pub fn explain(job: &Job) -> String {
-    render::explain(job)
+    let mut lines = Lines::default();
+    job::render_full(&mut lines, job);
+    lines.finish()
+}
+
+/// Returns every key of the full form of a job with its value.
+#[must_use]
+pub fn key_values(job: &Job) -> Values {
+    Lines::record(|lines| job::render_full(lines, job))
 }
 
 /// Writes a job as briefly as a job file can say it: in the short form where it has one task that bears its name, without what goes
 /// without saying. [`parse`] reads it back as an equal job; where it came from (`origin`) is left out.
 #[must_use]
 pub fn brief(job: &Job) -> String {
-    let text = render::brief(job);
+    let text = job::render_brief(job);
     let job_of_file = Job { origin: None, ..job.clone() };
     // Whatever a later version leaves out too much of is written in full.
     match parse("", &text) {

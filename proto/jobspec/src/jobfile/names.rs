@@ -90,6 +90,7 @@ impl Scope<'_> {
     pub fn check(&self, reader: &mut Reader<'_>, node: &Node, text: &str, env: &Env<'_>) {
         for part in parts(text) {
             match part {
+                _ if reader.full() || reader.is_muted(node.at) => return,
                 Part::Text(_) => {}
                 Part::Unclosed(_) => {
                     let hint = "close it with `}`, or write `$${` for a literal `${`";

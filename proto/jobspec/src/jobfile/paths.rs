@@ -6,7 +6,7 @@ use proto::units;
 
 use super::names::{Env, Scope};
 use crate::interpolate;
-use crate::validate::{JOB_STORED_BYTES, TRAVELLING_FILE_BYTES, rules};
+use crate::validate::{JOB_STORED_BYTES, TRAVELLING_FILE_BYTES};
 use crate::yaml::{Node, Reader, quote};
 
 /// Returns a path as absolute: relative ones are relative to the file.
@@ -30,13 +30,8 @@ pub(super) fn from_file(reader: &mut Reader<'_>, node: &Node, key: &str, text: &
     path.to_owned()
 }
 
-/// Reads an absolute path of a node, where nothing is filled in.
-pub(super) fn of_node(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
-    plain(reader, node, key, rules::absolute)
-}
-
-/// Reads an absolute path of a node in which the agent fills in names; it looks at the whole path again.
-pub(super) fn of_node_filled(
+/// Decodes a path in which the agent fills in `${...}`.
+pub(super) fn interpolated(
     reader: &mut Reader<'_>,
     node: &Node,
     key: &str,
@@ -45,39 +40,16 @@ pub(super) fn of_node_filled(
 ) -> Option<String> {
     let text = reader.text(node, key)?;
     scope.check(reader, node, text, known);
-    ruled(reader, node, key, text, rules::absolute)
+    Some(text.to_owned())
 }
 
-/// Reads a path within the task's directory, or anywhere in a container.
-pub(super) fn of_task(reader: &mut Reader<'_>, node: &Node, key: &str, is_container: bool) -> Option<String> {
-    plain(reader, node, key, if is_container { rules::in_container } else { rules::inside })
-}
-
-type Rule = fn(&str) -> Result<(), &'static str>;
-
-fn plain(reader: &mut Reader<'_>, node: &Node, key: &str, rule: Rule) -> Option<String> {
+/// Decodes a path that must not contain `${...}`.
+pub(super) fn literal(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     let text = reader.text(node, key)?;
     if !interpolate::is_plain(text) {
         let message = format!("`{key}` is taken as it is written, without `${{...}}`");
-        reader.fault_within(
-            node,
-            "${",
-            message,
-            "`${...}` works in `args`, `env`, `workdir`, `logs.file` and `env_files`",
-        );
-        return None;
-    }
-    ruled(reader, node, key, text, rule)
-}
-
-fn ruled(reader: &mut Reader<'_>, node: &Node, key: &str, text: &str, rule: Rule) -> Option<String> {
-    if let Err(fault) = rule(text) {
-        let hint = match key {
-            "to" if text.starts_with('/') => "for example `to: local/app.conf`",
-            _ => "",
-        };
-        reader.fault(node.at, format!("`{key}` is {}, a path that is {fault}", quote(text)), hint);
-        return None;
+        let hint = "`${...}` works in `args`, `env`, `workdir`, `logs.file` and `env_files`";
+        reader.fault_within(node, "${", message, hint);
     }
     Some(text.to_owned())
 }

@@ -1,14 +1,34 @@
-//! `ports`: names of ports on the node's address.
+//! The `ports` of a group.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use proto::model::{Port, Protocol};
 
-use super::keys::Level;
+use super::keys::Shape::{Text, Words};
+use super::keys::{Key, Level, key, whole};
 use super::table::Table;
-use crate::validate::PORTS_PER_GROUP;
-use crate::yaml::{Mark, Node, Reader, Value, pairs, shown};
+use crate::validate::{PORT_NUMBER, PORTS_PER_GROUP};
+use crate::yaml::{Node, Reader, Value, pairs, shown};
+
+pub(super) const PORT_KEYS: &[Key] = &[
+    key("static", whole(PORT_NUMBER), "This port of the node, or the group does not fit"),
+    key(
+        "to",
+        whole(PORT_NUMBER),
+        "The port that a container listens on; the same number if it is not written",
+    ),
+    key(
+        "protocol",
+        Words(&["tcp", "udp", "both"]),
+        "What is passed on to a container; `tcp` if it is not written",
+    ),
+    key(
+        "address",
+        Text,
+        "The address of the node at which a container's port is open; `all` if it is not written",
+    ),
+];
 
 /// Reads `ports`. A port whose description is wrong is still known by its name, so that what uses it is not wrong as well.
 pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Port> {
@@ -19,17 +39,15 @@ pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Po
         reader.fault(node.at, message, "");
         return BTreeMap::new();
     }
-    let mut taken: BTreeMap<u16, Mark> = BTreeMap::new();
     let mut ports = BTreeMap::new();
     for (key, value) in entries {
-        let Some(name) = reader.name(key, "port") else { continue };
-        let port = port(reader, value, &name, &mut taken);
-        ports.insert(name, port);
+        let Some(name) = reader.text(key, "port") else { continue };
+        ports.insert(name.to_owned(), port(reader, value, name));
     }
     ports
 }
 
-fn port(reader: &mut Reader<'_>, node: &Node, name: &str, taken: &mut BTreeMap<u16, Mark>) -> Port {
+fn port(reader: &mut Reader<'_>, node: &Node, name: &str) -> Port {
     if let Value::Text { text, .. } = &node.value {
         let number = if text.parse::<u16>().is_ok() { text } else { "8080" };
         let hint = format!("write `{name}: {{static: {number}}}`, or `{name}: {{}}` for one that is free");
@@ -37,19 +55,12 @@ fn port(reader: &mut Reader<'_>, node: &Node, name: &str, taken: &mut BTreeMap<u
         return Port::DYNAMIC;
     }
     let table = Table::read(reader, node, &[Level::Port], name);
-    let mut number =
-        |key| table.get(key).and_then(|node| reader.whole(node, key, 1..=65535)).map(|n| n as u16);
-    let (fixed, to) = (number("static"), number("to"));
-    if let (Some(number), Some(value)) = (fixed, table.get("static"))
-        && let Some(before) = taken.insert(number, value.at)
-    {
-        let message = format!("port {number} is used twice in this group, first on line {}", before.line);
-        let hint = "one name is enough for TCP and UDP: `protocol: both`";
-        reader.fault(value.at, message, hint);
+    Port {
+        number: table.whole(reader, "static", PORT_NUMBER),
+        to: table.whole(reader, "to", PORT_NUMBER),
+        protocol: table.word(reader, "protocol", &Protocol::WORDS).unwrap_or_default(),
+        address: table.get("address").and_then(|node| address(reader, node)),
     }
-    let protocol = table.get("protocol").and_then(|node| reader.word(node, "protocol", &Protocol::WORDS));
-    let address = table.get("address").and_then(|node| address(reader, node));
-    Port { number: fixed, to, protocol: protocol.unwrap_or_default(), address }
 }
 
 /// Reads the address at which a port is passed on; none: all that the node has.
@@ -62,4 +73,16 @@ fn address(reader: &mut Reader<'_>, node: &Node) -> Option<IpAddr> {
             reader.expected(node, "address", "an address of the node such as `127.0.0.1`, or `all`", "")
         }
     }
+}
+
+pub(super) fn render_port(port: &Port) -> String {
+    let protocol =
+        (port.protocol != Protocol::default()).then(|| format!("protocol: {}", port.protocol.word()));
+    let parts = [
+        port.number.map(|number| format!("static: {number}")),
+        port.to.map(|to| format!("to: {to}")),
+        protocol,
+        port.address.map(|address| format!("address: \"{address}\"")),
+    ];
+    format!("{{{}}}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

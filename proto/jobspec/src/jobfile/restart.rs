@@ -1,16 +1,38 @@
-//! `restart` and `reschedule`: what follows an end, on the node and on another.
+//! The `restart` and `reschedule` policies.
 
 use std::time::Duration;
 
-use proto::model::{Backoff, Interval, JobType, OnExhausted, Reschedule, Restart, RestartOn, policy};
+use proto::model::{Backoff, Interval, JobType, OnExhausted, Reschedule, Restart, RestartOn};
+use proto::units::show_duration;
 
-use super::keys::Level;
+use super::emit::{Lines, word_of};
+use super::keys::Shape::{Either, Percent, Time, Words};
+use super::keys::{Key, Level, key, whole};
 use super::table::Table;
-pub(super) use crate::validate::rules::ATTEMPTS_MOST;
+use crate::validate::ATTEMPTS;
 use crate::yaml::{Node, Reader, Value, shown};
 
-/// The shortest window: restarts are at least 100 ms apart, so that a shorter one would hardly count any.
-pub(super) const INTERVAL_LEAST: Duration = Duration::from_secs(1);
+pub(super) const RESTART_KEYS: &[Key] = &[
+    key("attempts", whole(ATTEMPTS), "Restarts within one interval: 3 are 4 starts; -1 never gives up"),
+    key("interval", Either(&Time, &Words(&["forever"])), "The window in which restarts are counted"),
+    key("delay", Time, "Before the first restart, at least 100ms"),
+    key("backoff", Words(&["constant", "exponential"]), "How delays grow"),
+    key("max_delay", Time, "The most that a delay grows to"),
+    key("jitter", Percent, "By how much a delay varies"),
+    key("on_exhausted", Words(&["move", "stay", "fail"]), "What follows when the attempts are used up"),
+    key(
+        "on",
+        Words(&["any", "failure", "never"]),
+        "Which ends are restarted; `any` if it is not written. Exit 0 of a batch job never is",
+    ),
+];
+
+pub(super) const RESCHEDULE_KEYS: &[Key] = &[
+    key("attempts", whole(ATTEMPTS), "Replacements; -1 never gives up"),
+    key("delay", Time, "Before the first replacement, at least 100ms"),
+    key("backoff", Words(&["constant", "exponential"]), "How delays grow"),
+    key("max_delay", Time, "The most that a delay grows to"),
+];
 
 const BACKOFF: &[(&str, Backoff)] = &[("constant", Backoff::Constant), ("exponential", Backoff::Exponential)];
 const ON_EXHAUSTED: &[(&str, OnExhausted)] =
@@ -42,40 +64,21 @@ pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, kind: JobType) -> Re
         return default_restart(kind);
     }
     let table = Table::read(reader, node, &[Level::Restart], "restart");
-    let mut restart = default_restart(kind);
-    if let Some(attempts) = table.get("attempts").and_then(|node| attempts(reader, node)) {
-        restart.attempts = attempts;
+    let default = default_restart(kind);
+    let (delay, max_delay) = delays(reader, &table, default.delay, default.max_delay);
+    Restart {
+        attempts: table.get("attempts").and_then(|node| attempts(reader, node)).unwrap_or(default.attempts),
+        interval: table.get("interval").and_then(|node| interval(reader, node)).unwrap_or(default.interval),
+        delay,
+        backoff: table.word(reader, "backoff", BACKOFF).unwrap_or(default.backoff),
+        max_delay,
+        jitter_percent: table
+            .get("jitter")
+            .and_then(|node| reader.percent(node, "jitter"))
+            .unwrap_or(default.jitter_percent),
+        on_exhausted: table.word(reader, "on_exhausted", ON_EXHAUSTED).unwrap_or(default.on_exhausted),
+        on: table.word(reader, "on", ON).unwrap_or(default.on),
     }
-    if let Some(interval) = table.get("interval").and_then(|node| interval(reader, node)) {
-        restart.interval = interval;
-    }
-    (restart.delay, restart.max_delay) = delays(reader, &table, restart.delay, restart.max_delay);
-    if let Some(backoff) = table.get("backoff").and_then(|node| reader.word(node, "backoff", BACKOFF)) {
-        restart.backoff = backoff;
-    }
-    if let Some(percent) = table.get("jitter").and_then(|node| reader.percent(node, "jitter")) {
-        restart.jitter_percent = percent;
-    }
-    let word = |node| reader.word(node, "on_exhausted", ON_EXHAUSTED);
-    if let Some(on_exhausted) = table.get("on_exhausted").and_then(word) {
-        restart.on_exhausted = on_exhausted;
-    }
-    if let Some(on) = table.get("on").and_then(|node| reader.word(node, "on", ON)) {
-        restart.on = on;
-    }
-    let never_again = restart.attempts.is_some()
-        && restart.interval == Interval::Forever
-        && restart.on_exhausted == OnExhausted::Stay;
-    if never_again {
-        let message =
-            "`on_exhausted: stay` waits for the end of a window, and `interval: forever` never ends";
-        reader.fault(
-            table.key_at("on_exhausted"),
-            message,
-            "write `on_exhausted: fail`, or an `interval` that ends",
-        );
-    }
-    restart
 }
 
 /// Reads `reschedule`; what it does not say is the default of the job's type.
@@ -84,15 +87,14 @@ pub(super) fn reschedule(reader: &mut Reader<'_>, node: &Node, kind: JobType) ->
         return default_reschedule(kind);
     }
     let table = Table::read(reader, node, &[Level::Reschedule], "reschedule");
-    let mut reschedule = default_reschedule(kind);
-    if let Some(attempts) = table.get("attempts").and_then(|node| attempts(reader, node)) {
-        reschedule.attempts = attempts;
+    let default = default_reschedule(kind);
+    let (delay, max_delay) = delays(reader, &table, default.delay, default.max_delay);
+    Reschedule {
+        attempts: table.get("attempts").and_then(|node| attempts(reader, node)).unwrap_or(default.attempts),
+        delay,
+        backoff: table.word(reader, "backoff", BACKOFF).unwrap_or(default.backoff),
+        max_delay,
     }
-    (reschedule.delay, reschedule.max_delay) = delays(reader, &table, reschedule.delay, reschedule.max_delay);
-    if let Some(backoff) = table.get("backoff").and_then(|node| reader.word(node, "backoff", BACKOFF)) {
-        reschedule.backoff = backoff;
-    }
-    reschedule
 }
 
 /// Says what a policy looks like to somebody who wrote `restart: always` or `restart: -1`.
@@ -110,7 +112,7 @@ fn attempts(reader: &mut Reader<'_>, node: &Node) -> Option<Option<u32>> {
     {
         return reader.expected(node, "attempts", "a whole number", "write `-1` for no end");
     }
-    let number = reader.whole(node, "attempts", -1..=ATTEMPTS_MOST)?;
+    let number = reader.whole(node, "attempts", ATTEMPTS)?;
     Some(u32::try_from(number).ok())
 }
 
@@ -118,7 +120,7 @@ fn interval(reader: &mut Reader<'_>, node: &Node) -> Option<Interval> {
     if matches!(&node.value, Value::Text { text, .. } if text == "forever") {
         return Some(Interval::Forever);
     }
-    reader.duration(node, "interval", INTERVAL_LEAST).map(Interval::Window)
+    reader.duration(node, "interval", Duration::ZERO).map(Interval::Window)
 }
 
 /// Reads `delay` and `max_delay`. A `max_delay` that is not written is never below the `delay` that is.
@@ -128,19 +130,61 @@ fn delays(
     first: Duration,
     most: Duration,
 ) -> (Duration, Duration) {
-    let mut read = |key| {
-        let node = table.get(key)?;
-        reader.duration(node, key, policy::LEAST_DELAY)
-    };
-    let delay = read("delay").unwrap_or(first);
-    let Some(max_delay) = read("max_delay") else { return (delay, most.max(delay)) };
-    if max_delay < delay {
-        let units = proto::units::show_duration;
-        let message =
-            format!("`max_delay` is {}, less than `delay`, which is {}", units(max_delay), units(delay));
-        reader.fault(table.key_at("max_delay"), message, format!("at least `{}`", units(delay)));
+    let delay = table.duration(reader, "delay").unwrap_or(first);
+    (delay, table.duration(reader, "max_delay").unwrap_or(most.max(delay)))
+}
+
+pub(super) fn render_restart(lines: &mut Lines, at: usize, restart: &Restart, usual: &Restart) {
+    if !lines.wants(restart != usual) {
+        return;
     }
-    (delay, max_delay)
+    lines.open(at, "restart");
+    if lines.wants(restart.attempts != usual.attempts) {
+        lines.yaml(at + 2, "attempts", &render_attempts(restart.attempts));
+    }
+    let interval = match restart.interval {
+        Interval::Window(length) => show_duration(length),
+        Interval::Forever => "forever".to_owned(),
+    };
+    if lines.wants(restart.interval != usual.interval) {
+        lines.yaml(at + 2, "interval", &interval);
+    }
+    lines.duration(at + 2, "delay", restart.delay, usual.delay);
+    if lines.wants(restart.backoff != usual.backoff) {
+        lines.yaml(at + 2, "backoff", word_of(BACKOFF, &restart.backoff));
+    }
+    // One that is not written is raised to the delay.
+    lines.duration(at + 2, "max_delay", restart.max_delay, usual.max_delay.max(restart.delay));
+    if lines.wants(restart.jitter_percent != usual.jitter_percent) {
+        lines.yaml(at + 2, "jitter", &format!("{}%", restart.jitter_percent));
+    }
+    if lines.wants(restart.on_exhausted != usual.on_exhausted) {
+        lines.yaml(at + 2, "on_exhausted", word_of(ON_EXHAUSTED, &restart.on_exhausted));
+    }
+    if lines.wants(restart.on != usual.on) {
+        // Not in quotes: since YAML 1.2 it is no word for true.
+        let on = word_of(ON, &restart.on);
+        lines.line(at + 2, Some(("on", on)), &format!("on: {on}"));
+    }
+}
+
+pub(super) fn render_reschedule(lines: &mut Lines, reschedule: &Reschedule, usual: &Reschedule) {
+    if !lines.wants(reschedule != usual) {
+        return;
+    }
+    lines.open(4, "reschedule");
+    if lines.wants(reschedule.attempts != usual.attempts) {
+        lines.yaml(6, "attempts", &render_attempts(reschedule.attempts));
+    }
+    lines.duration(6, "delay", reschedule.delay, usual.delay);
+    if lines.wants(reschedule.backoff != usual.backoff) {
+        lines.yaml(6, "backoff", word_of(BACKOFF, &reschedule.backoff));
+    }
+    lines.duration(6, "max_delay", reschedule.max_delay, usual.max_delay.max(reschedule.delay));
+}
+
+fn render_attempts(attempts: Option<u32>) -> String {
+    attempts.map_or_else(|| "-1".to_owned(), |number| number.to_string())
 }
 
 #[cfg(test)]

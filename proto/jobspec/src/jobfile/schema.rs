@@ -9,7 +9,7 @@ use crate::jobfile::file::JOBS_PER_FILE;
 /// Returns the schema.
 pub(super) fn schema() -> Value {
     let mut definitions = Map::new();
-    for level in Level::ALL.into_iter().filter(|level| *level != Level::Job) {
+    for level in Level::ALL.iter().copied().filter(|level| *level != Level::Job) {
         definitions.insert(title(level), table(&[level], &[]));
     }
     definitions.insert("short".into(), table(&[Level::Job, Level::Group, Level::Task], &["tasks", "groups"]));
@@ -112,7 +112,7 @@ fn shaped(shape: Shape) -> Value {
         })),
         Shape::Text => json!({"type": ["string", "number", "boolean"]}),
         Shape::Whole(least, most) => filled(json!({"type": "integer", "minimum": least, "maximum": most})),
-        Shape::Duration => pattern("^[0-9.]+(ms|s|m|h|d)$", "5s"),
+        Shape::Time => pattern("^[0-9.]+(ms|s|m|h|d)$", "5s"),
         Shape::Size => pattern("^[0-9.]+([kKMGT]i?)?B$", "256MiB"),
         Shape::Cpu => filled(json!({
             "anyOf": [{"type": "number"}, {"type": "string", "pattern": "^[0-9.]+m?$"}], "examples": ["500m"],
@@ -125,7 +125,7 @@ fn shaped(shape: Shape) -> Value {
         })),
         Shape::List(of) => json!({"type": "array", "items": shaped(*of)}),
         Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shaped(*of))}),
-        Shape::Table(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
+        Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
         Shape::Either(one, other) => json!({"anyOf": [shaped(*one), shaped(*other)]}),
         Shape::Later => json!({}),
     }

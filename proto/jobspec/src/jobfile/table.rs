@@ -1,6 +1,8 @@
 //! A mapping whose keys have been checked against the levels it may hold.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use super::keys::{self, Key, Level, Shape};
 use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
@@ -30,7 +32,7 @@ impl<'n> Table<'n> {
                 _ => "",
             };
             match keys::find(levels, name) {
-                Some(Key { later: Some(_), shape: Shape::Table(level), .. })
+                Some(Key { later: Some(_), shape: Shape::Section(level), .. })
                     if matches!(value.value, Value::Map(_)) =>
                 {
                     Self::read(reader, value, &[*level], name);
@@ -55,6 +57,58 @@ impl<'n> Table<'n> {
         self.entries.get(name).map(|(_, value)| *value)
     }
 
+    /// Returns the value of a key, unless it is empty or `none`.
+    pub fn written(&self, name: &str) -> Option<&'n Node> {
+        self.get(name).filter(|node| match &node.value {
+            Value::Null => false,
+            Value::Text { text, .. } => text != "none",
+            _ => true,
+        })
+    }
+
+    pub fn text(&self, reader: &mut Reader<'_>, name: &str) -> Option<String> {
+        reader.text(self.get(name)?, name).map(str::to_owned)
+    }
+
+    /// Decodes a boolean that defaults to false.
+    pub fn flag(&self, reader: &mut Reader<'_>, name: &str) -> bool {
+        self.get(name).and_then(|node| reader.bool(node, name)).unwrap_or(false)
+    }
+
+    pub fn duration(&self, reader: &mut Reader<'_>, name: &str) -> Option<Duration> {
+        reader.duration(self.get(name)?, name, Duration::ZERO)
+    }
+
+    pub fn whole<T: TryFrom<i64>>(
+        &self,
+        reader: &mut Reader<'_>,
+        name: &str,
+        range: RangeInclusive<i64>,
+    ) -> Option<T> {
+        reader.whole(self.get(name)?, name, range)?.try_into().ok()
+    }
+
+    pub fn word<T: Copy>(&self, reader: &mut Reader<'_>, name: &str, words: &[(&str, T)]) -> Option<T> {
+        reader.word(self.get(name)?, name, words)
+    }
+
+    /// Decodes a mapping of texts.
+    pub fn text_map(&self, reader: &mut Reader<'_>, key: &str, hint: &str) -> BTreeMap<String, String> {
+        let entries =
+            self.get(key).map(|node| pairs(reader, node, key, hint)).unwrap_or_default().into_iter();
+        let decoded = entries.filter_map(|(name, value)| reader.text(name, key).zip(reader.text(value, key)));
+        decoded.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// Returns the value of a key, and reports it if it is missing.
+    pub fn require(&self, reader: &mut Reader<'_>, key: &str, message: &str, hint: &str) -> Option<&'n Node> {
+        let node = self.get(key);
+        if node.is_none() {
+            self.lacks(reader, key, message, hint);
+        }
+        node
+    }
+
     /// Returns where a key stands.
     pub fn key_at(&self, name: &str) -> Mark {
         self.entries.get(name).map_or(self.at, |(key, _)| key.at)
@@ -75,7 +129,7 @@ impl<'n> Table<'n> {
 }
 
 /// Returns whether a value says the same as leaving its key out.
-pub(super) fn says_nothing(value: &Node, default: &str) -> bool {
+fn says_nothing(value: &Node, default: &str) -> bool {
     match &value.value {
         Value::Null => true,
         Value::Text { text, .. } => !default.is_empty() && text == default,
@@ -143,4 +197,70 @@ fn home(name: &str, level: Level, here: &[Level]) -> String {
         Level::Docker => format!("write `docker: {{{name}: ...}}`, for a container"),
         _ => String::new(),
     }
+}
+
+/// Decodes a list. `decode` returns `None` for an item that has no counterpart in the result.
+pub(super) fn list<T>(
+    reader: &mut Reader<'_>,
+    node: &Node,
+    key: &str,
+    hint: &str,
+    decode: impl FnMut(&mut Reader<'_>, &Node) -> Option<T>,
+) -> Vec<T> {
+    match &node.value {
+        Value::List(_) | Value::Null => one_or_many(reader, node, decode),
+        _ => reader.expected(node, key, "a list", hint).unwrap_or_default(),
+    }
+}
+
+/// Decodes a list, or a single item that is written without one.
+pub(super) fn one_or_many<T>(
+    reader: &mut Reader<'_>,
+    node: &Node,
+    mut decode: impl FnMut(&mut Reader<'_>, &Node) -> Option<T>,
+) -> Vec<T> {
+    let decode_item = |item: &Node| {
+        let decoded = decode(reader, item);
+        if decoded.is_none() {
+            reader.skipped.insert(item.at.byte);
+        }
+        decoded
+    };
+    match &node.value {
+        Value::List(items) => items.iter().map(|item| &**item).filter_map(decode_item).collect(),
+        Value::Null => Vec::new(),
+        _ => std::iter::once(node).filter_map(decode_item).collect(),
+    }
+}
+
+/// Decodes a list of texts.
+pub(super) fn texts(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &str) -> Vec<String> {
+    list(reader, node, key, hint, |reader, item| reader.text(item, key).map(str::to_owned))
+}
+
+/// Refuses a long list before it is decoded. Only for lists whose decoding is costly; validation limits the others.
+pub(super) fn is_within(reader: &mut Reader<'_>, node: &Node, key: &str, max: usize, hint: &str) -> bool {
+    let Value::List(items) = &node.value else { return true };
+    if items.len() > max {
+        reader.fault(node.at, format!("{} entries of `{key}`, at most {max}", items.len()), hint);
+    }
+    items.len() <= max
+}
+
+/// Decodes a list of mappings of one level.
+pub(super) fn tables<T>(
+    reader: &mut Reader<'_>,
+    node: &Node,
+    key: &str,
+    level: Level,
+    hint: &str,
+    mut decode: impl FnMut(&mut Reader<'_>, &Table<'_>) -> Option<T>,
+) -> Vec<T> {
+    list(reader, node, key, hint, |reader, item| {
+        if !matches!(item.value, Value::Map(_)) {
+            return reader.expected(item, key, "a mapping", hint);
+        }
+        let table = Table::read(reader, item, &[level], key);
+        decode(reader, &table)
+    })
 }

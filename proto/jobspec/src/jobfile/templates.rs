@@ -1,73 +1,64 @@
-//! `templates` of a task: files that its node makes, and makes again when what they say has changed.
+//! The `templates` of a task.
 
 use std::time::Duration;
 
 use proto::model::{OnChange, TaskFile, Template};
 
-use super::keys::Level;
-use super::table::Table;
-use super::{files, paths, signal};
-use crate::template;
-use crate::validate::{ARGS_PER_TASK, TEMPLATES_PER_TASK, rules};
-use crate::yaml::{Node, Reader, Value, quote};
+use super::emit::Lines;
+use super::keys::Shape::{Either, List, Mode, Section, Text, Time, Words};
+use super::keys::{Key, Level, key};
+use super::table::{Table, tables, texts};
+use super::{files, paths, signal, variables};
+use crate::validate::RELOAD_HINT;
+use crate::yaml::{Node, Reader, Value};
 
-/// Reads them; `files` are those that travel with the job, which lie in the same directory.
-pub(super) fn templates(reader: &mut Reader<'_>, node: &Node, files: &[TaskFile]) -> Vec<Template> {
+pub(super) const TEMPLATE_KEYS: &[Key] = &[
+    key("to", Text, "Where, relative to the task's directory; a container finds that at `/minijob/task`"),
+    key("content", Text, "What it is made of, in Jinja's language"),
+    key("from", Text, "The file that has that, relative to the job file; at most 256KiB"),
+    key("mode", Mode, "Permission bits in octal; 0644 if it is not written"),
+    key(
+        "on_change",
+        Either(&Words(&["restart", "none"]), &Section(Level::OnChange)),
+        "What follows when it would read otherwise; `restart` if it is not written: one allocation after another",
+    ),
+    key("quiet", Time, "Changes within this time are one; 1s if it is not written"),
+    key(
+        "splay",
+        Time,
+        "Up to this much later, each allocation at a moment of its own; 0s if it is not written",
+    ),
+];
+
+pub(super) const ON_CHANGE_KEYS: &[Key] = &[
+    key("signal", Text, "The file changes, and the task gets this signal"),
+    key("reload", List(&Text), "The file changes, and this program runs beside the task"),
+];
+
+pub(super) fn templates(reader: &mut Reader<'_>, node: &Node) -> Vec<Template> {
     const HINT: &str = "write `templates: [{to: web.conf, from: web.conf.j2}]`";
-    let before = reader.count();
-    let mut templates = Vec::new();
-    for item in files::entries(reader, node, "templates", TEMPLATES_PER_TASK, HINT) {
-        if !matches!(item.value, Value::Map(_)) {
-            reader.expected::<()>(item, "templates", "a mapping", HINT);
-            continue;
-        }
-        templates.extend(template(reader, item));
-    }
-    let all = files.iter().map(|file| file.to.as_str()).chain(templates.iter().map(|one| one.to.as_str()));
-    if let Some((one, other)) = rules::overlap(all).filter(|_| reader.count() == before) {
-        let message = match one == other {
-            true => format!("two files are written to {}", quote(one)),
-            false => format!("{} is a file, and {} would lie in it", quote(one), quote(other)),
-        };
-        reader.fault(node.at, message, "");
-    }
-    templates
-}
-
-fn template(reader: &mut Reader<'_>, item: &Node) -> Option<Template> {
-    let table = Table::read(reader, item, &[Level::Template], "templates");
-    let to = table.get("to").and_then(|node| paths::of_task(reader, node, "to", false));
-    if table.get("to").is_none() {
-        table.lacks(reader, "to", "the template has no `to`", "for example `to: web.conf`");
-    }
-    let source = source(reader, &table);
-    let mode = table.get("mode").and_then(|node| files::mode(reader, node)).unwrap_or(TaskFile::DEFAULT_MODE);
-    let on_change = table.get("on_change").map(|node| on_change(reader, node)).unwrap_or_default();
-    let mut time = |key: &str| table.get(key).and_then(|node| reader.duration(node, key, Duration::ZERO));
-    let (quiet, splay) = (time("quiet"), time("splay"));
-    Some(Template {
-        to: to?,
-        source: source?,
-        mode,
-        on_change,
-        quiet: quiet.unwrap_or(Template::DEFAULT_QUIET),
-        splay: splay.unwrap_or(Duration::ZERO),
+    tables(reader, node, "templates", Level::Template, HINT, |reader, table| {
+        let to = table.require(reader, "to", "the template has no `to`", "for example `to: web.conf`");
+        Some(Template {
+            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
+            source: source(reader, table).unwrap_or_default(),
+            mode: table
+                .get("mode")
+                .and_then(|node| files::mode(reader, node))
+                .unwrap_or(TaskFile::DEFAULT_MODE),
+            on_change: table.get("on_change").map(|node| on_change(reader, node)).unwrap_or_default(),
+            quiet: table.duration(reader, "quiet").unwrap_or(Template::DEFAULT_QUIET),
+            splay: table.duration(reader, "splay").unwrap_or_default(),
+        })
     })
 }
 
 fn source(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<String> {
     let content = files::file_content(reader, table)?;
     let node = table.get("content").or(table.get("from"))?;
-    let Ok(source) = String::from_utf8(content.into()) else {
-        reader.fault(node.at, "the template is not UTF-8", "");
-        return None;
-    };
-    if let Err(fault) = template::check(&source) {
-        let hint = "the language is Jinja's: `{{ node.name }}`, `{% for one in service(\"web\") %} ... {% endfor %}`";
-        reader.fault(node.at, format!("the template is wrong: {fault}"), hint);
-        return None;
-    }
-    Some(source)
+    String::from_utf8(content.into())
+        .inspect_err(|_| reader.fault(node.at, "the template is not UTF-8", ""))
+        .ok()
 }
 
 fn on_change(reader: &mut Reader<'_>, node: &Node) -> OnChange {
@@ -88,7 +79,7 @@ fn on_change(reader: &mut Reader<'_>, node: &Node) -> OnChange {
         (Some(node), None) => {
             signal::signal(reader, node, "signal").map(OnChange::Signal).unwrap_or_default()
         }
-        (None, Some(node)) => OnChange::Reload(reload(reader, node)),
+        (None, Some(node)) => OnChange::Reload(texts(reader, node, "reload", RELOAD_HINT)),
         (None, None) => {
             table.lacks(reader, "signal", "`on_change` has neither `signal` nor `reload`", "");
             OnChange::default()
@@ -96,14 +87,31 @@ fn on_change(reader: &mut Reader<'_>, node: &Node) -> OnChange {
     }
 }
 
-fn reload(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
-    const HINT: &str = "write `reload: [nginx, -s, reload]`";
-    let before = reader.count();
-    let items = files::entries(reader, node, "reload", ARGS_PER_TASK, HINT);
-    let words: Vec<String> =
-        items.into_iter().filter_map(|item| reader.text(item, "reload").map(str::to_owned)).collect();
-    if words.first().is_none_or(String::is_empty) && reader.count() == before {
-        reader.fault(node.at, "`reload` names no program", HINT);
+pub(super) fn render_templates(lines: &mut Lines, templates: &[Template]) {
+    lines.open_list(8, "templates", templates.is_empty());
+    for template in templates {
+        lines.first_text(10, "to", &template.to);
+        if lines.wants(template.mode != TaskFile::DEFAULT_MODE) {
+            lines.yaml(12, "mode", &format!("0{:03o}", template.mode));
+        }
+        lines.text(12, "content", &variables::escaped(&template.source));
+        render_on_change(lines, &template.on_change);
+        lines.duration(12, "quiet", template.quiet, Template::DEFAULT_QUIET);
+        lines.duration(12, "splay", template.splay, Duration::ZERO);
     }
-    words
+}
+
+fn render_on_change(lines: &mut Lines, on_change: &OnChange) {
+    match on_change {
+        OnChange::Restart if !lines.wants(false) => {}
+        OnChange::Restart => lines.yaml(12, "on_change", "restart"),
+        OnChange::Nothing => lines.yaml(12, "on_change", "none"),
+        OnChange::Signal(number) => {
+            lines.yaml(12, "on_change", &format!("{{signal: {}}}", signal::show(*number)));
+        }
+        OnChange::Reload(words) => {
+            lines.open(12, "on_change");
+            lines.list(14, "reload", words);
+        }
+    }
 }

@@ -5,10 +5,16 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::keys::Level;
+use super::keys::Shape::{Bool, Text};
+use super::keys::{Key, Level, key};
 use super::table::Table;
-use crate::validate::rules::is_key;
+use crate::validate::rules::{KEY_RULE, is_key};
 use crate::yaml::{Node, Reader, VARIABLE, Value, YAML_TEXT_BYTES, did_you_mean, nearest, pairs, quote};
+
+pub(super) const VARIABLE_KEYS: &[Key] = &[
+    key("default", Text, "Its value unless another is given"),
+    key("required", Bool, "Whether it has no default and must be given"),
+];
 
 /// Maximum number of entries in `variables`.
 const VARIABLES_PER_JOB: usize = 100;
@@ -56,8 +62,7 @@ fn declared_in<'n>(reader: &mut Reader<'_>, node: &'n Node) -> BTreeMap<String, 
     for (key, node) in entries {
         let Some(name) = reader.text(key, "variables") else { continue };
         if !is_key(name) {
-            let hint = "letters, digits, `_`, `-` and `.`, not a digit first, at most 255 characters";
-            reader.fault(key.at, format!("{} is not a name of a variable", quote(name)), hint);
+            reader.fault(key.at, format!("{} is not a name of a variable", quote(name)), KEY_RULE);
             continue;
         }
         reader.declared.insert(name.to_owned());

@@ -1,11 +1,14 @@
 //! Rules for the Docker settings of a task.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use proto::model::{CAPABILITIES, Container};
+use proto::model::{CAPABILITIES, Container, Group, ImageName};
 
-use super::rules;
-use crate::validate::{CONTAINER_ENTRIES, PATH_CHARS};
+use super::report::{Path, Report, Violation};
+use super::task::check_rlimits;
+use super::{ARGS_PER_TASK, CONTAINER_ENTRIES, PATH_CHARS, RETRIES, rules};
+use crate::yaml::{did_you_mean, nearest, quote};
 
 /// The word for all capabilities.
 pub const ALL_CAPABILITIES: &str = "all";
@@ -44,30 +47,74 @@ pub fn text(key: &str, text: &str) -> Result<(), &'static str> {
     if fits { Ok(()) } else { Err(right) }
 }
 
-/// Returns all that is wrong with the settings of a container, each with the name of its key and what would be right.
+/// Checks a container that is not part of a job yet. The paths are relative to its task.
 #[must_use]
-pub fn faults(container: &Container) -> Vec<(&'static str, &'static str)> {
-    let lists =
-        container.lists().into_iter().flat_map(|(key, list)| list.iter().map(move |text| (key, text)));
-    let texts = container.texts().into_iter().filter_map(|(key, text)| Some((key, text.as_ref()?)));
-    let mut faults: Vec<(&str, &str)> =
-        lists.chain(texts).filter_map(|(key, entry)| Some((key, text(key, entry).err()?))).collect();
-    let mut unless = |fits: bool, key, right| faults.extend((!fits).then_some((key, right)));
-    unless(proto::model::ImageName::parse(&container.reference()).is_ok(), "image", "the name of an image");
-    let counts = container.lists().map(|(_, list)| list.len());
-    let maps = [container.sysctls.len(), container.labels.len(), container.ulimits.len()];
-    let most = counts.into_iter().chain(maps).max().unwrap_or(0);
-    unless(most <= CONTAINER_ENTRIES, "docker", "at most 100 entries of a key");
-    unless(container.shm_bytes.is_none_or(|bytes| bytes >= SHM_LEAST), "shm_size", "at least 4KiB");
-    unless(
-        container.sysctls.keys().all(|name| is_sysctl(name)),
-        "sysctls",
-        "names such as `net.core.somaxconn`",
-    );
-    if let Some(check) = &container.healthcheck {
-        unless(is_test(&check.test), "healthcheck", "`test` of `CMD`, `CMD-SHELL` or `NONE`");
+pub fn violations(container: &Container) -> Vec<Violation> {
+    let mut report = Report::default();
+    check(&mut report, Path::Root, container, None);
+    report.violations
+}
+
+/// Checks the container of the task at `at`.
+pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, group: Option<&Group>) {
+    let image = container.reference();
+    if let Err(why) = ImageName::parse(&image) {
+        let hint = "for example `nginx:1.25` or `registry.local:5000/shop:1.4`";
+        report.add(at.key("image"), format!("`image` is {}, which is {why}", quote(&image))).hint(hint);
     }
-    faults
+    let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
+    report.list(at.key("entrypoint"), entrypoint, ARGS_PER_TASK, |report, at, word| report.text(at, word));
+
+    let at = at.key("docker");
+    for (key, list) in container.lists() {
+        report.list(at.key(key), list, CONTAINER_ENTRIES, |report, at, value| {
+            check_text(report, at, key, value, group)
+        });
+    }
+    for (key, value) in container.texts() {
+        value.iter().for_each(|value| check_text(report, at.key(key), key, value, group));
+    }
+    container.shm_bytes.into_iter().for_each(|bytes| report.min_size(at.key("shm_size"), bytes, SHM_LEAST));
+    check_rlimits(report, at.key("ulimits"), &container.ulimits);
+    report.entries(at.key("labels"), container.labels.len(), CONTAINER_ENTRIES);
+    report.entries(at.key("sysctls"), container.sysctls.len(), CONTAINER_ENTRIES);
+    for name in container.sysctls.keys().filter(|name| !is_sysctl(name)) {
+        let message = format!("{} is no parameter of the kernel", quote(name));
+        report.add(at.key("sysctls").key(name), message).hint("for example `net.core.somaxconn`").at_key();
+    }
+    if let Some(logging) = &container.logging {
+        report.entries(at.key("logging").key("options"), logging.options.len(), CONTAINER_ENTRIES);
+    }
+    if let Some(check) = &container.healthcheck {
+        let at = at.key("healthcheck");
+        if report.entries(at.key("test"), check.test.len(), ARGS_PER_TASK) && !is_test(&check.test) {
+            let message = "`test` begins with none of `CMD`, `CMD-SHELL` and `NONE`, or lacks what follows";
+            let hint = "write `[CMD, PROGRAM, ARGS..]`, or one line for the shell of the image";
+            report.add(at.key("test"), message).hint(hint);
+        }
+        for (key, time) in [("interval", check.interval), ("timeout", check.timeout)] {
+            if let Some(time) = time {
+                // Docker takes zero to mean its default.
+                report.min_duration(at.key(key), time, Duration::from_millis(1));
+            }
+        }
+        check.retries.into_iter().for_each(|retries| report.whole(at.key("retries"), retries, RETRIES));
+    }
+}
+
+fn check_text(report: &mut Report, at: Path<'_>, key: &str, value: &str, group: Option<&Group>) {
+    if let Err(what) = text(key, value) {
+        let near = key.starts_with("cap_").then(|| nearest(value, CAPABILITIES.into_iter())).flatten();
+        report.expected(at, value, what).hint(near.map(did_you_mean).unwrap_or_default());
+    } else if let Some(group) = group.filter(|group| key == "ports" && !group.ports.contains_key(value)) {
+        let known = || group.ports.keys().map(String::as_str);
+        let hint = match nearest(value, known()) {
+            Some(near) => did_you_mean(near),
+            None if group.ports.is_empty() => format!("write `ports: {{{value}: {{to: 80}}}}` in the group"),
+            None => format!("the group has {}", known().map(quote).collect::<Vec<_>>().join(", ")),
+        };
+        report.add(at, format!("the group has no port {}", quote(value))).hint(hint);
+    }
 }
 
 /// Returns whether a test is what engines know: nothing, `NONE`, `CMD` with a command or `CMD-SHELL` with one line.

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use proto::model::{Check, Probe};
+use super::PATH_CHARS;
 
-use crate::validate::{ARGS_PER_TASK, HEADERS_PER_CHECK, PATH_CHARS};
-
+/// The hint for a name that fails [`is_key`].
+pub(crate) const KEY_RULE: &str =
+    "letters, digits, `_`, `-` and `.`, not a digit first, at most 255 characters";
+/// The shortest restart window. Restarts are at least 100 ms apart, so a shorter one would hardly count any.
+pub const INTERVAL_LEAST: Duration = Duration::from_secs(1);
 /// Characters of the name of an environment variable or an entry of `meta`: also what YAML allows a key.
 pub const KEY_CHARS: usize = 255;
 /// The least that a log file can hold, in bytes: smaller ones would rotate with every few lines.
@@ -59,20 +62,6 @@ pub fn is_fact(name: &str) -> bool {
     FACTS.contains(&fact) || FAMILIES.iter().any(|family| fact.starts_with(family))
 }
 
-/// Returns whether a group's fence can hold: it is long enough to be renewed, and a `singleton` is one allocation at most.
-#[must_use]
-pub fn is_fence(group: &proto::model::Group) -> bool {
-    let is_alone = group.count <= 1 && !group.kind.is_per_node();
-    group.stop_after.is_none_or(|after| (STOP_AFTER_LEAST..=STOP_AFTER_MOST).contains(&after))
-        && (is_alone || !group.singleton)
-}
-
-/// Returns whether a pace can be kept: something moves, and its replacement has time to be healthy.
-#[must_use]
-pub fn is_pace(migrate: &proto::model::Migrate) -> bool {
-    migrate.max_parallel > 0 && migrate.healthy_deadline > migrate.min_healthy_time
-}
-
 /// Returns whether a text can stand in the first line of a request as its path, with a query or without one. Other characters are written
 /// as `%3C`.
 #[must_use]
@@ -92,42 +81,6 @@ pub fn is_http_token(text: &str) -> bool {
 #[must_use]
 pub fn is_http_value(text: &str) -> bool {
     text.len() <= PATH_CHARS && !text.contains(char::is_control)
-}
-
-/// Checks the numbers and texts of a check.
-///
-/// # Errors
-/// What must be otherwise, as a sentence.
-pub fn check(check: &Check) -> Result<(), &'static str> {
-    let in_a_row = 1..=Check::IN_A_ROW_MOST;
-    let fits = match &check.probe {
-        Probe::Http(http) => {
-            let header = |(name, value): (&String, &String)| is_http_token(name) && is_http_value(value);
-            is_http_path(&http.path)
-                && is_http_token(&http.method)
-                && http.headers.len() <= HEADERS_PER_CHECK
-                && http.headers.iter().all(header)
-        }
-        Probe::Script(words) => {
-            let plain = |word: &String| !word.contains('\0');
-            words.first().is_some_and(|program| !program.is_empty())
-                && words.len() <= ARGS_PER_TASK
-                && words.iter().all(plain)
-        }
-        Probe::Grpc(service) => is_http_value(service),
-        Probe::Ttl(within) => *within >= Check::INTERVAL_LEAST,
-        Probe::Tcp | Probe::Docker => true,
-    };
-    if !fits {
-        return Err("what it asks cannot be asked");
-    }
-    if check.interval < Check::INTERVAL_LEAST || check.timeout < Check::TIMEOUT_LEAST {
-        return Err("`interval` is at least 1s, and `timeout` at least 10ms");
-    }
-    if !in_a_row.contains(&check.success) || !in_a_row.contains(&check.failures) {
-        return Err("`success` and `failures` are 1 to 1000");
-    }
-    Ok(())
 }
 
 /// Returns whether a text is `USER` or `USER:GROUP`, each a name or a number.

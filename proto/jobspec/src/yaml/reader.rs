@@ -30,6 +30,8 @@ pub struct Reader<'r> {
     pub filled_bytes: usize,
     /// Bytes of the files that were read for the present job.
     pub file_bytes: usize,
+    /// Byte offsets of the list items that have no counterpart in the decoded list.
+    pub(crate) skipped: BTreeSet<usize>,
     /// Places of which nothing more is said, in bytes: what stands there is not what was meant.
     muted: Vec<Range<usize>>,
     /// Line from which on the tree is incomplete: what stands there may not mean what it seems to.
@@ -47,6 +49,7 @@ impl<'r> Reader<'r> {
             declared: BTreeSet::new(),
             filled_bytes: 0,
             file_bytes: 0,
+            skipped: BTreeSet::new(),
             muted: Vec::new(),
             broken_from: None,
             seen: BTreeSet::new(),
@@ -57,8 +60,7 @@ impl<'r> Reader<'r> {
     /// Notes a fault. A second one of the same words at the same place (an anchor that is used twice) is the same.
     pub fn fault(&mut self, at: Mark, message: impl Into<String>, hint: impl Into<String>) {
         let message = message.into();
-        let muted = self.muted.iter().any(|place| place.contains(&at.byte));
-        if muted || self.full() || self.broken_from.is_some_and(|line| at.line >= line) {
+        if self.is_muted(at) || self.full() || self.broken_from.is_some_and(|line| at.line >= line) {
             return;
         }
         if self.seen.insert((at, message.clone())) {
@@ -99,9 +101,19 @@ impl<'r> Reader<'r> {
         }
     }
 
+    pub(crate) fn is_muted(&self, at: Mark) -> bool {
+        self.muted.iter().any(|place| place.contains(&at.byte))
+    }
+
     /// Says that the tree is incomplete from a line on.
     pub fn broken_from(&mut self, line: u32) {
         self.broken_from = Some(line);
+    }
+
+    /// Returns whether a diagnostic points into the node.
+    pub(crate) fn has_error_in(&self, node: &Node) -> bool {
+        let span = node.at.byte..node.end.max(node.at.byte + 1);
+        self.found.iter().any(|(at, ..)| span.contains(&at.byte))
     }
 
     /// Returns whether no further fault is kept.

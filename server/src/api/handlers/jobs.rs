@@ -13,7 +13,7 @@ use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 
 use super::images::look_up;
 use super::volumes::check_shared;
-use super::{Caller, Capability, Wait, bounds, resolve};
+use super::{Caller, Capability, Wait, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 use crate::sessions::Hub;
@@ -121,7 +121,7 @@ pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut written:
 pub fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
     caller.need(Capability::Submit)?;
     job.key.namespace = caller.namespace(&job.key.namespace)?;
-    bounds::check(&job)?;
+    jobspec::validate::validate(&job).map_err(|invalid| invalid.into_error(&job))?;
     Ok(job)
 }
 

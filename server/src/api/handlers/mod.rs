@@ -6,7 +6,6 @@
 mod alerts;
 mod allocs;
 mod backup;
-pub mod bounds;
 mod caller;
 mod events;
 mod exec;
@@ -41,7 +40,7 @@ pub use events::{EventsQuery, events};
 pub use exec::exec;
 pub use external_services::list_neighbours;
 pub use images::renew_images;
-pub use jobs::{PutJob, check_job, job_status, list_jobs, put_job, stop_job};
+pub use jobs::{PutJob, job_status, list_jobs, put_job, stop_job};
 pub use keys::{key_status, set_operator_token};
 pub use loss::{Lost, plan_loss};
 pub use members::{allow_member, deny_member, list_members};

@@ -4,7 +4,6 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::model::Job;
 use proto::view::{JobList, JobStatus, List, Written};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -85,8 +84,10 @@ pub(crate) async fn put(
         let said = format!("`expected_version` is for one job, the file has {}", jobs.len());
         return Err(Error::new(Kind::Invalid, said).into());
     }
-    let jobs: Vec<Job> =
-        jobs.into_iter().map(|job| handlers::check_job(&caller, job)).collect::<Result<_, Error>>()?;
+    // The reader has validated the jobs. Refuse the whole file if one of them is in a forbidden namespace.
+    for job in &jobs {
+        caller.namespace(&job.key.namespace)?;
+    }
     let mut items: Vec<PutItem> = Vec::new();
     for (number, job) in jobs.into_iter().enumerate() {
         let JobKey { namespace, name } = job.key.clone();

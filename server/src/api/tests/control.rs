@@ -100,7 +100,10 @@ async fn refusals_arrive_whole() {
     let error = Error::from(&client.put_job(v1::PutJobRequest::default()).await.unwrap_err());
     assert_eq!((error.kind, error.message.as_str()), (Kind::Invalid, "the request holds no job"));
     let error = Error::from(&client.put_job(put("web", 20_000)).await.unwrap_err());
-    assert_eq!(error.details, ["group `web`: `count` is 20000, at most 10000 are allowed"]);
+    assert_eq!(
+        error.details,
+        ["groups.web.count: `count` is `20000`, expected a whole number from 0 to 10000"]
+    );
     let expected = v1::PutJobRequest { expected_version: Some(9), ..put("web", 2) };
     assert_eq!(Error::from(&client.put_job(expected).await.unwrap_err()).kind, Kind::Conflict);
     let named = v1::PutJobRequest { request_id: vec![1, 2].into(), ..put("web", 2) };

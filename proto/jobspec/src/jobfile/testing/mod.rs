@@ -18,9 +18,9 @@ use proto::model::{
 };
 use templates::templates;
 
-use super::restart::{ATTEMPTS_MOST, INTERVAL_LEAST};
 use crate::validate::rules::{
-    LOG_FILE_LEAST, MEMORY_LIMIT_LEAST, PIDS_MOST, RLIMIT_MOST, SIGNAL_MAX, is_fact, overlap,
+    ATTEMPTS_MOST, INTERVAL_LEAST, LOG_FILE_LEAST, MEMORY_LIMIT_LEAST, PIDS_MOST, RLIMIT_MOST, SIGNAL_MAX,
+    is_fact, overlap,
 };
 
 /// Texts that YAML readers like to take for something else.

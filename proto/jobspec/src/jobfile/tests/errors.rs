@@ -13,9 +13,14 @@ fn said(text: &str) -> String {
 fn every_mistake_is_named_with_its_place_and_a_way_out() {
     let cases: Vec<&str> = CASES.split("### ").skip(1).collect();
     assert!(cases.len() >= 30, "only {} cases", cases.len());
+    let mut wrong = String::new();
     for case in cases {
         let (title, rest) = case.split_once('\n').expect("a title");
         let (text, expected) = rest.split_once(">>>\n").expect("what is expected");
-        assert_eq!(said(text), expected.trim_end(), "\n{title}\n");
+        let actual = said(text);
+        if actual != expected.trim_end() {
+            wrong += &format!("### {title}\nexpected:\n{expected}actual:\n{actual}\n");
+        }
     }
+    assert!(wrong.is_empty(), "{wrong}");
 }

@@ -186,7 +186,7 @@ fn the_schema_refuses_what_the_reader_refuses() {
 #[test]
 fn every_key_of_the_tables_is_in_the_schema_with_its_words() {
     let schema = schema();
-    for level in keys::Level::ALL {
+    for &level in keys::Level::ALL {
         // What belongs to the job is in all three forms.
         let name = if level == keys::Level::Job {
             "full"

@@ -21,7 +21,7 @@ proptest! {
     #[test]
     fn a_job_said_briefly_reads_back_as_the_same_job_and_is_never_longer(job in testing::job()) {
         // Not through `brief`, which would write in full what it cannot say briefly.
-        let text = super::super::render::brief(&job);
+        let text = super::super::job::render_brief(&job);
         let read = parse("job.yml", &text).map_err(|faults| TestCaseError::fail(format!("{faults}\n{text}")))?;
         let full = explain(&job);
         prop_assert!(text.lines().count() < full.lines().count(), "{}", text);

@@ -1,0 +1,99 @@
+//! Turns the violations of a decoded job into diagnostics, by following their paths through the YAML tree.
+
+use super::job::Form;
+use crate::validate::{Step, Violation};
+use crate::yaml::{Node, Reader, Value};
+
+/// The tree of one job.
+pub(super) struct Locator<'n> {
+    pub root: &'n Node,
+    pub form: Form,
+    /// The number of constraints that each group inherits from the job. They precede the group's own.
+    pub inherited_constraints: usize,
+}
+
+/// The node that a path leads to, or its closest ancestor that the file has.
+struct Found<'n> {
+    node: &'n Node,
+    is_exact: bool,
+}
+
+impl<'n> Locator<'n> {
+    /// Reports the violations, except those within a value that could not be decoded. The decoder has replaced such a value
+    /// with a default, so a violation there would only be a follow-up error.
+    pub fn report(&self, reader: &mut Reader<'_>, violations: Vec<Violation>) {
+        if reader.full() {
+            return;
+        }
+        let located = violations
+            .into_iter()
+            .map(|violation| (self.find(reader, &violation.path, &violation), violation));
+        let located: Vec<_> = located.filter(|(found, _)| !reader.has_error_in(found.node)).collect();
+        for (Found { node, is_exact }, violation) in located {
+            let key = violation.path.iter().rev().find_map(|step| match step {
+                Step::Key(key) => Some(key),
+                Step::Index(_) => None,
+            });
+            if let Some(other) = &violation.duplicates {
+                let other = self.find(reader, other, &violation).node;
+                let message = format!("{}, first on line {}", violation.message, node.at.min(other.at).line);
+                reader.fault(node.at.max(other.at), message, violation.hint);
+            } else if violation.absent || !is_exact {
+                reader.missing(node.at, violation.message, violation.hint);
+            } else if let (Some(what), Some(key)) = (&violation.expected, key) {
+                reader.expected::<()>(node, key, what, &violation.hint);
+            } else {
+                reader.fault(node.at, violation.message, violation.hint);
+            }
+        }
+    }
+
+    fn find(&self, reader: &Reader<'_>, path: &[Step], violation: &Violation) -> Found<'n> {
+        let is = |step: &Step, name: &str| matches!(step, Step::Key(key) if key == name);
+        // The shorter forms leave out the levels of the only group and the only task.
+        let mut steps = path;
+        for (level, is_left_out) in [("groups", self.form != Form::Full), ("tasks", self.form == Form::Short)]
+        {
+            if is_left_out && steps.len() >= 2 && is(&steps[0], level) {
+                steps = &steps[2..];
+            }
+        }
+        let is_inherited =
+            matches!(steps, [_, _, key, Step::Index(_)] if self.form == Form::Full && is(key, "constraints"));
+        let offset = if is_inherited { self.inherited_constraints } else { 0 };
+
+        let mut node = self.root;
+        for (depth, step) in steps.iter().enumerate() {
+            let is_last = depth + 1 == steps.len();
+            let next = match (step, &node.value) {
+                (Step::Key(name), _) if is_last => match entry(node, name) {
+                    Some((key, value)) => Some(if violation.at_key { key } else { value }),
+                    None => violation
+                        .fallback
+                        .and_then(|name| entry(node, name))
+                        .map(|(key, value)| if violation.at_key || violation.absent { key } else { value }),
+                },
+                (Step::Key(name), _) => entry(node, name).map(|(_, value)| value),
+                (Step::Index(index), Value::List(items)) => {
+                    let mut decoded = items.iter().filter(|item| !reader.skipped.contains(&item.at.byte));
+                    decoded.nth(index.saturating_sub(offset)).map(|item| &**item)
+                }
+                // A single item may be written without a list.
+                (Step::Index(_), _) => Some(node),
+            };
+            let Some(next) = next else { return Found { node, is_exact: false } };
+            node = next;
+        }
+        Found { node, is_exact: !steps.is_empty() }
+    }
+}
+
+/// Finds an entry of a mapping. Decoders lowercase the names of headers and rlimits, so those match in any spelling.
+fn entry<'n>(node: &'n Node, name: &str) -> Option<(&'n Node, &'n Node)> {
+    let Value::Map(pairs) = &node.value else { return None };
+    let find = |matches: &dyn Fn(&str) -> bool| {
+        pairs.iter().find(|(key, _)| matches!(&key.value, Value::Text { text, .. } if matches(text)))
+    };
+    let normalized = |text: &str| text.to_ascii_lowercase().trim_start_matches("rlimit_") == name;
+    find(&|text| text == name).or_else(|| find(&normalized)).map(|(key, value)| (&**key, &**value))
+}

@@ -1,0 +1,222 @@
+//! Rules for a group: its count, policies, ports and volumes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::model::policy::LEAST_DELAY;
+use proto::model::{Group, Interval, Lifecycle, Migrate, OnExhausted, Restart, Task, VolumeSource, after};
+use proto::units::show_duration;
+
+use super::report::{Path, Report};
+use super::{
+    ATTEMPTS, COUNT, MAX_PARALLEL, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP,
+    VOLUMES_PER_GROUP, docker, rules, service, task,
+};
+
+pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
+    report.whole(at.key("count"), group.count, COUNT);
+    check_per_node(report, at, group);
+    check_fence(report, at, group);
+    check_restart(report, at.key("restart"), &group.restart);
+    let reschedule = &group.reschedule;
+    check_retries(report, at.key("reschedule"), reschedule.attempts, reschedule.delay, reschedule.max_delay);
+    check_migrate(report, at.key("migrate"), &group.migrate);
+    if let Some(max_run) = group.max_run {
+        if group.kind.has_an_end() {
+            report.min_duration(at.key("max_run"), max_run, rules::MAX_RUN_LEAST);
+        } else {
+            let hint = "a service runs for ever; for work that ends write `type: batch`";
+            report.add(at.key("max_run"), "`max_run` is for batch jobs").hint(hint).at_key();
+        }
+    }
+    // The checks below look up ports, volumes and tasks, so their numbers must be bounded.
+    let bounded = [
+        report.count(at.key("ports"), group.ports.len(), PORTS_PER_GROUP, "ports", " in a group"),
+        report.count(at.key("volumes"), group.volumes.len(), VOLUMES_PER_GROUP, "volumes", " in a group"),
+        report.count(at.key("tasks"), group.tasks.len(), TASKS_PER_GROUP, "tasks", ""),
+    ];
+    if bounded == [true; 3] {
+        check_ports(report, at.key("ports"), group);
+        check_volumes(report, at.key("volumes"), group);
+        check_tasks(report, at.key("tasks"), group);
+        service::check(report, at.key("services"), group);
+    }
+}
+
+fn check_tasks(report: &mut Report, at: Path<'_>, group: &Group) {
+    if group.tasks.is_empty() {
+        report.add(at, "`tasks` is empty").hint(TASKS_HINT).absent();
+    } else if !group.tasks.values().any(|task| task.lifecycle == Lifecycle::Main) {
+        let hint = "what runs before, beside or after needs a task without `lifecycle` that it belongs to";
+        report.add(at, "the group has no main task").hint(hint).or_key("lifecycle").absent();
+    }
+    let mut bounded = true;
+    for (name, task) in &group.tasks {
+        let at = at.key(name);
+        report.key_name(at, name, "task");
+        task::check(report, at, task, group);
+        task.restart.iter().for_each(|restart| check_restart(report, at.key("restart"), restart));
+        bounded &= report.entries(at.key("after"), task.after.len(), TASKS_PER_GROUP);
+    }
+    if bounded {
+        for (name, message, hint) in after::faults(&group.tasks) {
+            report.add(at.key(&name).key("after"), message).hint(hint).at_key().absent();
+        }
+    }
+}
+
+fn check_per_node(report: &mut Report, at: Path<'_>, group: &Group) {
+    let (kind, placement) = (group.kind, &group.placement);
+    if !kind.is_per_node() {
+        return;
+    }
+    if group.count != 1 {
+        let hint = "leave `count` out; `constraints` say on which nodes it runs";
+        report.add(at.key("count"), format!("a `{kind}` group runs once on every node")).hint(hint).at_key();
+    }
+    for (key, is_set) in [
+        ("affinities", !placement.affinities.is_empty()),
+        ("spread", !placement.spread.is_empty()),
+        ("distinct", placement.distinct.is_some()),
+    ] {
+        if is_set {
+            let message = format!("`{key}` chooses among nodes, but a `{kind}` group runs on all of them");
+            report.add(at.key(key), message).hint("`constraints` leave nodes out").at_key();
+        }
+    }
+}
+
+fn check_fence(report: &mut Report, at: Path<'_>, group: &Group) {
+    if let Some(after) = group.stop_after {
+        let disconnect = at.key("disconnect");
+        report.min_duration(disconnect.key("stop_after"), after, rules::STOP_AFTER_LEAST);
+        if after > rules::STOP_AFTER_MOST {
+            let (after, max) = (show_duration(after), show_duration(rules::STOP_AFTER_MOST));
+            let hint = "a replacement waits as long, because until then the first may run";
+            report
+                .add(disconnect.key("stop_after"), format!("`stop_after` is {after}, at most {max}"))
+                .hint(hint);
+        }
+    }
+    if group.singleton && group.kind.is_per_node() {
+        let message = format!("a `{}` group runs once on every node, so it is no `singleton`", group.kind);
+        let hint = "write `disconnect: {stop_after: 10s}` for work that must not go on where servers are out of reach";
+        report.add(at.key("singleton"), message).hint(hint).at_key();
+    } else if group.singleton && group.count > 1 {
+        let message = format!("`singleton` is for one allocation, and `count` is {}", group.count);
+        let hint =
+            "`count: 1`, or `disconnect: {stop_after: 10s}` in its place: none of them runs twice then";
+        report.add(at.key("singleton"), message).hint(hint).at_key();
+    }
+}
+
+fn check_restart(report: &mut Report, at: Path<'_>, restart: &Restart) {
+    check_retries(report, at, restart.attempts, restart.delay, restart.max_delay);
+    report.whole(at.key("jitter"), restart.jitter_percent, 0..=100);
+    if let Interval::Window(window) = restart.interval {
+        report.min_duration(at.key("interval"), window, rules::INTERVAL_LEAST);
+    } else if restart.attempts.is_some() && restart.on_exhausted == OnExhausted::Stay {
+        let message =
+            "`on_exhausted: stay` waits for the end of a window, and `interval: forever` never ends";
+        let hint = "write `on_exhausted: fail`, or an `interval` that ends";
+        report.add(at.key("on_exhausted"), message).hint(hint).at_key();
+    }
+}
+
+fn check_retries(
+    report: &mut Report,
+    at: Path<'_>,
+    attempts: Option<u32>,
+    delay: Duration,
+    max_delay: Duration,
+) {
+    report.whole(at.key("attempts"), attempts.map_or(-1, i64::from), ATTEMPTS);
+    report.min_duration(at.key("delay"), delay, LEAST_DELAY);
+    if report.min_duration(at.key("max_delay"), max_delay, LEAST_DELAY) && max_delay < delay {
+        let (delay, max_delay) = (show_duration(delay), show_duration(max_delay));
+        let message = format!("`max_delay` is {max_delay}, less than `delay`, which is {delay}");
+        report.add(at.key("max_delay"), message).hint(format!("at least `{delay}`")).at_key();
+    }
+}
+
+fn check_migrate(report: &mut Report, at: Path<'_>, migrate: &Migrate) {
+    report.whole(at.key("max_parallel"), migrate.max_parallel, MAX_PARALLEL);
+    if migrate.healthy_deadline <= migrate.min_healthy_time {
+        let message = format!(
+            "`healthy_deadline` is {}, not more than `min_healthy_time`, which is {}: nothing is healthy in time",
+            show_duration(migrate.healthy_deadline),
+            show_duration(migrate.min_healthy_time)
+        );
+        let hint = "write a longer `healthy_deadline`, or a shorter `min_healthy_time`";
+        report.add(at.key("healthy_deadline"), message).hint(hint).at_key().or_key("min_healthy_time");
+    }
+}
+
+fn check_ports(report: &mut Report, at: Path<'_>, group: &Group) {
+    let mut owners: BTreeMap<u16, &str> = BTreeMap::new();
+    for (name, port) in &group.ports {
+        let here = at.key(name);
+        report.key_name(here, name, "port");
+        port.to.into_iter().for_each(|to| report.whole(here.key("to"), to, PORT_NUMBER));
+        let Some(number) = port.number else { continue };
+        report.whole(here.key("static"), number, PORT_NUMBER);
+        if let Some(other) = owners.insert(number, name) {
+            let violation =
+                report.add(here.key("static"), format!("port {number} is used twice in this group"));
+            violation.hint("one name is enough for TCP and UDP: `protocol: both`");
+            violation.duplicates = Some(at.key(other).key("static").steps());
+        }
+    }
+    check_listeners(report, at, group);
+}
+
+/// Checks that each port has an unambiguous listener, and that only ports of containers are mapped.
+fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
+    let containers = || group.tasks.values().map(Box::as_ref).filter_map(Task::container);
+    let only_containers = containers().count() == group.tasks.len();
+    let has_own_network = containers().any(|container| container.network.publishes());
+    for (name, port) in &group.ports {
+        if containers().filter(|container| container.ports.contains(name)).count() > 1 {
+            let hint = "one container listens on a port; another one gets a port of its own";
+            report.add(at, format!("two tasks have port `{name}` among their `docker.ports`")).hint(hint);
+            continue;
+        }
+        match group.listener(name).and_then(|task| group.tasks.get(task)?.container()) {
+            Some(container) if container.network.publishes() => {}
+            None if only_containers && has_own_network => {
+                let message = format!("port `{name}`: which of the containers listens on it?");
+                report.add(at, message).hint(format!("say it in that task: `docker: {{ports: [{name}]}}`"));
+            }
+            _ if port.to.is_some() || port.address.is_some() => {
+                let key = if port.to.is_some() { "to" } else { "address" };
+                let message = format!(
+                    "port `{name}` has `{key}`, and no container on a network of its own listens on it"
+                );
+                let hint = "a process, and a container with `network: host`, listens on the port of the node itself: \
+                            `{}` or `{static: N}`";
+                report.add(at, message).hint(hint);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
+    for (name, volume) in &group.volumes {
+        let at = at.key(name);
+        report.key_name(at, name, "volume");
+        match &volume.source {
+            VolumeSource::Host(host) => {
+                report.name(at.key("host"), host, "volume of the agent");
+            }
+            VolumeSource::Path(path) => {
+                report.path(at.key("path"), path, rules::absolute);
+            }
+            VolumeSource::Docker(name) if !docker::is_volume(name) => {
+                let what = "the name of a volume of the container engine";
+                report.expected(at.key("docker"), name, what).hint("for example `shop_data`");
+            }
+            VolumeSource::Docker(_) => {}
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Rules for services and their health checks.
+
+use proto::model::service::{self, REGISTRIES, SERVICE_META_BYTES, SERVICE_META_ENTRIES, TAGS_PER_SERVICE};
+use proto::model::{Check, Group, HttpProbe, Probe, Service};
+use proto::names;
+
+use super::report::{Path, Report};
+use super::task::check_command;
+use super::{
+    CHECKS_PER_SERVICE, HEADERS_PER_CHECK, IN_A_ROW, SCRIPT_HINT, SERVICES_PER_GROUP, TAGS_HINT, rules,
+};
+use crate::yaml::{did_you_mean, nearest, one_of, quote};
+
+pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
+    let mut is_valid = Vec::new();
+    report.list(at, &group.services, SERVICES_PER_GROUP, |report, at, service| {
+        let before = report.violations.len();
+        check_service(report, at, service, group);
+        is_valid.push(report.violations.len() == before);
+    });
+    if !is_valid.is_empty() {
+        // A service that has its own errors would only get follow-up errors here.
+        for (index, message, hint) in
+            service::faults(group).into_iter().filter(|(index, ..)| is_valid[*index])
+        {
+            report.add(at.index(index), message).hint(hint);
+        }
+    }
+}
+
+fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &Group) {
+    if let Some(name) = service.name.as_ref().filter(|name| !names::is_service_name(name)) {
+        let message = format!("{} is not a name of a service", quote(name));
+        report.add(at.key("name"), message).hint(names::advice(names::SERVICE_RULE, name));
+    }
+    if let Some(port) = service.port.as_ref().filter(|port| !group.ports.contains_key(*port)) {
+        let known = || group.ports.keys().map(String::as_str);
+        let hint = match nearest(port, known()) {
+            Some(near) => did_you_mean(near),
+            None if group.ports.is_empty() => format!("write `ports: {{{port}: {{}}}}` beside `services`"),
+            None => format!("the group has {}", one_of(known())),
+        };
+        report.add(at.key("port"), format!("the group has no port {}", quote(port))).hint(hint);
+    }
+    report.list(at.key("checks"), &service.checks, CHECKS_PER_SERVICE, check_health_check);
+    if let Some(restart) = service.check_restart {
+        report.whole(at.key("check_restart").key("limit"), restart.limit, IN_A_ROW);
+    }
+    report.list(at.key("tags"), &service.tags, TAGS_PER_SERVICE, |report, at, tag| {
+        if tag.is_empty() {
+            report.add(at, "a tag is empty").hint(TAGS_HINT);
+        }
+    });
+    report.list(at.key("announce_in"), &service.announce_in, REGISTRIES.len(), |report, at, name| {
+        if !REGISTRIES.contains(&name.as_str()) {
+            report.expected(at, name, &one_of(REGISTRIES.into_iter()));
+        }
+    });
+    let meta = at.key("meta");
+    if report.count(meta, service.meta.len(), SERVICE_META_ENTRIES, "entries of `meta`", " of a service") {
+        for (key, _) in service.meta.iter().filter(|(key, text)| !Service::is_meta(key, text)) {
+            let hint =
+                format!("a key is {}; its text has at most {SERVICE_META_BYTES} bytes", Service::META_KEY);
+            report
+                .add(meta.key(key), format!("registries do not take {} as `meta`", quote(key)))
+                .hint(hint)
+                .at_key();
+        }
+    }
+}
+
+fn check_health_check(report: &mut Report, at: Path<'_>, check: &Check) {
+    match &check.probe {
+        Probe::Http(http) => check_http(report, at, http),
+        Probe::Script(words) => check_command(report, at, "script", words, SCRIPT_HINT),
+        Probe::Grpc(service) if !rules::is_http_value(service) => {
+            report.expected(at.key("grpc"), service, "a text of one line");
+        }
+        Probe::Ttl(ttl) => {
+            report.min_duration(at.key("ttl"), *ttl, Check::INTERVAL_LEAST);
+        }
+        Probe::Grpc(_) | Probe::Tcp | Probe::Docker => {}
+    }
+    report.min_duration(at.key("interval"), check.interval, Check::INTERVAL_LEAST);
+    report.min_duration(at.key("timeout"), check.timeout, Check::TIMEOUT_LEAST);
+    report.whole(at.key("success"), check.success, IN_A_ROW);
+    report.whole(at.key("failures"), check.failures, IN_A_ROW);
+}
+
+fn check_http(report: &mut Report, at: Path<'_>, http: &HttpProbe) {
+    if !rules::is_http_path(&http.path) {
+        let hint = match http.path.contains("://") {
+            true => "the address is that of the service's port: write what follows it",
+            false => "for example `http: /health`",
+        };
+        report.expected(at.key("http"), &http.path, "a path that begins with `/`").hint(hint);
+    }
+    if !rules::is_http_token(&http.method) {
+        report.expected(at.key("method"), &http.method, "a method such as `HEAD`");
+    }
+    let headers = at.key("headers");
+    if report.count(headers, http.headers.len(), HEADERS_PER_CHECK, "headers", "") {
+        for (name, value) in &http.headers {
+            if !rules::is_http_token(name) || !rules::is_http_value(value) {
+                let message = format!("{} is no header of HTTP", quote(name));
+                report.add(headers.key(name), message).hint("for example `host: shop.example`").at_key();
+            }
+        }
+    }
+}
