@@ -5,7 +5,7 @@ use proto::ids::ServerId;
 use proto::view::{ServerList, ServerView, Version};
 use proto::wire::WIRE_VERSION;
 use server_core::membership::bootstrap::Greeting;
-use server_core::state::STATE_VERSION;
+use server_core::state::MAX_CLUSTER_VERSION;
 
 use crate::cluster::Cluster;
 use crate::membership::Membership;
@@ -17,7 +17,7 @@ pub fn version() -> Version {
     Version {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         wire: WIRE_VERSION,
-        state: STATE_VERSION,
+        state: MAX_CLUSTER_VERSION,
         disk: DISK_VERSION,
     }
 }

@@ -248,7 +248,7 @@ fn brakes(story: &mut History) {
     story.own(Kind::HoldLost(vec![NodeId(102), NodeId(101)]));
     story.say(24, Kind::ReleaseLost);
     story.own(Kind::HoldLost(vec![NodeId(102)]));
-    story.own(Kind::RaiseLevel(1));
+    story.own(Kind::RaiseClusterVersion(1));
 }
 
 /// The state is saved, goes on, and is restored; of a second restore only the first part comes.
@@ -271,7 +271,7 @@ fn restores(story: &mut History) {
 fn summary(state: &State) -> String {
     let mut text = format!(
         "revision {} next_id {} now {} level {} reign {:?} settings {:?}\n",
-        state.revision, state.next_id, state.now, state.level, state.reign, state.settings
+        state.revision, state.next_id, state.now, state.cluster_version, state.reign, state.settings
     );
     writeln!(text, "authority {:?} denied {:?}", state.authority, state.denied).expect("text");
     writeln!(text, "token {:?}", state.operator_token).expect("text");

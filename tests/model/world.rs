@@ -12,7 +12,7 @@ use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller, DrainController};
 use server_core::scheduler::{Decision, Memory, schedule_with};
 use server_core::state::{
-    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, STATE_VERSION, Settings, State,
+    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, Settings, State,
 };
 
 const INCARNATION: Incarnation = Incarnation(5);
@@ -49,7 +49,6 @@ impl World {
         // In stored records 0 is no time at all, and no clock shows it.
         world.state.now = Timestamp(1000);
         world.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION });
-        world.apply(Kind::RaiseLevel(STATE_VERSION));
         world
     }
 

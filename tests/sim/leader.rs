@@ -10,7 +10,7 @@ use server_core::controllers::{
 };
 use server_core::fence::Fences;
 use server_core::scheduler::{Memory, SchedulingQueue, schedule_with};
-use server_core::state::{Changes, Kind, Outcome, Plan, STATE_VERSION, Settings, State};
+use server_core::state::{Changes, Kind, Outcome, Plan, Settings, State};
 
 use crate::clients::some_settings;
 use crate::event::{Event, Lead};
@@ -161,9 +161,6 @@ impl Sim {
         leader.dirty.extend(leader.view.jobs.iter().map(|(key, _)| key.clone()));
         leader.rules.iter_mut().for_each(|duty| duty.look = true);
         say!(self, "reign {reign} of server {} begins", lead.server);
-        if self.state.level < STATE_VERSION {
-            self.propose(lead, Asker::Aside, Kind::RaiseLevel(STATE_VERSION), OWN);
-        }
         if self.state.settings == Settings::default() {
             let settings = some_settings(&mut self.dice.people);
             self.propose(lead, Asker::Rule(0), Kind::PutSettings(settings), OWN);

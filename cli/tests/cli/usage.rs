@@ -17,7 +17,7 @@ fn version_says_what_it_is() {
     let document = world.run(&["version", "--json"]).json();
     assert_eq!(document["version"], version);
     assert_eq!((&document["wire"], &document["disk"]), (&1.into(), &server::raft::DISK_VERSION.into()));
-    assert_eq!(document["state"], server_core::state::STATE_VERSION);
+    assert_eq!(document["state"], server_core::state::MAX_CLUSTER_VERSION);
 }
 
 #[test]

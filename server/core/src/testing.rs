@@ -12,9 +12,7 @@ use proto::time::Timestamp;
 
 use crate::controllers::{AllocHealthController, Controller, DrainController};
 use crate::scheduler::schedule;
-use crate::state::{
-    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, STATE_VERSION, State,
-};
+use crate::state::{Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, State};
 
 pub const INCARNATION: Incarnation = Incarnation(5);
 
@@ -70,14 +68,8 @@ pub struct World {
 
 impl World {
     pub fn new(nodes: u64) -> Self {
-        Self::at_level(nodes, STATE_VERSION)
-    }
-
-    /// A state as it is while older servers are there.
-    pub fn at_level(nodes: u64, level: u32) -> Self {
         let mut world = Self { state: State::default(), seq: 0, reports: 1000 };
         world.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION });
-        world.apply(Kind::RaiseLevel(level));
         for number in 0..nodes {
             world.apply(Kind::RegisterNode { identity: node_identity(number), held: vec![], seen: None });
         }

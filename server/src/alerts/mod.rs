@@ -16,7 +16,6 @@ use std::sync::Arc;
 use jobspec::alertfile::{self, Alerting as File};
 use proto::ids::Revision;
 use server_core::state::State;
-use server_core::state::cluster_version::ALERTS;
 use tokio::sync::watch as channel;
 use tokio::task::JoinSet;
 
@@ -105,7 +104,7 @@ fn cluster_epoch(state: &State) -> String {
 #[must_use]
 pub fn no_channel_warning(state: &State) -> Option<String> {
     let channels = &state.alerts.channels;
-    if state.level < ALERTS || channels.values().any(|outbox| outbox.failing.is_none()) {
+    if channels.values().any(|outbox| outbox.failing.is_none()) {
         return None;
     }
     Some(match channels.is_empty() {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use proto::ids::NodeId;
 use proto::model::Neighbour;
 use server_core::state::Kind;
-use server_core::state::cluster_version::{NEWEST, of_neighbour};
 
 use crate::cluster::Cluster;
 use crate::sessions::ExternalServiceReports;
@@ -19,16 +18,13 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(super) async fn run(cluster: Cluster, neighbours: ExternalServiceReports) {
     let mut said = neighbours.watch();
     loop {
-        let mut all = said.borrow_and_update().clone();
+        let all = said.borrow_and_update().clone();
         let state = cluster.snapshot();
-        for (_, said) in all.values_mut() {
-            said.retain(|one| state.level >= of_neighbour(one.kind));
-        }
         let is_news = |node: &NodeId, said: &[Neighbour]| {
             state.nodes.get(node).is_some_and(|known| *known.neighbours != *said)
         };
         let news = all.into_iter().filter(|(node, (_, said))| is_news(node, said));
-        let mut all_done = state.level >= NEWEST;
+        let mut all_done = true;
         for (node, (generation, all)) in news {
             if let Err(error) = cluster.propose(Kind::PutNeighbours { node, generation, all }).await {
                 tracing::debug!(%error, "what a node runs beside is not noted; the next look tries again");

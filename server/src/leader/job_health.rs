@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use proto::ids::JobKey;
 use proto::model::Health;
 use server_core::health::health_interval;
-use server_core::state::cluster_version::HEALTH_IS_KEPT;
 use server_core::state::{Kind, State};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -61,9 +60,6 @@ fn all(state: &State) -> BTreeSet<JobKey> {
 /// Judges some jobs and notes what is new; adds those that may become something else without a fact that tells of it. Returns false when it could not be noted.
 async fn note(cluster: &Cluster, jobs: &BTreeSet<JobKey>, restless: &mut BTreeSet<JobKey>) -> bool {
     let (state, now) = (cluster.snapshot(), cluster.now());
-    if state.level < HEALTH_IS_KEPT {
-        return false;
-    }
     let mut news = Vec::new();
     for key in jobs {
         let Some(record) = state.jobs.get(key) else { continue };
@@ -96,7 +92,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn how_a_job_is_is_noted_though_nobody_asks() {
         let live = Live::leading().await;
-        live.propose(Kind::RaiseLevel(HEALTH_IS_KEPT)).await;
         live.put(&job("web", 1)).await;
         let noted = async |wanted: &[Health]| {
             let mut revisions = live.cluster.revisions();

@@ -6,7 +6,6 @@ use std::time::Duration;
 use proto::ids::AllocId;
 use server_core::controllers::next_template_restarts;
 use server_core::state::Kind;
-use server_core::state::cluster_version::TEMPLATES;
 
 use crate::cluster::Cluster;
 use crate::sessions::PendingRestarts;
@@ -22,7 +21,7 @@ pub(super) async fn run(cluster: Cluster, turns: PendingRestarts) {
         let stale: BTreeSet<AllocId> =
             waiting.borrow_and_update().values().flat_map(|(_, stale)| stale).copied().collect();
         let state = cluster.snapshot();
-        let next = if state.level >= TEMPLATES { next_template_restarts(&state, &stale) } else { Vec::new() };
+        let next = next_template_restarts(&state, &stale);
         if !next.is_empty()
             && let Err(error) = cluster.propose(Kind::RefreshAllocs(next)).await
         {

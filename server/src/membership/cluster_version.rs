@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use server_core::state::cluster_version::raised;
-use server_core::state::{Kind, STATE_VERSION};
+use server_core::state::{Kind, MAX_CLUSTER_VERSION, next_cluster_version};
 use tokio::time::sleep;
 
 use super::Membership;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Used until the first leader is established, because job submissions may wait for the version.
+/// Used until the first leader is established, so that a new cluster reaches its version quickly.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Looks again and again while this server leads. The others are asked only while this server can more than the state says.
@@ -30,15 +29,15 @@ pub(super) async fn run(membership: &Membership) {
 async fn look(membership: &Membership) {
     let cluster = &membership.shared.cluster;
     let state = cluster.snapshot();
-    if raised(state.level, STATE_VERSION, &[]).is_none() {
+    if next_cluster_version(state.cluster_version, MAX_CLUSTER_VERSION, &[]).is_none() {
         return;
     }
     let all = membership.greet_all().await.into_iter();
     let all: Vec<_> = all.map(|(_, met)| met.map(|met| met.state)).collect();
-    let Some(level) = raised(state.level, STATE_VERSION, &all) else { return };
-    match cluster.propose(Kind::RaiseLevel(level)).await {
-        Ok(_) => tracing::info!(level, "all servers are of this version: what is new in it begins"),
+    let Some(version) = next_cluster_version(state.cluster_version, MAX_CLUSTER_VERSION, &all) else { return };
+    match cluster.propose(Kind::RaiseClusterVersion(version)).await {
+        Ok(_) => tracing::info!(version, "raised the cluster version"),
         // Who leads next does it.
-        Err(error) => tracing::debug!(why = error.message, "the level is not raised yet"),
+        Err(error) => tracing::debug!(why = error.message, "could not raise the cluster version"),
     }
 }

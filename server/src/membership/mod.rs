@@ -31,13 +31,12 @@ pub use intent::Unreadable;
 pub use service::Service;
 
 use server_core::membership::bootstrap::{Greeting, Promise, Server, decide};
-use server_core::state::{STATE_VERSION, State};
+use server_core::state::{MAX_CLUSTER_VERSION, State};
 
 use self::client::PeerClients;
 use crate::cluster::Cluster;
 use crate::membership::certificates::Certificates;
-use crate::raft::PEER_WIRE_OLDEST;
-use crate::raft::{ClusterId, DISK_VERSION, Dial, Member, MemberStatus};
+use crate::raft::{ClusterId, DISK_VERSION, Dial, Member, MemberStatus, PEER_WIRE_OLDEST};
 
 /// The most peers that discovery tracks, configured and discovered.
 const PEERS_MAX: usize = 32;
@@ -191,7 +190,7 @@ impl Membership {
             server: config.own.clone(),
             wire: WIRE_VERSION,
             wire_least: PEER_WIRE_OLDEST,
-            state: STATE_VERSION,
+            state: MAX_CLUSTER_VERSION,
             disk: DISK_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: cluster.snapshot().cluster_id().map_or(0, |id| id.0),

@@ -14,7 +14,7 @@ mod new_servers;
 mod old_copy;
 mod random_faults;
 mod reboot;
+mod rolling_restart;
 mod servers_leave;
 mod slow_network;
 mod systemd;
-mod upgrade;

@@ -4,18 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
-use proto::model::ALERT_TAIL_BYTES;
 use proto::model::{
-    Alert, AlertKind, Event, EventKind, Health, JobAlerts, Liveness, NeighbourKind, NeighbourState, Severity,
+    ALERT_TAIL_BYTES, Alert, AlertKind, Event, EventKind, Health, JobAlerts, Liveness, NeighbourKind,
+    NeighbourState, Severity,
 };
 use proto::time::Timestamp;
 
-use crate::format::node_name;
-use crate::format::{one_line, rough};
-use crate::health::RescheduleInfo;
-use crate::health::exit_series;
-use crate::health::group_counts;
-use crate::health::job_health;
+use crate::format::{node_name, one_line, rough};
+use crate::health::{RescheduleInfo, exit_series, group_counts, job_health};
 use crate::state::{Alloc, JobRecord, NodeRecord, State};
 
 /// So many ends in a row are a crash loop.

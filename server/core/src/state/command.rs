@@ -97,7 +97,7 @@ pub enum Kind {
         /// All allocations together, not one by one.
         at_once: bool,
     },
-    /// Has a job run the newest of its images: a new version, unless it does. From level [`crate::state::cluster_version::DIGESTS`] on.
+    /// Has a job run the newest of its images: a new version, unless it does.
     RenewImages {
         /// Which.
         key: JobKey,
@@ -111,10 +111,9 @@ pub enum Kind {
         /// Which.
         alloc: AllocId,
     },
-    /// Ends allocations whose files would read otherwise now, and begins their slots anew; others are passed over. From level
-    /// [`crate::state::cluster_version::TEMPLATES`] on.
+    /// Ends allocations whose files would read otherwise now, and begins their slots anew; others are passed over.
     RefreshAllocs(Vec<AllocId>),
-    /// All that a node runs beside the servers' work and looks at. From level [`crate::state::cluster_version::NEIGHBOURS`] on.
+    /// All that a node runs beside the servers' work and looks at.
     PutNeighbours {
         /// Which node.
         node: NodeId,
@@ -123,11 +122,11 @@ pub enum Kind {
         /// All of it.
         all: Vec<Neighbour>,
     },
-    /// How jobs are from now on. From level [`crate::state::cluster_version::HEALTH_IS_KEPT`] on.
+    /// How jobs are from now on.
     NoteHealth(Vec<(JobKey, HealthInterval)>),
-    /// Changes who is told what, or how far they know. From level [`crate::state::cluster_version::ALERTS`] on.
+    /// Changes who is told what, or how far they know.
     ChangeAlerts(Box<AlertChange>),
-    /// Says where the data of slots is that nothing fills. From level [`crate::state::cluster_version::DATA_STAYS`] on.
+    /// Says where the data of slots is that nothing fills.
     MoveData {
         /// Of which job.
         key: JobKey,
@@ -147,7 +146,7 @@ pub enum Kind {
         /// What it has, ended or not, with what that takes.
         held: Vec<(Incarnation, AllocStatus, Resources)>,
         /// The state that was told to the agent before it looked up what it has: refused if the node has registered since.
-        /// None (written by an older server): not compared.
+        /// `None` skips the check.
         seen: Option<Revision>,
     },
     /// Leases began or ran out.
@@ -204,8 +203,8 @@ pub enum Kind {
     HoldLost(Vec<NodeId>),
     /// Lets it go.
     ReleaseLost,
-    /// Lets behaviour begin that all servers know, up to this level. A lower one changes nothing.
-    RaiseLevel(u32),
+    /// Raises the cluster version. A server that does not support the new version stops at this command.
+    RaiseClusterVersion(u32),
     /// Lets administrators in by this token from now on; the first one only where there is none.
     PutOperatorToken(OperatorToken),
     /// A part of a snapshot that is to be restored. One that has come already changes nothing.

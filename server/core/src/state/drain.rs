@@ -81,8 +81,7 @@ impl State {
         let record = self.jobs.get(alloc.job.as_ref());
         let version = record.and_then(|record| record.version(alloc.version));
         let group = version.and_then(|version| version.job.groups.get(alloc.group.as_ref()));
-        group.is_some_and(|group| {
-            group.kind.is_per_node() || (self.keeps_data(group) && !group.kind.has_an_end())
-        })
+        group
+            .is_some_and(|group| group.kind.is_per_node() || (group.keeps_data() && !group.kind.has_an_end()))
     }
 }

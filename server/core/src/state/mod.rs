@@ -6,7 +6,7 @@ mod apply;
 pub mod backup;
 mod changes;
 mod classes;
-pub mod cluster_version;
+mod cluster_version;
 mod codec;
 mod command;
 mod dedup;
@@ -38,9 +38,9 @@ pub use apply::NEIGHBOURS_PER_NODE;
 pub use apply::stop_word;
 pub use changes::{Applied, Changes, Outcome, Refusal, RefusedRun};
 pub use classes::{Class, Classes};
+pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
 pub use codec::{
-    BadRecord, STATE_VERSION, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot,
-    write_snapshot,
+    BadRecord, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot, write_snapshot,
 };
 pub use command::COMMAND_BYTES_MAX;
 pub use command::{
@@ -63,7 +63,6 @@ pub use ports::{DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST};
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, GroupState, JobRecord, NodeRecord, Restarting, Slot, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
-pub use settings::DEAD_SERVER_TIMEOUT;
 pub use settings::{Allowed, Setting, SettingChange, SettingValue, Settings};
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;
@@ -95,8 +94,8 @@ pub struct State {
     pub next_id: u64,
     /// State time: never goes back, whatever the clocks of leaders do.
     pub now: Timestamp,
-    /// The behaviour of `apply`; raised by a command once every server can.
-    pub level: u32,
+    /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
+    pub cluster_version: u32,
     /// Who leads, since which revision.
     pub reign: Option<ReignRecord>,
     /// The last plan of this reign that was applied, refused runs or not.
@@ -164,7 +163,7 @@ impl Default for State {
             revision: Revision(0),
             next_id: 1,
             now: Timestamp(0),
-            level: 1,
+            cluster_version: 1,
             reign: None,
             last_plan_seq: 0,
             settings: Settings::default(),

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
-use proto::model::{EndReason, Group, TaskPhase};
+use proto::model::{EndReason, TaskPhase};
 
 use super::{Alloc, JobRecord, State};
-use crate::state::cluster_version;
 
 /// For the slots of every group the node that has their data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,12 +67,6 @@ impl JobRecord {
 }
 
 impl State {
-    /// Returns whether allocations of a group stay where their data is.
-    #[must_use]
-    pub fn keeps_data(&self, group: &Group) -> bool {
-        self.level >= cluster_version::DATA_STAYS && group.keeps_data()
-    }
-
     /// Returns whether an allocation has data on its node: it fills its slot, has begun, and has volumes of its node alone.
     pub(super) fn has_data(&self, alloc: &Alloc) -> bool {
         let group = || {
@@ -81,7 +74,7 @@ impl State {
             let fills = record.filler_of(&alloc.group, alloc.index) == Some(alloc.id);
             record.version(alloc.version).filter(|_| fills)?.job.groups.get(alloc.group.as_ref())
         };
-        alloc.has_begun() && group().is_some_and(|group| self.keeps_data(group))
+        alloc.has_begun() && group().is_some_and(|group| group.keeps_data())
     }
 }
 

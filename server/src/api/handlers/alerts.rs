@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jobspec::alertfile::ALERT_SECRET_BYTES;
-use jobspec::alertfile::{self, Alerting};
+use jobspec::alertfile::{self, ALERT_SECRET_BYTES, Alerting};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision};
 use proto::model::{Action, AlertKind, Message};
 use proto::view::{AlertList, ChatList, ChatView, Written};
 use server_core::alerts::conditions;
-use server_core::state::cluster_version::ALERTS;
 use server_core::state::{AlertChange, Kind, State};
 
-use super::jobs::{await_level, written};
+use super::jobs::written;
 use super::{Caller, Capability, resolve};
 use crate::alerts::receivers::{Bot, Delivery, DeliveryError, deliver};
 use crate::alerts::secrets::{SecretStore, Secrets};
@@ -70,7 +68,6 @@ pub async fn put_alerts(
         return Err(Error::new(ErrorKind::TooLarge, message));
     }
     let file = read(&text)?;
-    await_level(cluster, ALERTS).await?;
     let secrets = sealed(&cluster.snapshot(), vault, &file, secrets)?;
     let channels = file.channels.keys().cloned().collect();
     let put = AlertChange::Put { text, secrets, channels, expected };

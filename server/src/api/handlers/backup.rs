@@ -10,12 +10,11 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Incarnation, RequestId, random_request_id};
 use proto::view::Written;
 use server_core::state::backup::{self, Meta};
-use server_core::state::cluster_version::NEWEST;
 use server_core::state::{COMMAND_BYTES_MAX, Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::jobs::{await_level, written};
+use super::jobs::written;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
 use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
@@ -109,8 +108,6 @@ pub async fn restore_snapshot(
     if bytes == 0 {
         return Err(Error::new(ErrorKind::Invalid, "no snapshot came"));
     }
-    // A cluster that has just begun knows a moment later what all of its servers can; what a state of before wants of them is judged by the command.
-    await_level(cluster, NEWEST).await.ok();
     let restore = Kind::Restore { upload, bytes, incarnation: Incarnation(life.max(1)), force };
     let done = written(cluster.write(&caller.actor, request, restore).await?)?;
     reign_after(cluster).await;

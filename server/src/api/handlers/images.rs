@@ -1,20 +1,18 @@
 //! Resolves image tags to digests. Servers have no container runtime, so a node queries the registry.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName};
 use proto::view::Written;
 use proto::wire::v1::{self, answer, ask, read_digests};
+use server_core::state::Kind;
 use server_core::state::images::{Digests, askable, kept, known};
-use server_core::state::{Kind, cluster_version};
 
 use super::jobs::{with_placement, write_job};
 use super::versions::own;
-use super::volumes::known_by_all;
 use super::{Caller, Capability, resolve};
 use crate::cluster::Cluster;
 use crate::sessions::{AgentRequest, Hub};
@@ -100,7 +98,6 @@ pub async fn renew_images(
     caller.need(Capability::Submit)?;
     let key = own(caller, key)?;
     let state = cluster.snapshot();
-    known_by_all(&state, cluster_version::DIGESTS, "`restart --pull`")?;
     let job = resolve::job(&state, caller, &key)?.current().job.clone();
     let images = kept(&job);
     if images.is_empty() {

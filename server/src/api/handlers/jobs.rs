@@ -2,17 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use std::time::Instant;
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
 use proto::view::{JobList, JobStatus, Placement, Written};
-use server_core::state::cluster_version::{self, needed};
 use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 
 use super::images::look_up;
-use super::volumes::check_shared;
 use super::{Caller, Capability, Wait, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
@@ -22,8 +19,6 @@ use crate::sessions::Hub;
 const PLACEMENT_WAIT: Duration = Duration::from_secs(2);
 /// Maximum size of the message that is stored with each job version.
 const VERSION_MESSAGE_BYTES: usize = 4 << 10;
-/// How long a submission waits for the cluster version that the job requires.
-const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// A job to submit.
 #[derive(Clone, Debug)]
@@ -52,12 +47,10 @@ pub async fn put_job(
     put: PutJob,
 ) -> Result<Written, Error> {
     let mut job = check_job(caller, put.job)?;
-    await_level(cluster, needed(&job)).await?;
     let most = VERSION_MESSAGE_BYTES;
     if put.message.len() > most {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {most} bytes")));
     }
-    check_shared(&cluster.snapshot(), &job)?;
     let by_tag = keep_images(cluster, hub, &mut job).await;
     let key = job.key.clone();
     let kind = Kind::PutJob { job: Box::new(job), expected: put.expected, message: put.message };
@@ -77,33 +70,9 @@ async fn keep_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<St
     if let Ok(full) = passwords::kept(job.clone(), present) {
         new = images::kept(&full).into_iter().filter(|(image, _)| new.contains_key(image)).collect();
     }
-    let mut answers = look_up(cluster, hub, &job.key, new).await;
+    let answers = look_up(cluster, hub, &job.key, new).await;
     images::record(job, &answers.known);
-    if cluster.snapshot().level < cluster_version::DIGESTS {
-        let why = "not all servers can keep its digest yet";
-        answers.unknown.extend(images::known(job).into_keys().map(|image| (image, why.to_owned())));
-        job.containers_mut().for_each(|container| container.digest = None);
-    }
     answers.unknown
-}
-
-/// Waits until all servers know what is new in a version: a moment after the first start of a cluster, and while servers are updated one by one.
-///
-/// # Errors
-/// Unavailable when that takes longer than `LEVEL_WAIT`.
-pub(super) async fn await_level(cluster: &Cluster, needed: u32) -> Result<(), Error> {
-    let until = Instant::now() + LEVEL_WAIT;
-    let mut state = cluster.snapshot();
-    while state.level < needed {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            let message = "not all servers are of the version that knows all of this yet";
-            let hint = "try again when all are updated: `minijob server members` shows them";
-            return Err(Error::new(ErrorKind::Unavailable, message).hint(hint));
-        }
-        state = cluster.wait_for(state.revision, left).await;
-    }
-    Ok(())
 }
 
 /// Adds where a version was placed, if the scheduler answers within `PLACEMENT_WAIT`.

@@ -2,9 +2,8 @@
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{NodeId, RequestId};
-use proto::model::Job;
 use proto::view::{VolumeList, VolumeView, Written};
-use server_core::state::{Kind, State, cluster_version};
+use server_core::state::Kind;
 
 use super::jobs::{with_placement, write_job};
 use super::resolve::{self, Target};
@@ -64,7 +63,6 @@ async fn settle(
     caller.need(Capability::Submit)?;
     let (key, group, index) = {
         let state = cluster.snapshot();
-        known_by_all(&state, cluster_version::DATA_STAYS, "that data stays where it is")?;
         match resolve::target(&state, caller, namespace, text)? {
             Target::Job(key) => (key, None, None),
             Target::Slot(key, group, index) => (key, Some(group), Some(index)),
@@ -78,23 +76,4 @@ async fn settle(
     let kind = Kind::MoveData { key: key.clone(), group, index, to };
     let written = write_job(cluster, caller, request, &key, kind).await?;
     Ok(with_placement(cluster, &key, written).await)
-}
-
-/// Refuses a job that says more of its volumes than older servers would keep of it.
-pub(super) fn check_shared(state: &State, job: &Job) -> Result<(), Error> {
-    let mut volumes = job.groups.values().flat_map(|group| group.volumes.values());
-    if volumes.any(|volume| volume.shared) {
-        known_by_all(state, cluster_version::DATA_STAYS, "`shared` of a volume")
-    } else {
-        Ok(())
-    }
-}
-
-/// Refuses what older servers would not do; `since` is the level that begins with it.
-pub(super) fn known_by_all(state: &State, since: u32, what: &str) -> Result<(), Error> {
-    if state.level >= since {
-        return Ok(());
-    }
-    let error = Error::new(ErrorKind::Refused, format!("not all servers know {what} yet"));
-    Err(error.hint("update all servers, and try again when `minijob events` tells that it is known"))
 }

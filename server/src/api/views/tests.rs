@@ -9,7 +9,7 @@ use proto::model::{
 };
 use proto::view::{Health, JobStatus};
 use serde_json::{Value, json};
-use server_core::state::{Kind, Plan, PlanStop, cluster_version};
+use server_core::state::{Kind, Plan, PlanStop};
 
 use super::*;
 use crate::testing::{World, batch, end, identity, job, running};
@@ -389,7 +389,6 @@ fn a_lost_node_makes_its_work_pending_since_then() {
 #[test]
 fn data_on_one_node_is_used_awaited_or_kept_for_nobody() {
     let mut world = World::new(2);
-    world.apply(Kind::RaiseLevel(cluster_version::DATA_STAYS));
     let mut db = job("db", 2);
     for group in db.groups.values_mut() {
         group.volumes.insert("data".into(), Volume::of(VolumeSource::Docker("db_data".into())));
@@ -414,7 +413,6 @@ fn data_on_one_node_is_used_awaited_or_kept_for_nobody() {
 #[test]
 fn what_runs_and_has_metrics_is_a_target_of_prometheus() {
     let mut world = World::new(2);
-    world.apply(Kind::RaiseLevel(cluster_version::CHECKS));
     let mut web = job("web", 2);
     let meta = [("metrics_path".to_owned(), "/metrics".to_owned()), ("team".to_owned(), "a".to_owned())];
     let service = Service { port: Some("http".into()), meta: meta.into(), ..Service::of("web") };

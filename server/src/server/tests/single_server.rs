@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::ids::{JobKey, NodeId, RequestId, Revision, random_request_id};
 use proto::model::{AllocState, Liveness};
 use proto::wire::v1::{self, agent_message, server_message};
-use server_core::state::{Kind, Outcome, Plan, STATE_VERSION, State};
+use server_core::state::{Kind, Outcome, Plan, State};
 use server_core::testing::{job, node_identity};
 
 use super::*;
@@ -25,8 +25,8 @@ impl PlainServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let served = Self { server: serve_at(dir.path()).await, dir };
-        // What it writes by itself shall not come between what a test looks at.
-        served.until("it leads and has raised its level", |state| state.level == STATE_VERSION).await;
+        // Wait for the first command, so that it does not interleave with those of the test.
+        served.until("it leads", |state| state.reign.is_some()).await;
         served
     }
 

@@ -18,7 +18,7 @@ pub struct FeasibilityCache {
 
 #[derive(Clone, Debug)]
 struct Known {
-    /// None: no expression; jobs are checked when they are submitted, so only an older server's may be none.
+    /// `None` if the text is not a valid expression. Validation rejects such jobs at submission.
     expr: Option<Arc<Expr>>,
     epoch: u64,
     by_class: Arc<Vec<bool>>,

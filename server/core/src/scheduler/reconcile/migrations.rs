@@ -67,7 +67,7 @@ impl GroupView<'_> {
     /// Begins to move what is on nodes that are drained, the oldest drain first. What ends by itself may do so; what is of older
     /// work gives way to newer work as it would anywhere; what has data on its node stays, and goes last.
     pub(super) fn begin_moves(&self, state: &State, work: &mut GroupWork, now: Timestamp) {
-        let may_move = !self.group.kind.has_an_end() && !state.keeps_data(self.group);
+        let may_move = !self.group.kind.has_an_end() && !self.group.keeps_data();
         if state.nodes.draining().is_empty() || !may_move {
             return;
         }

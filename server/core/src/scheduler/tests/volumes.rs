@@ -8,7 +8,7 @@ use proto::model::{EventKind, Group, JobType, Mount, Volume, VolumeSource};
 
 use super::*;
 use crate::scheduler::{advice, simulate_loss};
-use crate::state::{Alloc, Outcome, STATE_VERSION};
+use crate::state::{Alloc, Outcome};
 
 fn key() -> JobKey {
     JobKey::new("default", "db")
@@ -364,23 +364,4 @@ fn what_is_shared_or_only_read_begins_anywhere() {
     }
     assert!(with_volume(job("db", 1), path()).groups["db"].keeps_data());
     assert!(!with_volume(crate::testing::system("db", JobType::System), path()).groups["db"].keeps_data());
-}
-
-#[test]
-fn while_older_servers_are_there_nothing_is_bound_and_then_all_that_runs_is() {
-    let mut world = World::at_level(3, 1);
-    world.put(db(1));
-    for _ in 0..3 {
-        world.settle_healthy();
-    }
-    let first = place(&world).expect("it runs");
-    world.lose(first);
-    world.settle_healthy();
-    let second = place(&world).expect("as it always was");
-    assert_ne!(first, second);
-    world.apply(Kind::RaiseLevel(STATE_VERSION));
-    world.check();
-    world.lose(second);
-    world.settle();
-    assert_eq!((place(&world), why(&world).as_str()), (None, "its data is on n1, which is down"));
 }

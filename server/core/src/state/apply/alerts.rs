@@ -8,7 +8,6 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::{Acknowledged, Action, Alert, EventKind, Message, Mute, Severity, Subject};
 use proto::time::Timestamp;
 
-use crate::state::cluster_version::ALERTS;
 use crate::state::events::Fact;
 use crate::state::{
     AlertChange, Changes, MESSAGES_COUNTED, MESSAGES_PER_CHANNEL, Outbox, Outcome, Refusal, State,
@@ -29,10 +28,6 @@ impl State {
         actor: &str,
         changes: &mut Changes,
     ) -> Outcome {
-        if self.level < ALERTS {
-            let message = "not all servers are of a version that knows of alerts yet";
-            return Outcome::Refused(Refusal::new(ErrorKind::Unavailable, message));
-        }
         match change {
             AlertChange::Put { text, secrets, channels, expected } => {
                 if expected.is_some_and(|expected| expected != self.alerts.put.0) {

@@ -6,12 +6,11 @@ use crate::state::events::Fact;
 use crate::state::{Changes, Outcome, State};
 
 impl State {
-    /// Raises the level; it never goes back. What `apply` does otherwise from a level on asks for it.
-    pub(super) fn raise_level(&mut self, level: u32, changes: &mut Changes) -> Outcome {
-        if level > self.level {
-            self.level = level;
-            self.note_all_homes();
-            let said = format!("all servers know version {level} of the state: what is new in it begins");
+    /// A version that is not higher than the current one changes nothing.
+    pub(super) fn raise_cluster_version(&mut self, version: u32, changes: &mut Changes) -> Outcome {
+        if version > self.cluster_version {
+            self.cluster_version = version;
+            let said = format!("all servers know version {version} of the state: what is new in it begins");
             self.record(changes, Fact::info(EventKind::LevelRaised, Subject::default(), said));
         }
         Outcome::Done

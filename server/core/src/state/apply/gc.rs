@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, JobKey};
 use proto::model::{EventKind, Subject};
 
-use crate::state::cluster_version;
 use crate::state::events::Fact;
 use crate::state::{Alloc, Changes, Gc, Outcome, State};
 
@@ -19,9 +18,7 @@ impl State {
                 let job = alloc.job.clone();
                 self.forget_alloc(*id, changes);
                 // It may have been the last that a purged job waited for.
-                if self.level >= cluster_version::LOST_ARE_OVER {
-                    self.purge_if_over(&job, changes);
-                }
+                self.purge_if_over(&job, changes);
             }
         }
         Outcome::Done
@@ -48,7 +45,7 @@ impl State {
         self.note_per_node(key);
         self.unmute_job(key);
         let mut said = format!("job `{key}` and its history were removed");
-        if !lost.is_empty() && self.level >= cluster_version::DATA_STAYS {
+        if !lost.is_empty() {
             let nodes = lost.into_iter().collect::<Vec<_>>().join(", ");
             said.push_str(&format!("; what may still run of it on {nodes} ends when that is back"));
         }

@@ -7,8 +7,6 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{EventKind, Job, Subject};
 
-use crate::job_diff::changed_keys;
-use crate::state::cluster_version::{CHANGES_ARE_READ, PASSWORDS_STAY};
 use crate::state::events::Fact;
 use crate::state::passwords::{has_hidden, kept};
 use crate::state::{Changes, JobRecord, NodeSlots, Outcome, Refusal, State, VersionRecord};
@@ -28,7 +26,7 @@ impl State {
         if let Some(expected) = expected.filter(|expected| *expected != present) {
             return Outcome::Refused(Refusal::new(ErrorKind::Conflict, not_at(&key, present, expected)));
         }
-        let job = if self.level >= PASSWORDS_STAY && has_hidden(&job) {
+        let job = if has_hidden(&job) {
             match kept(job, known.as_ref().map(|record| record.current().job.as_ref())) {
                 Ok(job) => job,
                 Err(refusal) => return Outcome::Refused(refusal),
@@ -40,10 +38,7 @@ impl State {
         match known {
             Some(record) if same && !record.stopped => self.written(&key, false),
             Some(record) => {
-                let mut what = format!("to version {}", record.current().version.next());
-                if self.level < CHANGES_ARE_READ {
-                    what = format!("{what}: {}", changed_keys(&record.current().job, &job));
-                }
+                let what = format!("to version {}", record.current().version.next());
                 let next = (!same).then(|| self.new_version(Some(record.current()), job, actor, message));
                 let said = match (record.stopped, same) {
                     (true, true) => "started again".to_owned(),

@@ -31,7 +31,6 @@ use proto::ids::{JobKey, Revision};
 
 use super::dedup::Result as KeptResult;
 use super::{Applied, BadRecord, Changes, Command, Kind, Outcome, State, codec};
-use crate::state::cluster_version::LATEST_REQUESTS_STAY;
 use crate::state::images;
 
 /// Number of recent results that are cached regardless of age, so that a clock jump cannot break a client's
@@ -62,8 +61,7 @@ impl State {
         let mut changes = Changes::default();
         self.revision = self.revision.next();
         self.now = self.now.max(command.now);
-        let least = if self.level >= LATEST_REQUESTS_STAY { REQUESTS_LEAST } else { 0 };
-        self.requests.expire(self.now, least);
+        self.requests.expire(self.now, REQUESTS_LEAST);
         self.staging.take_if(|staging| staging.is_abandoned(self.now));
         if let Some(outcome) = self.requests.answer(command.request, hash) {
             return Applied { outcome, changes };
@@ -123,7 +121,7 @@ impl State {
             Kind::PutAuthority(authority) => self.put_authority(authority),
             Kind::DenyMember { id, denied } => self.deny_member(id, denied),
             Kind::HoldLost(nodes) => self.hold_lost(&nodes, changes),
-            Kind::RaiseLevel(level) => self.raise_level(level, changes),
+            Kind::RaiseClusterVersion(version) => self.raise_cluster_version(version, changes),
             Kind::ReleaseLost => self.release_lost(&command.actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
             Kind::RestoreChunk { upload, offset, data } => self.stage(upload, offset, data),

@@ -13,7 +13,6 @@ use super::plans::subject_of;
 use crate::state::events::Fact;
 use crate::state::{
     Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Refusal, State,
-    cluster_version,
 };
 
 /// What an agent has, as it says when it registers.
@@ -164,9 +163,7 @@ impl State {
             let heir = self.allocs.get(*id).filter(|heir| heir.fence.is_some());
             heir.is_some_and(|heir| (&heir.group, heir.index) == (&lost.group, lost.index))
         };
-        self.level >= cluster_version::TOKENS_GROW
-            && lost.fence.is_some()
-            && record.ended.range(lost.id..).skip_while(|id| **id == lost.id).any(is_heir)
+        lost.fence.is_some() && record.ended.range(lost.id..).skip_while(|id| **id == lost.id).any(is_heir)
     }
 
     fn note_foreign(&mut self, node: NodeId, id: AllocId, resources: Resources, changes: &mut Changes) {

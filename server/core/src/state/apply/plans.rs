@@ -120,7 +120,7 @@ impl State {
         let fillers = slots.clone().filter_map(|index| record.filler_of(name, index));
         let fillers: Vec<&Alloc> = fillers.filter_map(|id| self.allocs.get(id)).collect();
         let may_move = |alloc: &&Alloc| alloc.is_active() && self.nodes.is_draining(alloc.node);
-        if group.kind.is_per_node() || self.keeps_data(group) || !fillers.iter().all(may_move) {
+        if group.kind.is_per_node() || group.keeps_data() || !fillers.iter().all(may_move) {
             return Err("slot is filled");
         }
         if slots.any(|index| record.leaving_of(name, index).is_some()) {

@@ -86,8 +86,8 @@ impl State {
             let message = "the snapshot is not restored: it counts beyond what a state can";
             return Err(Refusal::new(ErrorKind::Invalid, message));
         }
-        if archive.state.level > self.level {
-            let (theirs, ours) = (archive.state.level, self.level);
+        if archive.state.cluster_version > self.cluster_version {
+            let (theirs, ours) = (archive.state.cluster_version, self.cluster_version);
             let message = format!(
                 "the snapshot is not restored: its state is of version {theirs}, and not all servers know more than {ours} yet"
             );
@@ -140,7 +140,7 @@ impl State {
         state.operator_token = self.operator_token.clone();
         state.next_id = state.next_id.max(self.next_id) + ID_GAP + (incarnation.0 & 0xffff_ffff);
         state.now = state.now.max(self.now);
-        state.level = state.level.max(self.level);
+        state.cluster_version = state.cluster_version.max(self.cluster_version);
         state.revision = revision;
         (state.reign, state.last_plan_seq, state.staging) = (None, 0, None);
         // Its nodes are those of then.
@@ -148,7 +148,6 @@ impl State {
         state.restored = Some(Restored { at: state.now, revision });
         state.requests.expire(state.now, 0);
         self.close_sessions(&mut state, revision);
-        state.note_all_homes();
         state
     }
 

@@ -14,7 +14,6 @@ use proto::time::Timestamp;
 
 use super::plans::subject_of;
 use crate::state::MIN_HEALTHY_TIME;
-use crate::state::cluster_version::CHECKS;
 use crate::state::events::Fact;
 use crate::state::{Alloc, Changes, GroupState, Outcome, Refusal, State};
 
@@ -59,7 +58,7 @@ impl State {
             return;
         }
         for task in &mut status.tasks {
-            task.checked = checked(self.level, &before, task);
+            task.checked = checked(&before, task);
         }
         let now = self.now;
         let Some(alloc) = self.allocs.get_mut(id) else { return };
@@ -177,9 +176,9 @@ impl State {
 }
 
 /// Returns what is known of a task's checks after a report. An agent that has just begun to ask takes nothing back of what was known of the
-/// same try, be it that nobody asked; before its level servers know nothing of checks.
-fn checked(level: u32, before: &Alloc, task: &TaskStatus) -> Option<Checked> {
-    let said = task.checked.clone().filter(|_| level >= CHECKS)?;
+/// same try, be it that nobody asked.
+fn checked(before: &Alloc, task: &TaskStatus) -> Option<Checked> {
+    let said = task.checked.clone()?;
     let is_same = |known: &&TaskStatus| {
         known.name == task.name && known.attempt == task.attempt && known.phase == TaskPhase::Running
     };

@@ -5,7 +5,6 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EventKind, Severity, Subject};
 
 use super::node_admin::no_node;
-use crate::state::cluster_version;
 use crate::state::events::Fact;
 use crate::state::{Changes, JobRecord, Outcome, Refusal, State};
 
@@ -15,21 +14,9 @@ const JOBS_NAMED: usize = 5;
 impl State {
     /// Remembers where the data of a slot is, when what fills it has begun with volumes of its node. Calling it again changes nothing.
     pub(super) fn note_home(&mut self, id: AllocId) {
-        if self.level < cluster_version::DATA_STAYS {
-            return;
-        }
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         record.homes.note(&alloc.group, alloc.index, alloc.node);
-    }
-
-    /// Remembers it of all that runs: a state of before did not.
-    pub(in crate::state) fn note_all_homes(&mut self) {
-        let fillers = |record: &JobRecord| {
-            record.filled.values().flat_map(|slots| slots.values().copied()).collect::<Vec<AllocId>>()
-        };
-        let all: Vec<AllocId> = self.jobs.iter().flat_map(|(_, record)| fillers(record)).collect();
-        all.into_iter().for_each(|id| self.note_home(id));
     }
 
     /// Notes that the data of slots that nothing fills is on another node, or given up. What nodes have is not touched: only who waits for

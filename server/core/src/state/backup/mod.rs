@@ -65,7 +65,7 @@ impl Meta {
             revision: state.revision,
             taken,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            state_version: state.level,
+            state_version: state.cluster_version,
             jobs: state.jobs.len() as u64,
             nodes: state.nodes.iter().count() as u64,
             allocs: state.allocs.len() as u64,

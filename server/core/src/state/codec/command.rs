@@ -10,17 +10,16 @@ use proto::model::{AllocStatus, Eligibility, Liveness, Neighbour, NodeIdentity, 
 use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, agent, job, neighbour, status, v1};
 
-use super::health;
 use super::members::{
     authority_from_wire, authority_to_wire, deny_from_wire, deny_to_wire, token_from_wire, token_to_wire,
 };
 use super::settings::{change_from_wire, change_to_wire, settings_from_wire, settings_to_wire};
 use super::stops::{stop_from_wire, stop_to_wire};
-use super::{BadRecord, STATE_VERSION, from_json, json_of, need};
+use super::{BadRecord, check_version, from_json, health, json_of, need};
 use crate::state::images::Digests;
 use crate::state::{
-    Command, DecidingScore, DrainStep, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun,
-    PlanStop, PlanUpdate, PlanWait, RunnerUp,
+    Command, DecidingScore, DrainStep, Gc, Kind, LivenessChange, MAX_CLUSTER_VERSION, PlaceReason, Plan,
+    PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp,
 };
 
 /// Writes a command as bytes for the log.
@@ -47,17 +46,21 @@ pub(super) fn header(command: &Command) -> v1::Command {
 /// [`BadRecord`] when the bytes are no command that this version knows. A server that meets one must stop: applying
 /// the rest without it would make it differ from its peers.
 pub fn decode_command(bytes: &[u8]) -> Result<Command, BadRecord> {
+    decode_command_up_to(bytes, MAX_CLUSTER_VERSION)
+}
+
+/// Decodes a command as a binary would whose maximum cluster version is `supported`.
+pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Command, BadRecord> {
     let command = v1::Command::decode(bytes)?;
     let request = match command.request_id.as_ref() {
         [] => RequestId::default(),
         bytes => RequestId(u128::from_be_bytes(need(bytes.try_into().ok(), "request_id")?)),
     };
-    Ok(Command {
-        now: Timestamp(command.now_ms),
-        request,
-        actor: command.actor,
-        kind: kind_from_wire(need(command.kind, "kind")?)?,
-    })
+    let kind = kind_from_wire(need(command.kind, "kind")?)?;
+    if let Kind::RaiseClusterVersion(version) = kind {
+        check_version(version, supported)?;
+    }
+    Ok(Command { now: Timestamp(command.now_ms), request, actor: command.actor, kind })
 }
 
 /// What an agent holds: the incarnation it was placed in, what it is, what it takes.
@@ -144,7 +147,9 @@ pub(super) fn kind_to_wire(kind: &Kind) -> v1::command::Kind {
             Wire::HoldLost(v1::HoldLost { nodes: nodes.iter().map(|node| node.0).collect() })
         }
         Kind::ReleaseLost => Wire::ReleaseLost(v1::ReleaseLost {}),
-        Kind::RaiseLevel(level) => Wire::RaiseLevel(v1::RaiseLevel { level: *level }),
+        Kind::RaiseClusterVersion(version) => {
+            Wire::RaiseClusterVersion(v1::RaiseClusterVersion { version: *version })
+        }
     }
 }
 
@@ -186,9 +191,7 @@ fn kind_from_wire(kind: v1::command::Kind) -> Result<Kind, BadMessage> {
         }
         Wire::HoldLost(hold) => Kind::HoldLost(hold.nodes.into_iter().map(NodeId).collect()),
         Wire::ReleaseLost(v1::ReleaseLost {}) => Kind::ReleaseLost,
-        Wire::RaiseLevel(raise) => {
-            Kind::RaiseLevel(need(Some(raise.level).filter(|level| *level <= STATE_VERSION), "level")?)
-        }
+        Wire::RaiseClusterVersion(raise) => Kind::RaiseClusterVersion(raise.version),
         Wire::PurgeNode(purge) => Kind::PurgeNode { node: NodeId(purge.node) },
         Wire::ApplyPlan(plan) => Kind::ApplyPlan(plan_from_wire(plan)?),
         Wire::RegisterNode(register) => Kind::RegisterNode {

@@ -13,7 +13,7 @@ mod stops;
 pub use body_hash::{body_hash, body_hash_of};
 pub use command::{decode_command, encode_command};
 pub use outcome::{decode_outcome, encode_outcome};
-pub use snapshot::{STATE_VERSION, read_snapshot, write_snapshot};
+pub use snapshot::{read_snapshot, write_snapshot};
 
 use proto::wire::BadMessage;
 
@@ -65,6 +65,11 @@ fn json_of(value: &impl serde::Serialize) -> bytes::Bytes {
 
 fn from_json<T: serde::de::DeserializeOwned>(json: &[u8], field: &'static str) -> Result<T, BadMessage> {
     serde_json::from_slice(json).map_err(|_| BadMessage { field })
+}
+
+/// Rejects a cluster version that the reader does not support.
+const fn check_version(found: u32, supported: u32) -> Result<(), BadRecord> {
+    if found > supported { Err(BadRecord::Newer { found, known: supported }) } else { Ok(()) }
 }
 
 /// Returns the value, or says which field lacks one.

@@ -235,8 +235,7 @@ pub(super) fn alloc_to_wire(alloc: &Alloc) -> v1::AllocRecord {
         replacements: alloc.replacements,
         resources: Some(job::resources_to_wire(alloc.resources)),
         running_since_ms: alloc.running_since.map_or(0, |at| at.0),
-        well_since_ms: (alloc.well_since != alloc.running_since)
-            .then(|| alloc.well_since.map_or(0, |at| at.0)),
+        well_since_ms: alloc.well_since.map_or(0, |at| at.0),
         healthy: alloc.healthy,
         lost_ms: alloc.lost_at.map_or(0, |at| at.0),
         work: alloc.work.0,
@@ -266,7 +265,7 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
         lost_at: some(record.lost_ms),
         healthy: record.healthy,
         running_since: some(record.running_since_ms),
-        well_since: some(record.well_since_ms.unwrap_or(record.running_since_ms)),
+        well_since: some(record.well_since_ms),
         counted: record.counted,
         resources: job::resources_from_wire(need(record.resources, "resources")?),
         ports: record.ports.into_iter().map(port).collect::<Result<Vec<_>, BadMessage>>()?.into(),

@@ -6,7 +6,7 @@ use proto::time::millis;
 use proto::wire::{BadMessage, v1};
 
 use super::need;
-use crate::state::{DEAD_SERVER_TIMEOUT, Setting, SettingChange, SettingValue, Settings};
+use crate::state::{Setting, SettingChange, SettingValue, Settings};
 
 pub(super) fn settings_to_wire(settings: &Settings) -> v1::Settings {
     v1::Settings {
@@ -18,13 +18,12 @@ pub(super) fn settings_to_wire(settings: &Settings) -> v1::Settings {
         versions_per_job: settings.versions as u32,
         preemption: settings.preemption,
         brake_at: settings.brake_at as u32,
-        brake_pause_ms: Some(millis(settings.brake_pause)),
+        brake_pause_ms: millis(settings.brake_pause),
         dead_server_timeout_ms: millis(settings.dead_server_timeout),
     }
 }
 
 pub(super) fn settings_from_wire(settings: &v1::Settings) -> Settings {
-    let default = Settings::default();
     Settings {
         heartbeat: Duration::from_millis(settings.heartbeat_ms),
         node_timeout: Duration::from_millis(settings.node_timeout_ms),
@@ -33,15 +32,9 @@ pub(super) fn settings_from_wire(settings: &v1::Settings) -> Settings {
         ended_allocs_for: Duration::from_millis(settings.ended_allocs_kept_ms),
         versions: settings.versions_per_job as usize,
         preemption: settings.preemption,
-        brake_at: match settings.brake_at {
-            0 => default.brake_at,
-            percent => percent as usize,
-        },
-        brake_pause: settings.brake_pause_ms.map_or(default.brake_pause, Duration::from_millis),
-        dead_server_timeout: match settings.dead_server_timeout_ms {
-            0 => DEAD_SERVER_TIMEOUT,
-            ms => Duration::from_millis(ms),
-        },
+        brake_at: settings.brake_at as usize,
+        brake_pause: Duration::from_millis(settings.brake_pause_ms),
+        dead_server_timeout: Duration::from_millis(settings.dead_server_timeout_ms),
     }
 }
 

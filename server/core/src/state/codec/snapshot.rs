@@ -19,18 +19,13 @@ use super::record::{
     node_from_wire, node_to_wire,
 };
 use super::settings::{settings_from_wire, settings_to_wire};
-use super::{BadRecord, decode_outcome, encode_outcome, from_json, json_of, need};
-use crate::state::cluster_version::NEWEST;
+use super::{BadRecord, check_version, decode_outcome, encode_outcome, from_json, json_of, need};
 use crate::state::dedup::Result as KeptResult;
-use crate::state::{Alloc, ReignRecord, ReschedulePause, Restored, Staging, State};
+use crate::state::{Alloc, MAX_CLUSTER_VERSION, ReignRecord, ReschedulePause, Restored, Staging, State};
 
 /// Maximum size of a snapshot record. The largest record holds all retained versions of one job, of at most
 /// 192 KiB each.
 const SNAPSHOT_RECORD_BYTES: usize = 64 << 20;
-
-/// The newest version of a state that this binary reads and applies: the level that it can be raised to. What it writes is of the state's own level, so that
-/// servers of the version before can read it as long as there may be any.
-pub const STATE_VERSION: u32 = NEWEST;
 
 /// Writes a state.
 ///
@@ -76,13 +71,12 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> std::io::Result<()> 
 
 fn header(state: &State) -> v1::Header {
     v1::Header {
-        state_version: state.level,
         incarnation: state.incarnation.map_or(0, |id| id.0),
         previous_incarnation: state.previous_incarnation.map_or(0, |id| id.0),
         revision: state.revision.0,
         next_id: state.next_id,
         now_ms: state.now.0,
-        level: state.level,
+        cluster_version: state.cluster_version,
         reign: state.reign.map_or(0, |reign| reign.reign.0),
         last_plan_seq: state.last_plan_seq,
         reign_server: state.reign.map_or(0, |reign| reign.server.0),
@@ -104,6 +98,11 @@ fn header(state: &State) -> v1::Header {
 /// # Errors
 /// [`BadRecord`] when the bytes are no state, are cut off, make no sense, or were written by a newer version.
 pub fn read_snapshot(from: &mut dyn Read) -> Result<State, BadRecord> {
+    read_snapshot_up_to(from, MAX_CLUSTER_VERSION)
+}
+
+/// Reads a state as a binary would whose maximum cluster version is `supported`.
+pub(super) fn read_snapshot_up_to(from: &mut dyn Read, supported: u32) -> Result<State, BadRecord> {
     let mut state = State::default();
     let mut records: u64 = 0;
     loop {
@@ -113,7 +112,7 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, BadRecord> {
         match kind {
             Kind::End(end) if end.records == records && records > 0 => return Ok(state),
             Kind::End(_) => return Err(BadRecord::Cut { records }),
-            Kind::Header(header) if records == 0 => read_header(&mut state, header)?,
+            Kind::Header(header) if records == 0 => read_header(&mut state, header, supported)?,
             _ if records == 0 => return Err(BadMessage { field: "header" }.into()),
             kind => read_row(&mut state, kind)?,
         }
@@ -150,12 +149,8 @@ fn next_record(from: &mut dyn Read, records: u64) -> Result<Option<Kind>, BadRec
     Ok(Some(need(v1::Record::decode(bytes.as_slice())?.kind, "record")?))
 }
 
-fn read_header(state: &mut State, header: v1::Header) -> Result<(), BadRecord> {
-    // Both say the same in what was written whole.
-    let found = header.state_version.max(header.level);
-    if found > STATE_VERSION {
-        return Err(BadRecord::Newer { found, known: STATE_VERSION });
-    }
+fn read_header(state: &mut State, header: v1::Header, supported: u32) -> Result<(), BadRecord> {
+    check_version(header.cluster_version, supported)?;
     let incarnation = |id: u64| Some(Incarnation(id)).filter(|id| id.0 != 0);
     state.incarnation = incarnation(header.incarnation);
     state.previous_incarnation = incarnation(header.previous_incarnation);
@@ -168,7 +163,7 @@ fn read_header(state: &mut State, header: v1::Header) -> Result<(), BadRecord> {
     state.revision = Revision(header.revision);
     state.next_id = header.next_id;
     state.now = Timestamp(header.now_ms);
-    state.level = header.level;
+    state.cluster_version = header.cluster_version;
     state.reign = (header.reign != 0).then_some(ReignRecord {
         reign: Revision(header.reign),
         server: ServerId(header.reign_server),

@@ -12,7 +12,7 @@ use super::Refusal;
 const BRAKE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
 /// Default time after which an unreachable server is removed. It is longer than a weekend, so that a repaired
 /// server can rejoin.
-pub const DEAD_SERVER_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
+const DEAD_SERVER_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
 /// Allowed range of the dead-server timeout. The minimum outlasts a reboot.
 const DEAD_SERVER_TIMEOUTS: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(365 * 24 * 3600));

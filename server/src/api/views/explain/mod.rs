@@ -228,7 +228,7 @@ fn drained(state: &State, alloc: &Alloc) -> Option<Sentence> {
     let drain = node.drain.as_ref().filter(|_| node.is_draining())?;
     let (name, by) = (&node.identity.name, &drain.actor);
     let said = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
-    let stays = group_of(state, alloc).is_some_and(|group| state.keeps_data(group));
+    let stays = group_of(state, alloc).is_some_and(|group| group.keeps_data());
     let moves = if stays { "" } else { "it moves because " };
     let text = format!("{moves}{name} is drained by {by}{said}");
     Some(Sentence::new(Some(drain.begun), text))
@@ -251,7 +251,7 @@ fn moves(state: &State, record: Option<&Arc<JobRecord>>, alloc: &Alloc) -> Optio
     let group = record.current().job.groups.get(&*alloc.group)?;
     let until = if drain.deadline.is_some() { ", at the latest at the deadline" } else { "" };
     let wait = record.group(&alloc.group).and_then(|memory| memory.wait.as_ref());
-    let text = if state.keeps_data(group) && !group.kind.has_an_end() {
+    let text = if group.keeps_data() && !group.kind.has_an_end() {
         let name = &node.identity.name;
         format!(
             "its data stays on {name}: it ends when all that can move has left{until}, and begins again when {name} takes work"

@@ -6,7 +6,6 @@ use proto::model::{Checked, Verdict};
 
 use super::*;
 use crate::controllers::{AllocHealthController, Controller};
-use crate::state::cluster_version::CHECKS;
 
 /// A world with one allocation of `web`.
 fn world() -> (World, AllocId) {
@@ -95,17 +94,6 @@ fn a_task_that_was_never_seen_running_is_not_well_before_it_was_asked() {
     world.report(0, status(id, 1, AllocState::Starting, TaskPhase::Starting, None));
     world.report(0, checked(id, 2, Verdict::Unknown));
     assert!(!after_a_while(&mut world, id));
-}
-
-#[test]
-fn before_their_level_servers_know_nothing_of_checks() {
-    let mut world = World::at_level(1, CHECKS - 1);
-    world.put(job("web", 1));
-    world.settle();
-    let id = world.live("web")[0];
-    world.report(0, checked(id, 1, Verdict::Failing));
-    assert!(after_a_while(&mut world, id));
-    assert_eq!(world.alloc(id).tasks[0].checked, None);
 }
 
 #[test]

@@ -35,22 +35,6 @@ fn time_of_the_state_never_goes_back() {
 }
 
 #[test]
-fn the_level_rises_once_and_never_goes_back_and_snapshots_are_of_it() {
-    use prost::Message as _;
-    let mut world = World::at_level(0, 1);
-    for (raised, told) in [(3, 1), (2, 1), (3, 1), (4, 2)] {
-        world.apply(Kind::RaiseLevel(raised));
-        let events = world.state.all_events().filter(|event| event.kind == EventKind::LevelRaised);
-        assert_eq!((world.state.level, events.count()), (raised.max(3), told));
-    }
-    let mut bytes = Vec::new();
-    write_snapshot(&world.state, &mut bytes).unwrap();
-    let record = proto::wire::v1::Record::decode_length_delimited(bytes.as_slice()).unwrap();
-    let Some(proto::wire::v1::record::Kind::Header(header)) = record.kind else { panic!("no header") };
-    assert_eq!(header.state_version, 4, "what the oldest server can read");
-}
-
-#[test]
 fn a_write_that_is_repeated_over_a_leap_of_time_is_answered_as_it_was() {
     let mut world = World::new(1);
     let mut put = |days: u64| {

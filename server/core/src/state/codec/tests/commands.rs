@@ -13,8 +13,9 @@ use proto::model::{
 
 use super::*;
 use crate::state::{
-    Authority, DecidingScore, Denied, DrainStep, Gc, LivenessChange, OperatorToken, Outcome, PlaceReason,
-    Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting, SettingChange, SettingValue,
+    Authority, DecidingScore, Denied, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION, OperatorToken,
+    Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting,
+    SettingChange, SettingValue,
 };
 
 fn millis() -> impl Strategy<Value = Duration> {
@@ -259,10 +260,8 @@ fn identity() -> impl Strategy<Value = NodeIdentity> {
 }
 
 fn settings() -> impl Strategy<Value = Settings> {
-    // A version that does not know it writes 0, which no setting can be.
-    let gone = (1u64..10_000_000).prop_map(Duration::from_millis);
     let kept = (any::<u32>(), any::<u32>(), millis(), any::<u32>());
-    (millis(), millis(), kept, any::<bool>(), 1..=100usize, millis(), gone).prop_map(
+    (millis(), millis(), kept, any::<bool>(), 1..=100usize, millis(), millis()).prop_map(
         |(heartbeat, node_timeout, kept, preemption, brake_at, brake_pause, gone)| Settings {
             heartbeat,
             node_timeout,
@@ -324,7 +323,7 @@ fn kind() -> impl Strategy<Value = Kind> {
         ids().prop_map(|allocs| Kind::Gc(Gc { allocs })),
         vec((1u64..).prop_map(NodeId), 0..4).prop_map(Kind::HoldLost),
         Just(Kind::ReleaseLost),
-        (0..=STATE_VERSION).prop_map(Kind::RaiseLevel),
+        (0..=MAX_CLUSTER_VERSION).prop_map(Kind::RaiseClusterVersion),
         (vec(any::<u8>(), 0..5), "\\PC{0,9}")
             .prop_map(|(sealed, trust)| Kind::PutAuthority(Authority { sealed, trust })),
         (any::<u64>(), option::of(("\\PC{0,9}", any::<u64>()))).prop_map(|(id, denied)| Kind::DenyMember {

@@ -1,6 +1,7 @@
 //! Snapshots round-trip, and invalid input never causes a panic.
 
 mod commands;
+mod rolling_upgrade;
 
 use std::collections::BTreeMap;
 
@@ -208,21 +209,6 @@ fn end(world: &mut World, at: usize, code: i32, hopeless: bool) {
     };
     let status = AllocStatus { id: alloc.id, seq: alloc.reported.1 + 1, state, tasks: vec![task] };
     world.report_on(alloc.node, status);
-}
-
-#[test]
-fn a_snapshot_of_a_newer_version_is_refused_by_name() {
-    use prost::Message as _;
-    use proto::wire::v1;
-    let newer = STATE_VERSION + 1;
-    let by_version = v1::Header { state_version: newer, ..Default::default() };
-    let by_level = v1::Header { state_version: STATE_VERSION, level: newer, ..Default::default() };
-    for header in [by_version, by_level] {
-        let record = v1::Record { kind: Some(v1::record::Kind::Header(header)) };
-        let error = read(&record.encode_length_delimited_to_vec()).expect_err("it is newer");
-        let said = "written by a newer minijob: state version";
-        assert_eq!(error.to_string(), format!("{said} {newer}, this binary reads up to {STATE_VERSION}"));
-    }
 }
 
 #[test]

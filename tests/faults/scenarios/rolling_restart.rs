@@ -11,8 +11,7 @@ use crate::cluster::{Cluster, LONG};
 use crate::machine::Machine;
 use crate::writer::Writer;
 
-/// Puts a build in the place of a machine's program, as packages do: the old file is gone, whatever still runs it. No two builds are
-/// the same file, byte by byte.
+/// Replaces a machine's binary by rename, as a package manager does. Appending `build` makes the two files differ.
 fn install(machine: &mut Machine, build: &str) {
     let (fresh, path) = (machine.dir().join("fresh"), machine.dir().join("minijob"));
     std::fs::copy(program(), &fresh).expect("there is room");
@@ -27,11 +26,12 @@ fn runs(pid: u32) -> PathBuf {
     std::fs::read_link(format!("/proc/{pid}/exe")).expect("it runs")
 }
 
-/// Promises 14 and 23: on one machine after another the program is replaced, and server and agent are told to stop and started again,
-/// while somebody writes. No command has to be typed again, no task is started again, no line of output is missing, and an end that
-/// came while an agent was away is known.
+/// Promises 14 and 23: the binary is replaced and both daemons are restarted, one machine at a time, while a client writes. No write
+/// fails, no task restarts, no log line is lost, and a task exit during an agent's downtime is reported.
+///
+/// Both binaries are the same build, so this does not cover two cluster versions. The `rolling_upgrade` tests of `server-core` do.
 #[test]
-fn servers_and_agents_are_upgraded_one_by_one_under_load() {
+fn binary_replacement_and_rolling_restart_disturb_no_task_or_write() {
     let mut cluster = Cluster::bare(3, 3);
     cluster.machines.iter_mut().for_each(|machine| install(machine, "old"));
     cluster.form();
