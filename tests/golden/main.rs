@@ -11,16 +11,17 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, Incarnation, JobKey, NodeId, RequestId, ServerId};
 use proto::model::{
-    AllocState, AllocStatus, Eligibility, EndReason, Group, Job, JobType, Migrate, NodeIdentity, Port,
-    Reschedule, Resources, Restart, Task, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Eligibility, EndReason, Group, Health, HealthInterval, Job, JobType, Migrate,
+    Neighbour, NeighbourKind, NeighbourState, NodeIdentity, Port, Reschedule, Resources, Restart, Task,
+    TaskEnd, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller};
 use server_core::scheduler::schedule;
 use server_core::state::backup::{self, Meta};
 use server_core::state::{
-    Authority, Command, Denied, DrainStep, Gc, Kind, LivenessChange, OperatorToken, Plan, Setting,
-    SettingChange, SettingValue, Settings, State, decode_command, encode_command, read_snapshot,
+    AlertChange, Authority, Command, Denied, DrainStep, Gc, Kind, LivenessChange, OperatorToken, Plan,
+    Setting, SettingChange, SettingValue, Settings, State, decode_command, encode_command, read_snapshot,
     write_snapshot,
 };
 
@@ -185,6 +186,7 @@ fn history() -> History {
     members(&mut story);
     story.own(Kind::BeginReign { server: ServerId(8), boot_nonce: 1, incarnation: Incarnation(1) });
     brakes(&mut story);
+    remaining_commands(&mut story);
     restores(&mut story);
     story
 }
@@ -249,6 +251,29 @@ fn brakes(story: &mut History) {
     story.say(24, Kind::ReleaseLost);
     story.own(Kind::HoldLost(vec![NodeId(102)]));
     story.own(Kind::RaiseClusterVersion(1));
+}
+
+/// Images, templates, volumes, external services, job health and alerts.
+fn remaining_commands(story: &mut History) {
+    let (key, node, since) = (JobKey::new("default", "web"), NodeId(100), Timestamp(story.now));
+    let digests = BTreeMap::from([("nginx:1".into(), "sha256:00".into())]);
+    story.say(25, Kind::RenewImages { key: key.clone(), at_once: false, digests });
+    let live = story.state.jobs.get(&key).expect("job").live.iter().copied().collect();
+    story.own(Kind::RefreshAllocs(live));
+    story.say(
+        26,
+        Kind::MoveData { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },
+    );
+    let generation = story.state.nodes.get(&node).expect("node").generation;
+    let (kind, state) = (NeighbourKind::Disk, NeighbourState::Down);
+    let disk = Neighbour { kind, name: "/".into(), state, why: "it is full".into(), since };
+    story.own(Kind::PutNeighbours { node, generation, all: vec![disk] });
+    let interval =
+        HealthInterval { health: Health::Failing, since, why: "exit 1".into(), times: 1, breaks_ms: 0 };
+    story.own(Kind::NoteHealth(vec![(key, interval)]));
+    let mute =
+        AlertChange::Mute { subject: "*".into(), until: Some(Timestamp(story.now + 60_000)), by: None };
+    story.say(27, Kind::ChangeAlerts(Box::new(mute)));
 }
 
 /// The state is saved, goes on, and is restored; of a second restore only the first part comes.
@@ -361,7 +386,7 @@ fn the_log_and_the_snapshot_of_the_first_release_still_mean_the_same() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 27, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 33, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(summary(&replayed), String::from_utf8_lossy(&expected), "the log means something else");

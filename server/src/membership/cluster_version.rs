@@ -34,7 +34,9 @@ async fn look(membership: &Membership) {
     }
     let all = membership.greet_all().await.into_iter();
     let all: Vec<_> = all.map(|(_, met)| met.map(|met| met.state)).collect();
-    let Some(version) = next_cluster_version(state.cluster_version, MAX_CLUSTER_VERSION, &all) else { return };
+    let Some(version) = next_cluster_version(state.cluster_version, MAX_CLUSTER_VERSION, &all) else {
+        return;
+    };
     match cluster.propose(Kind::RaiseClusterVersion(version)).await {
         Ok(_) => tracing::info!(version, "raised the cluster version"),
         // Who leads next does it.

@@ -2,12 +2,12 @@
 
 use crate::state::{Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait};
 
-/// Bytes that one of these takes at most, its framing included: its numbers as long as varints get.
-const RUN_BYTES: usize = 78;
-const STOP_BYTES: usize = 16;
-const UPDATE_BYTES: usize = 26;
-/// What an item or a wait takes beside its texts and runs.
-const HEAD_BYTES: usize = 40;
+// Upper bounds of the encoded size of each plan element, including its field names.
+const RUN_BYTES: usize = 190;
+const STOP_BYTES: usize = 48;
+const UPDATE_BYTES: usize = 40;
+/// The size of an item or a wait without its strings and runs.
+const HEAD_BYTES: usize = 80;
 
 /// Cuts a plan into parts of at most that many bytes as commands. Stops come first, so that what they free is free.
 ///
@@ -118,7 +118,7 @@ mod tests {
                 preferred: true,
                 same_node: true,
                 has_data: true,
-                runner_up: Some(RunnerUp { node: NodeId(u64::MAX), edge: DecidingScore::Id }),
+                runner_up: Some(RunnerUp { node: NodeId(u64::MAX), edge: DecidingScore::AntiAffinity }),
             },
         };
         let item = |name: &str| PlanItem {
@@ -127,7 +127,7 @@ mod tests {
             group: "g".repeat(63),
             runs: (0..1000).map(run).collect(),
         };
-        let stop = |at| PlanStop { alloc: AllocId(u64::MAX - at), reason: StopReason::NodeLost };
+        let stop = |at| PlanStop { alloc: AllocId(u64::MAX - at), reason: StopReason::NodeUnsuitable };
         let update = |at| PlanUpdate { alloc: AllocId(u64::MAX - at), version: JobVersion(u64::MAX) };
         let wait = |at: u32| PlanWait {
             job: JobKey::new("default", "c"),
@@ -157,7 +157,7 @@ mod tests {
                 Kind::ApplyPlan(Plan { reign: Revision(u64::MAX), seq: u64::MAX, ..part.clone() }),
             );
             let bytes = encode_command(&command).len();
-            assert!(bytes <= MOST + 64, "a part has {bytes} bytes");
+            assert!(bytes <= MOST + 128, "a part has {bytes} bytes");
             assert!(part.items.iter().all(|item| !item.runs.is_empty()), "no item without runs");
             joined.stops.extend(part.stops);
             joined.updates.extend(part.updates);

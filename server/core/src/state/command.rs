@@ -11,8 +11,10 @@ use proto::model::{
     AllocStatus, Eligibility, HealthInterval, Job, Liveness, Neighbour, NodeIdentity, Resources, StopReason,
 };
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::{AlertChange, Authority, Denied, OperatorToken, SettingChange, Settings};
+use crate::state::codec::stored;
 use crate::state::images::{self, Digests};
 
 /// Maximum size of an encoded command. A follower must receive a log entry within one heartbeat interval, and
@@ -41,7 +43,10 @@ impl Command {
 }
 
 /// What a command does.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// The log encoding is derived, so renaming a variant or a field changes the disk format. Mark a field with
+/// `#[serde(with = "stored")]` if it holds a time, bytes or a model type such as a job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)]
 pub enum Kind {
     /// A server begins to lead. Its revision becomes the reign.
@@ -56,6 +61,7 @@ pub enum Kind {
     /// Submits a job.
     PutJob {
         /// What is asked for.
+        #[serde(with = "stored")]
         job: Box<Job>,
         /// Refused unless the job is at this version; 0: there must be none.
         expected: Option<JobVersion>,
@@ -120,12 +126,13 @@ pub enum Kind {
         /// In which session it said so.
         generation: Generation,
         /// All of it.
+        #[serde(with = "stored")]
         all: Vec<Neighbour>,
     },
     /// How jobs are from now on.
-    NoteHealth(Vec<(JobKey, HealthInterval)>),
+    NoteHealth(#[serde(with = "stored")] Vec<(JobKey, HealthInterval)>),
     /// Changes who is told what, or how far they know.
-    ChangeAlerts(Box<AlertChange>),
+    ChangeAlerts(#[serde(with = "stored")] Box<AlertChange>),
     /// Says where the data of slots is that nothing fills.
     MoveData {
         /// Of which job.
@@ -142,15 +149,17 @@ pub enum Kind {
     /// An agent begins a session.
     RegisterNode {
         /// What it says of itself.
+        #[serde(with = "stored")]
         identity: NodeIdentity,
         /// What it has, ended or not, with what that takes.
+        #[serde(with = "stored")]
         held: Vec<(Incarnation, AllocStatus, Resources)>,
         /// The state that was told to the agent before it looked up what it has: refused if the node has registered since.
         /// `None` skips the check.
         seen: Option<Revision>,
     },
     /// Leases began or ran out.
-    NodeLiveness(Vec<LivenessChange>),
+    NodeLiveness(#[serde(with = "stored")] Vec<LivenessChange>),
     /// A person cordons or uncordons a node.
     NodeEligibility {
         /// Which.
@@ -177,6 +186,7 @@ pub enum Kind {
         /// Of which session.
         generation: Generation,
         /// What it saw.
+        #[serde(with = "stored")]
         statuses: Vec<AllocStatus>,
     },
     /// Allocations that have run long enough.
@@ -185,7 +195,7 @@ pub enum Kind {
         healthy: Vec<AllocId>,
     },
     /// Replaces the settings.
-    PutSettings(Settings),
+    PutSettings(#[serde(with = "stored")] Settings),
     /// A person changes some settings; those that are not named stay as the command meets them.
     SetSettings(Vec<SettingChange>),
     /// Forgets what nobody needs.
@@ -214,6 +224,7 @@ pub enum Kind {
         /// Bytes before it; 0 begins anew and drops what was kept of another.
         offset: u64,
         /// The part.
+        #[serde(with = "stored")]
         data: Bytes,
     },
     /// Makes what the parts hold the state, as a new life of the cluster.
@@ -249,7 +260,7 @@ impl Kind {
 }
 
 /// What to forget. What may not be forgotten stays, without an error: somebody used it meanwhile.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gc {
     /// Allocations that have ended, or are lost with their node.
     pub allocs: Vec<AllocId>,
@@ -267,11 +278,12 @@ pub struct LivenessChange {
 }
 
 /// A step of a node's drain.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainStep {
     /// A person wants the node to be emptied, or changes the deadline.
     Begin {
         /// From now on; none: there is none.
+        #[serde(with = "stored")]
         deadline: Option<Duration>,
         /// What the person said about it.
         message: String,
@@ -283,7 +295,7 @@ pub enum DrainStep {
 }
 
 /// A decision of the scheduler. Refused as a whole only if it comes from another reign or out of order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The reign it was made in.
     pub reign: Reign,
@@ -308,7 +320,7 @@ impl Plan {
 }
 
 /// Placements of one group of one job version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanItem {
     /// The job.
     pub job: JobKey,
@@ -321,7 +333,7 @@ pub struct PlanItem {
 }
 
 /// `count` allocations with the indexes `first_index`.. on one node; applied whole or refused whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRun {
     /// Where.
     pub node: NodeId,
@@ -336,7 +348,7 @@ pub struct PlanRun {
 }
 
 /// Why a node was chosen, for people. All zero where nobody noted it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceReason {
     /// Nodes that there were.
     pub nodes: u32,
@@ -355,7 +367,7 @@ pub struct PlaceReason {
 }
 
 /// The node that would have been next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunnerUp {
     /// Which.
     pub node: NodeId,
@@ -364,7 +376,7 @@ pub struct RunnerUp {
 }
 
 /// In what a node is better than the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DecidingScore {
     /// Its job likes it more.
     Affinity,
@@ -381,7 +393,7 @@ pub enum DecidingScore {
 }
 
 /// An order to end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanStop {
     /// Which.
     pub alloc: AllocId,
@@ -390,7 +402,7 @@ pub struct PlanStop {
 }
 
 /// An allocation takes over a newer version as it runs: its work is the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanUpdate {
     /// Which.
     pub alloc: AllocId,
@@ -399,7 +411,7 @@ pub struct PlanUpdate {
 }
 
 /// A group that cannot be placed, said once per cause; an empty `why` says that nothing waits any more.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanWait {
     /// The job.
     pub job: JobKey,

@@ -1,27 +1,8 @@
 //! Encodes the health history of jobs.
 
-use proto::ids::JobKey;
 use proto::model::{Health, HealthInterval};
 use proto::time::Timestamp;
 use proto::wire::{BadMessage, v1};
-
-use super::need;
-
-pub(super) fn note_to_wire(jobs: &[(JobKey, HealthInterval)]) -> v1::NoteHealth {
-    let job = |(key, interval): &(JobKey, HealthInterval)| v1::JobHealth {
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-        interval: Some(to_wire(interval)),
-    };
-    v1::NoteHealth { jobs: jobs.iter().map(job).collect() }
-}
-
-pub(super) fn note_from_wire(note: v1::NoteHealth) -> Result<Vec<(JobKey, HealthInterval)>, BadMessage> {
-    let job = |job: v1::JobHealth| {
-        Ok((JobKey::new(job.namespace, job.name), from_wire(need(job.interval, "interval")?)?))
-    };
-    note.jobs.into_iter().map(job).collect()
-}
 
 pub(super) fn to_wire(interval: &HealthInterval) -> v1::HealthInterval {
     use v1::health_interval::Health as Wire;

@@ -4,7 +4,7 @@ use proto::time::Timestamp;
 use proto::wire::{BadMessage, v1};
 
 use super::need;
-use crate::state::{Authority, Denied, Kind, OperatorToken};
+use crate::state::{Authority, Denied, OperatorToken};
 
 pub(super) fn authority_to_wire(authority: &Authority) -> v1::Authority {
     v1::Authority { sealed: authority.sealed.clone().into(), trust: authority.trust.clone() }
@@ -20,16 +20,6 @@ pub(super) fn token_to_wire(token: &OperatorToken) -> v1::OperatorToken {
 
 pub(super) fn token_from_wire(token: &v1::OperatorToken) -> Result<OperatorToken, BadMessage> {
     Ok(OperatorToken { hash: need(token.hash.as_ref().try_into().ok(), "hash")?, first: token.first })
-}
-
-pub(super) fn deny_to_wire(id: u64, denied: Option<&Denied>) -> v1::DenyMember {
-    let name = denied.map(|denied| denied.name.clone()).unwrap_or_default();
-    v1::DenyMember { id, name, until_ms: denied.map_or(0, |denied| denied.until.0), admit: denied.is_none() }
-}
-
-pub(super) fn deny_from_wire(deny: v1::DenyMember) -> Kind {
-    let denied = Denied { name: deny.name, until: Timestamp(deny.until_ms) };
-    Kind::DenyMember { id: deny.id, denied: (!deny.admit).then_some(denied) }
 }
 
 pub(super) fn denied_to_wire((id, denied): (&u64, &Denied)) -> v1::DeniedMember {

@@ -1,6 +1,5 @@
-//! State and commands as bytes: protobuf, so that an older server's bytes are read for ever and unknown fields do no harm.
+//! The disk formats: commands in the Raft log, and snapshots.
 
-mod body_hash;
 mod command;
 mod health;
 mod members;
@@ -9,9 +8,9 @@ mod record;
 mod settings;
 mod snapshot;
 mod stops;
+pub(super) mod stored;
 
-pub use body_hash::{body_hash, body_hash_of};
-pub use command::{decode_command, encode_command};
+pub use command::{body_hash, body_hash_of, decode_command, encode_command};
 pub use outcome::{decode_outcome, encode_outcome};
 pub use snapshot::{read_snapshot, write_snapshot};
 
@@ -23,6 +22,9 @@ pub enum BadRecord {
     /// Not protobuf, or cut off.
     #[error("the bytes are not a record")]
     Decode(#[source] prost::DecodeError),
+    /// Not a command that this binary supports.
+    #[error("the bytes are not a known command")]
+    Command(#[from] rmp_serde::decode::Error),
     /// Protobuf that makes no sense.
     #[error("a record makes no sense")]
     Message(#[source] BadMessage),

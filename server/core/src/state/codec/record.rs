@@ -11,10 +11,12 @@ use proto::model::{
 use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, agent, job, neighbour, status, v1};
 
-use super::command::{reason_from_wire, reason_to_wire};
 use super::stops::{stop_from_wire, stop_to_wire};
 use super::{health, need};
-use crate::state::{Alloc, Drain, GroupState, JobRecord, NodeRecord, Restarting, Slot, VersionRecord, Wait};
+use crate::state::{
+    Alloc, DecidingScore, Drain, GroupState, JobRecord, NodeRecord, PlaceReason, Restarting, RunnerUp, Slot,
+    VersionRecord, Wait,
+};
 
 pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
     let version = |version: &Arc<VersionRecord>| v1::JobVersionRecord {
@@ -278,6 +280,57 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
         replacements: record.replacements,
         fence: Some(Duration::from_millis(record.fence_ms)).filter(|fence| !fence.is_zero()),
     })
+}
+
+fn reason_to_wire(reason: PlaceReason) -> Option<v1::PlaceReason> {
+    let PlaceReason { nodes, feasible, copies, preferred, same_node, has_data, runner_up } = reason;
+    (reason != PlaceReason::default()).then_some(v1::PlaceReason {
+        nodes,
+        feasible,
+        copies,
+        preferred,
+        same_node,
+        has_data,
+        runner_up: runner_up.map_or(0, |next| next.node.0),
+        edge: runner_up.map_or(v1::PlaceEdge::Unspecified, |next| edge_to_wire(next.edge)).into(),
+    })
+}
+
+fn reason_from_wire(reason: Option<v1::PlaceReason>) -> PlaceReason {
+    reason.map_or(PlaceReason::default(), |reason| PlaceReason {
+        nodes: reason.nodes,
+        feasible: reason.feasible,
+        copies: reason.copies,
+        preferred: reason.preferred,
+        same_node: reason.same_node,
+        has_data: reason.has_data,
+        runner_up: runner_up_from_wire(reason.runner_up, reason.edge),
+    })
+}
+
+const fn edge_to_wire(edge: DecidingScore) -> v1::PlaceEdge {
+    match edge {
+        DecidingScore::Affinity => v1::PlaceEdge::Liking,
+        DecidingScore::Spread => v1::PlaceEdge::Spread,
+        DecidingScore::Domain => v1::PlaceEdge::Domain,
+        DecidingScore::AntiAffinity => v1::PlaceEdge::Copies,
+        DecidingScore::BinPack => v1::PlaceEdge::Fit,
+        DecidingScore::Id => v1::PlaceEdge::Id,
+    }
+}
+
+/// Reads the next best node. One whose edge is not known here is not told: nothing goes by it.
+fn runner_up_from_wire(node: u64, edge: i32) -> Option<RunnerUp> {
+    let edge = match v1::PlaceEdge::try_from(edge) {
+        Ok(v1::PlaceEdge::Liking) => DecidingScore::Affinity,
+        Ok(v1::PlaceEdge::Spread) => DecidingScore::Spread,
+        Ok(v1::PlaceEdge::Domain) => DecidingScore::Domain,
+        Ok(v1::PlaceEdge::Copies) => DecidingScore::AntiAffinity,
+        Ok(v1::PlaceEdge::Fit) => DecidingScore::BinPack,
+        Ok(v1::PlaceEdge::Id) => DecidingScore::Id,
+        _ => return None,
+    };
+    Some(RunnerUp { node: NodeId(node), edge }).filter(|next| next.node.0 != 0)
 }
 
 pub(super) fn event_to_wire(event: &Event) -> v1::EventRecord {

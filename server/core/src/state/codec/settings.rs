@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use proto::time::millis;
-use proto::wire::{BadMessage, v1};
+use proto::wire::v1;
 
-use super::need;
-use crate::state::{Setting, SettingChange, SettingValue, Settings};
+use crate::state::Settings;
 
 pub(super) fn settings_to_wire(settings: &Settings) -> v1::Settings {
     v1::Settings {
@@ -36,25 +35,4 @@ pub(super) fn settings_from_wire(settings: &v1::Settings) -> Settings {
         brake_pause: Duration::from_millis(settings.brake_pause_ms),
         dead_server_timeout: Duration::from_millis(settings.dead_server_timeout_ms),
     }
-}
-
-pub(super) fn change_to_wire(change: &SettingChange) -> v1::SettingChange {
-    use v1::setting_change::Value;
-    let value = match change.value {
-        SettingValue::Time(time) => Value::TimeMs(millis(time)),
-        SettingValue::Count(count) => Value::Count(count),
-        SettingValue::Switch(on) => Value::On(on),
-    };
-    v1::SettingChange { name: change.setting.name().to_owned(), value: Some(value) }
-}
-
-/// Reads a change. One of a setting that this version does not know is no change to it: its peers would differ.
-pub(super) fn change_from_wire(change: &v1::SettingChange) -> Result<SettingChange, BadMessage> {
-    use v1::setting_change::Value;
-    let value = match need(change.value, "value")? {
-        Value::TimeMs(time) => SettingValue::Time(Duration::from_millis(time)),
-        Value::Count(count) => SettingValue::Count(count),
-        Value::On(on) => SettingValue::Switch(on),
-    };
-    Ok(SettingChange { setting: need(Setting::named(&change.name), "name")?, value })
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use proto::error::Kind as ErrorKind;
 use proto::units::show_duration;
+use serde::{Deserialize, Serialize};
 
 use super::Refusal;
+use crate::state::codec::stored;
 
 /// Allowed range of the reschedule pause after a mass loss.
 const BRAKE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
@@ -103,10 +105,10 @@ pub enum Setting {
 }
 
 /// What a setting holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingValue {
     /// A length of time, to the millisecond.
-    Time(Duration),
+    Time(#[serde(with = "stored")] Duration),
     /// How many.
     Count(u64),
     /// Whether.
@@ -114,9 +116,10 @@ pub enum SettingValue {
 }
 
 /// A new value of one setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
     /// Which.
+    #[serde(with = "stored")]
     pub setting: Setting,
     /// What it shall be.
     pub value: SettingValue,

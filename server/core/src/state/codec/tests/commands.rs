@@ -13,9 +13,9 @@ use proto::model::{
 
 use super::*;
 use crate::state::{
-    Authority, DecidingScore, Denied, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION, OperatorToken,
-    Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting,
-    SettingChange, SettingValue,
+    Authority, COMMAND_BYTES_MAX, DecidingScore, Denied, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION,
+    OperatorToken, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp,
+    Setting, SettingChange, SettingValue,
 };
 
 fn millis() -> impl Strategy<Value = Duration> {
@@ -381,6 +381,30 @@ fn command() -> impl Strategy<Value = Command> {
         actor,
         kind,
     })
+}
+
+#[test]
+fn the_loss_of_ten_thousand_nodes_fits_in_one_command() {
+    let change =
+        LivenessChange { node: NodeId(u64::MAX), generation: Generation(1000), liveness: Liveness::Down };
+    for kind in [Kind::NodeLiveness(vec![change; 10_000]), Kind::HoldLost(vec![change.node; 10_000])] {
+        assert!(encode_command(&Command::own(Timestamp(1), kind)).len() <= COMMAND_BYTES_MAX);
+    }
+}
+
+#[test]
+fn unknown_fields_are_ignored_unless_nested_too_deeply() {
+    let command = Command::own(Timestamp(1), Kind::PurgeNode { node: NodeId(7) });
+    let with_field = |depth: usize| {
+        let mut bytes = encode_command(&command);
+        // Turn the map of one field into a map of two, and append `x: [[...nil]]`.
+        let map = bytes.iter().rposition(|byte| *byte == 0x81).unwrap();
+        bytes[map] = 0x82;
+        bytes.extend([0xa1, b'x'].into_iter().chain(vec![0x91; depth]).chain([0xc0]));
+        decode_command(&bytes)
+    };
+    assert_eq!(with_field(2).unwrap(), command);
+    assert!(with_field(100_000).is_err());
 }
 
 proptest! {
