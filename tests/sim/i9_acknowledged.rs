@@ -70,5 +70,8 @@ impl Sim {
     pub fn judge_the_end(&mut self) {
         self.judge_acknowledged();
         self.judge_servers();
+        if let Err(broken) = self.laws.health_and_alerts.finish(&self.state) {
+            self.break_law(broken.law, broken.what);
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use server_core::state::{Applied, Command, State};
 
+use crate::health_and_alerts::HealthAndAlerts;
 use crate::i1_capacity::Capacity;
 use crate::i2_count::Count;
 use crate::i3_forward::Forward;
@@ -23,6 +24,7 @@ pub struct Laws {
     pub twice: Twice,
     pub tokens: Tokens,
     pub reigns: Reigns,
+    pub health_and_alerts: HealthAndAlerts,
 }
 
 /// One command, and what it did.
@@ -49,6 +51,7 @@ impl Laws {
         self.acknowledged.step(&step)?;
         self.twice.step(&step)?;
         self.reigns.step(&step)?;
+        self.health_and_alerts.step(&step)?;
         let found = after.check();
         match found.first() {
             None => Ok(()),

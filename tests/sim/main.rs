@@ -17,6 +17,7 @@ mod event;
 mod faults;
 mod fences;
 mod freeze;
+mod health_and_alerts;
 mod i10_fences;
 mod i1_capacity;
 mod i2_count;
