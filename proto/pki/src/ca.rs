@@ -66,7 +66,7 @@ pub enum Error {
 }
 
 impl Ca {
-    /// Makes a new one for a cluster, by the text that people know the cluster by. Valid for [`CA_LASTS`].
+    /// Makes a new one for a cluster, by the text that people know the cluster by. Valid for `CA_LASTS`.
     ///
     /// # Errors
     /// [`Error::Make`] without randomness.

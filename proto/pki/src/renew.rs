@@ -27,7 +27,7 @@ pub enum Renewal {
 /// It is due after about two thirds of its life. `seed` is the member's own number: it moves the time by up to a twelfth of the life to
 /// the earlier side, always by the same, so that a cluster that was set up in one go does not renew in one go. A clock that shows a
 /// time before the certificate began is believed to be wrong, not the certificate: nothing is due, and the clock is looked at again within
-/// [`CLOCK_CHECK`], as it is always.
+/// `CLOCK_CHECK`, as it is always.
 #[must_use]
 pub fn decide(identity: &CertificateInfo, now: Timestamp, seed: u64) -> Renewal {
     let life = identity.expires_at.since(identity.begins_at);

@@ -11,7 +11,7 @@ pub const ERRORS_PER_FILE: usize = 100;
 /// One fault of a job file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Diagnostic {
-    /// The file's name as it was given to [`super::parse`].
+    /// The file's name as it was given to [`super::read`].
     pub file: String,
     /// From 1.
     pub line: u32,

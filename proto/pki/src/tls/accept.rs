@@ -77,7 +77,7 @@ impl Acceptor {
         self.credentials.until_denied(id).await;
     }
 
-    /// Shakes hands within [`HANDSHAKE_WITHIN`]. To be called from a task of its own, because the other side may be slow; how many
+    /// Shakes hands within `HANDSHAKE_WITHIN`. To be called from a task of its own, because the other side may be slow; how many
     /// are under way is the caller's to bound.
     ///
     /// # Errors

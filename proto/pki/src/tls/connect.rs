@@ -35,7 +35,7 @@ impl Connector {
         Self(config)
     }
 
-    /// Shakes hands over a connection, within [`HANDSHAKE_WITHIN`]. When it returns, the server is the one that is meant; whether it
+    /// Shakes hands over a connection, within `HANDSHAKE_WITHIN`. When it returns, the server is the one that is meant; whether it
     /// takes our certificate is only known with its first answer. What is spoken then is HTTP/2.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Connector {
     }
 
     /// Connects once more to say why the other side at `host:port` ends connections: with TLS 1.3 it looks at our certificate when we are through, and the libraries
-    /// above lose what it says then. None: it does not end them within [`REFUSED_WITHIN`], or for another reason.
+    /// above lose what it says then. None: it does not end them within `REFUSED_WITHIN`, or for another reason.
     pub async fn refusal(&self, address: &str) -> Option<String> {
         let read = async {
             let mut stream = self.dial(address).await?;

@@ -103,7 +103,7 @@ impl ExternalTls {
         Ok(Self { config: Arc::new(config), name: None })
     }
 
-    /// Shakes hands with `host`, a name or an address, within [`HANDSHAKE_WITHIN`].
+    /// Shakes hands with `host`, a name or an address, within `HANDSHAKE_WITHIN`.
     ///
     /// # Errors
     /// When it is not who is meant, or does not speak TLS.
