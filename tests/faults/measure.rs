@@ -12,7 +12,7 @@ use crate::writer::Writer;
 
 /// P7: a machine's power is cut, tasks and all; the time until the last of its work runs elsewhere. Promised within 5 s.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p7_from_the_death_of_a_node_until_its_work_runs_elsewhere() {
     let took = node_deaths(&[]);
     let median = report("node dies, until the last replacement runs", took.clone());
@@ -21,7 +21,7 @@ fn p7_from_the_death_of_a_node_until_its_work_runs_elsewhere() {
 
 /// The same where nodes may be silent for a second only. Promised within 1.5 s.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p7_the_same_with_a_node_timeout_of_a_second() {
     let took = node_deaths(&[("MINIJOB_NODE_TIMEOUT", "1s"), ("MINIJOB_HEARTBEAT", "250ms")]);
     let median = report("node dies, `node_timeout: 1s`, until the last replacement runs", took.clone());
@@ -31,7 +31,7 @@ fn p7_the_same_with_a_node_timeout_of_a_second() {
 /// P7, the other side: servers and agents stand still for 400 ms, again and again, while the machine has twice the work that it has cores
 /// for. Promised: no node is taken for lost. `MJ_FAULTS_SECONDS` says for how long, 60 unless it does; the promise speaks of 1800.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
     let mut cluster = Cluster::bare(5, 3);
     cluster.form();
@@ -62,7 +62,7 @@ fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
 
 /// P8: the leader's server is killed; the longest time in which no write was acknowledged. Promised within 1.5 s.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p8_from_the_death_of_the_leader_until_writes_are_acknowledged() {
     let took = leader_deaths(Signal::SIGKILL);
     let median = report("leader killed, gap in writes", took.clone());
@@ -71,7 +71,7 @@ fn p8_from_the_death_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with a leader that is told to end, and hands over. Promised within 0.3 s.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p8_from_the_end_of_the_leader_until_writes_are_acknowledged() {
     let took = leader_deaths(Signal::SIGTERM);
     let median = report("leader ended by SIGTERM, gap in writes", took.clone());
@@ -80,7 +80,7 @@ fn p8_from_the_end_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with a leader that no machine reaches any more; people still do. Promised within 1.5 s, wherever they ask.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
     let mut cluster = Cluster::of_three();
     let (mut near, mut far) = (Vec::new(), Vec::new());
@@ -106,7 +106,7 @@ fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
 
 /// P8 with the leader's machine: server, agent and tasks. Promised: everything runs elsewhere within 7 s.
 #[test]
-#[ignore = "timed: tests/run has a step for it"]
+#[ignore = "measures time: tests/run --long timings"]
 fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
     let mut cluster = Cluster::of_three();
     cluster.serve("web", tasks() as u32);

@@ -84,6 +84,7 @@ impl Plays<'_> {
 /// A play that says `present`, `disabled`, `enabled`, `absent` of a job makes it so, once, waits until it is so, and says truly whether
 /// it changed anything; in check mode it says that beforehand and does nothing.
 #[test]
+#[ignore = "needs Ansible: tests/run --long peers"]
 fn a_play_of_ansible_makes_a_job_what_it_says_and_changes_nothing_twice() {
     let cluster = Cluster::start(1);
     let plays = Plays(&cluster);
@@ -134,6 +135,7 @@ fn a_play_of_ansible_makes_a_job_what_it_says_and_changes_nothing_twice() {
 
 /// A play that cannot do what it says fails with the sentence of minijob, the line in the file and the next step.
 #[test]
+#[ignore = "needs Ansible: tests/run --long peers"]
 fn a_play_of_ansible_that_fails_says_what_minijob_says() {
     let cluster = Cluster::start(1);
     let plays = Plays(&cluster);
@@ -169,6 +171,7 @@ fn a_play_of_ansible_that_fails_says_what_minijob_says() {
 /// The plays of the example are well-formed, and in check mode the role says what it would do and writes nothing. What needs systemd is
 /// left out: there is none where tests run.
 #[test]
+#[ignore = "needs Ansible: tests/run --long peers"]
 fn the_example_for_ansible_can_be_played_and_checked_beforehand() {
     let dir = tempfile::tempdir().expect("a directory");
     let play = |args: &[&str]| {

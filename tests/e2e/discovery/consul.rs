@@ -175,7 +175,7 @@ fn who_dies_with_its_agent_is_not_passing_15_seconds_later() {
 
 /// Promise: 3 minutes later it is not even there, whoever is left.
 #[test]
-#[ignore = "takes three minutes"]
+#[ignore = "takes three minutes: tests/run --long peers"]
 fn who_dies_with_its_agent_is_gone_3_minutes_later() {
     let consul = Consul::start();
     let mut cluster = announcing(&consul);
@@ -190,7 +190,7 @@ fn who_dies_with_its_agent_is_gone_3_minutes_later() {
 
 /// Promise: what a machine has left that died with its Consul agent is taken out by others, 3 minutes later at the latest.
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes two minutes: tests/run --long peers"]
 fn what_a_dead_machine_has_left_is_taken_out_by_others() {
     let consul = Consul::start();
     let mut there = Consul::start_beside(&consul);

@@ -116,6 +116,7 @@ services: [{{checks: [{{script: [test, -e, {}], interval: 1s, failures: 1}}]}}]
 
 /// Promise: ZooKeeper has a node for what is well, as readers of Registrator's know it; the next agent takes it over, and it goes with its machine.
 #[test]
+#[ignore = "needs ZooKeeper: tests/run --long peers"]
 fn zookeeper_shows_what_is_well_and_nothing_of_a_dead_node() {
     let zoo = ZooKeeper::start();
     let mut cluster = Cluster::start(0);

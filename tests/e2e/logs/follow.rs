@@ -56,10 +56,9 @@ fn logs_since_a_time_skip_what_is_older() {
     });
     // Marks are a second apart at the least: nothing but time makes the next one due.
     std::thread::sleep(Duration::from_millis(1100));
-    let between = format!("{:.3}", jiff::Timestamp::now());
+    let since = format!("{:.3}", jiff::Timestamp::now());
     let go = cluster.run(&["exec", "news.news.0", "--", "touch", "go"]);
     assert_eq!(go.code, 0, "{go:?}");
-    let since = between.to_string();
     support::wait::until(support::wait::SOON, "the new line is there, alone", || {
         let answer = printed(&["--since", &since]);
         if answer.stdout == "new\n" { Ok(()) } else { Err(format!("{answer:?}")) }

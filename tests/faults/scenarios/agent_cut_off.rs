@@ -27,13 +27,13 @@ fn an_agent_that_is_cut_off_is_replaced_and_settled_without_duplicates() {
 }
 
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn an_agent_that_hears_but_is_not_heard_is_replaced_and_settled_without_duplicates() {
     is_replaced_and_settled(Cluster::cut_one_way);
 }
 
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn an_agent_that_is_heard_but_does_not_hear_is_replaced_and_settled_without_duplicates() {
     is_replaced_and_settled(|cluster, agent, server| cluster.cut_one_way(server, agent));
 }

@@ -6,7 +6,7 @@ use crate::inject::clock::WallClock;
 /// The time of day jumps by hours on one machine, forth and back, under the leader and its agent and then under a follower and its
 /// agent: no node is lost, nothing is started again, nobody stands for election, and what is submitted runs.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_clock_that_jumps_loses_no_node_and_restarts_nothing() {
     let mut cluster = Cluster::bare(3, 3);
     let clocks: Vec<_> = cluster.machines.iter_mut().map(WallClock::prepare).collect();

@@ -8,7 +8,7 @@ use crate::writer::{Writer, note};
 
 /// A follower whose disk takes two seconds for what takes milliseconds stalls nobody: a majority is enough.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_slow_disk_under_a_follower_does_not_stall_writes() {
     let mut cluster = Cluster::bare(3, 3);
     let disks: Vec<_> = cluster.machines.iter_mut().map(SlowSyncs::prepare).collect();
@@ -32,7 +32,7 @@ fn a_slow_disk_under_a_follower_does_not_stall_writes() {
 
 /// The disk under both followers takes a second for what takes milliseconds. Every write waits for one of them, but they hear the leader, and say so: it leads on.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn slow_disks_under_both_followers_do_not_depose_the_leader() {
     let mut cluster = Cluster::bare(3, 3);
     let disks: Vec<_> = cluster.machines.iter_mut().map(SlowSyncs::prepare).collect();
@@ -53,7 +53,7 @@ fn slow_disks_under_both_followers_do_not_depose_the_leader() {
 /// The disk under the leader is nearly full: it takes no writes, so it lets one lead that does. Nobody has to type a command again, and the lead stays
 /// where it went. Where no disk has room it stays, too, and writes are refused with the reason.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_leader_with_little_disk_lets_one_lead_that_has_room() {
     let mut cluster = Cluster::bare(3, 3);
     let disks: Vec<_> = cluster.machines.iter().map(|machine| small(machine, DISK)).collect();
@@ -86,7 +86,6 @@ fn a_leader_with_little_disk_lets_one_lead_that_has_room() {
 /// The disk under the leader is full. It cannot keep anything any more, so another leads, and writes go on. With room again, and started
 /// again, it is what it was.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
 fn a_full_disk_under_the_leader_lets_another_lead() {
     let mut cluster = Cluster::bare(3, 3);
     let disks: Vec<_> = cluster.machines.iter().map(|machine| small(machine, DISK)).collect();

@@ -8,7 +8,7 @@ use crate::writer::{Writer, note};
 /// Promise 20: the leader's process stands still. Another leads; when the first goes on it acknowledges nothing that is not kept, and
 /// nothing is disturbed.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_leader_that_stands_still_is_replaced_and_does_no_harm_when_it_goes_on() {
     let cluster = Cluster::of_three();
     cluster.serve("web", 3);
@@ -38,7 +38,7 @@ fn a_leader_that_stands_still_is_replaced_and_does_no_harm_when_it_goes_on() {
 
 /// Promise 15: an agent's process stands still, its tasks go on: replaced, and settled when it goes on.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn an_agent_that_stands_still_is_replaced_and_settled_when_it_goes_on() {
     let cluster = Cluster::of_three();
     cluster.serve("web", 3);

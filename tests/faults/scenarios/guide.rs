@@ -25,7 +25,7 @@ fn typed(step: u32, on: &str) -> Vec<String> {
 
 /// `examples/three-servers`, word for word: its steps 2, 4, 5 and 9, and the reboot of the machine whose server leads.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn three_machines_become_a_cluster_as_the_guide_has_it() {
     let _turn = turn();
     let net = Net::make();

@@ -26,7 +26,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 /// Promise 22, first half: a server's disk is lost when the beginning of the log has long been purged. An empty server of the same name
 /// gets a snapshot, catches up and votes: when the leader is killed it is one of the two that go on.
 #[test]
-#[ignore = "two minutes: tests/run --long"]
+#[ignore = "two minutes: tests/run --long faults"]
 fn an_empty_server_catches_up_from_a_snapshot_where_the_log_is_gone() {
     let mut cluster = Cluster::of_three();
     cluster.serve("web", 3);

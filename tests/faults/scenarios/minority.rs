@@ -35,7 +35,6 @@ fn a_follower_that_is_cut_off_acknowledges_nothing_and_its_return_disturbs_nobod
 /// Promise 20: a leader that is cut off does not acknowledge any more, another leads, and what the first was asked meanwhile is either
 /// refused or kept.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
 fn a_leader_that_is_cut_off_does_not_accept_writes() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.leader();
@@ -60,7 +59,7 @@ fn a_leader_that_is_cut_off_does_not_accept_writes() {
 /// A leader that the others do not hear any more, while it hears them, is replaced too; so is one that they hear and that does not hear
 /// them: writes are possible again in both.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_leader_that_is_cut_off_one_way_does_not_stop_the_others() {
     for is_mute in [true, false] {
         let mut cluster = Cluster::of_three();
@@ -82,7 +81,6 @@ fn a_leader_that_is_cut_off_one_way_does_not_stop_the_others() {
 
 /// Two of three servers are dead: whoever asks how things are is told within a moment, and who is missing.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
 fn without_a_quorum_status_says_so_at_once() {
     let mut cluster = Cluster::of_three();
     let left = cluster.others(cluster.leader())[0];

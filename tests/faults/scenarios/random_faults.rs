@@ -64,7 +64,7 @@ fn under_random_faults_histories_are_linearizable_and_fences_hold() {
 }
 
 #[test]
-#[ignore = "minutes: tests/run --long"]
+#[ignore = "minutes: tests/run --long faults"]
 fn under_random_faults_for_minutes_histories_are_linearizable_and_fences_hold() {
     hold(seed_or(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()), 30);
 }

@@ -4,7 +4,6 @@ use crate::cluster::Cluster;
 
 /// After a reboot nothing starts before the servers' complete set: what a machine remembers may run elsewhere by now.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
 fn after_a_reboot_nothing_starts_before_the_servers_have_said_what_should_run() {
     let mut cluster = Cluster::bare(3, 1);
     cluster.form();

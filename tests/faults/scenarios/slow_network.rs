@@ -7,7 +7,7 @@ use crate::writer::Writer;
 /// A network between distant places: 20 ms each way, and two packets of a hundred do not arrive. Nobody stands for election, no node is
 /// lost, nothing is started again, and writes are acknowledged.
 #[test]
-#[ignore = "half a minute: tests/run --long"]
+#[ignore = "half a minute: tests/run --long faults"]
 fn a_slow_and_lossy_network_changes_nothing_but_the_pace() {
     let mut cluster = Cluster::of_three();
     cluster.serve("web", 3);
