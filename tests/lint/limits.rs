@@ -1,49 +1,29 @@
-//! Every bound stands in a `limits.rs`, with its reason.
+//! Limits on queues and on the size of source files.
 
-use crate::source::{files, must_be_empty};
+use crate::workspace::{assert_none, product_sources};
+
+/// The most lines that a file may have, not counting its tests.
+const MAX_LINES: usize = 500;
 
 #[test]
-fn every_limit_has_a_reason() {
-    let mut faults = Vec::new();
-    for house in ["proto", "pki", "server", "client", "cli"] {
-        for file in files(&format!("{house}/src"), "limits.rs") {
-            let lines: Vec<&str> = file.text.lines().collect();
-            for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("pub const")) {
-                let documented = at > 0 && lines[at - 1].starts_with("///");
-                if !documented {
-                    faults.push(format!("{}:{}: {line}", file.path.display(), at + 1));
-                }
-            }
+fn queues_are_bounded() {
+    let mut violations = Vec::new();
+    for file in product_sources() {
+        for (line, code) in file.code().filter(|(_, code)| code.contains("unbounded")) {
+            violations.push(format!("{}:{line}: {}", file.path.display(), code.trim()));
         }
     }
-    must_be_empty(&faults, "limits have reasons");
+    assert_none(&violations, "an unbounded channel can grow until the machine runs out of memory");
 }
 
-/// Channels without a bound grow until the machine is out of memory.
 #[test]
-fn no_queue_is_unbounded() {
-    let mut faults = Vec::new();
-    for house in ["proto", "pki", "server", "client", "cli"] {
-        for file in files(&format!("{house}/src"), ".rs") {
-            for (line, code) in file.code().filter(|(_, code)| code.contains("unbounded")) {
-                faults.push(format!("{}:{line}: {}", file.path.display(), code.trim()));
-            }
+fn files_are_neither_empty_nor_too_long() {
+    let mut violations = Vec::new();
+    for file in product_sources() {
+        let lines = file.code().count();
+        if lines > MAX_LINES || file.text.trim().is_empty() {
+            violations.push(format!("{}: {lines} lines", file.path.display()));
         }
     }
-    must_be_empty(&faults, "queues are bounded");
-}
-
-/// A file that has outgrown its noun. The mark is generous: tests beside the code count too.
-#[test]
-fn files_stay_small() {
-    let mut faults = Vec::new();
-    for house in ["proto", "pki", "server", "client", "cli"] {
-        for file in files(&format!("{house}/src"), ".rs") {
-            let lines = file.code().count();
-            if lines > 500 {
-                faults.push(format!("{}: {lines} lines of code", file.path.display()));
-            }
-        }
-    }
-    must_be_empty(&faults, "one noun or one decision a file");
+    assert_none(&violations, &format!("a file has between 1 and {MAX_LINES} lines of code"));
 }

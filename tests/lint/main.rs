@@ -1,7 +1,7 @@
-//! The house checks itself: layers, purity of `core/`, limits with reasons, examples and snippets that parse, banned crates.
+//! Checks the structure of the source tree: dependencies between crates, module layers, pure crates and size limits.
 
 mod dependencies;
 mod layers;
 mod limits;
 mod purity;
-mod source;
+mod workspace;

@@ -1,41 +1,53 @@
-//! `core/` decides and does nothing else: no clock, no I/O, no task, no randomness, no unordered iteration.
+//! Crates marked `pure` only decide: they use no clock, I/O, threads, randomness or unordered iteration.
 
-use crate::source::{files, must_be_empty};
+use crate::workspace::{Crate, assert_none, cargo, product_crates};
 
-/// Words that cannot stand in `core/`, with what to do instead.
-const IMPURE: &[(&str, &str)] = &[
-    ("tokio", "a decision waits for nothing"),
-    ("async ", "a decision waits for nothing"),
-    (".await", "a decision waits for nothing"),
-    ("std::fs", "plumbing reads and writes"),
-    ("std::net", "plumbing talks"),
-    ("std::thread", "a decision has no task"),
-    ("Instant", "`now` is an argument"),
-    ("SystemTime", "`now` is an argument"),
-    ("time::now(", "`now` is an argument"),
-    ("time::boottime(", "`now` is an argument"),
-    ("random_", "seeds are arguments"),
-    ("getrandom", "seeds are arguments"),
-    ("HashMap", "its order differs from run to run: use an ordered map"),
-    ("HashSet", "its order differs from run to run: use an ordered set"),
-    ("tracing::", "a decision returns its reasons"),
-    ("println!", "a decision returns its reasons"),
-    ("Mutex", "state has one owner"),
+/// Libraries that a pure crate may not depend on, directly or indirectly.
+const IO_LIBRARIES: &[&str] = &["tokio", "mio", "hyper", "tonic", "openraft", "sled", "tracing"];
+
+/// Text that may not appear in a pure crate, with the reason. The standard library cannot be excluded by the manifest.
+const FORBIDDEN: &[(&[&str], &str)] = &[
+    (&["async ", ".await", "std::thread"], "a decision does not wait"),
+    (&["std::fs", "proto::fs", "std::net", "std::process", "std::env"], "the caller does the I/O"),
+    (&["Instant", "SystemTime", "time::now(", "time::boottime("], "pass the time as an argument"),
+    (&["random_", "getrandom"], "pass a seed as an argument"),
+    (&["HashMap", "HashSet"], "its order differs between runs; use an ordered collection"),
+    (&["println!"], "return the reason instead of printing it"),
+    (&["Mutex"], "state has one owner"),
 ];
 
+fn pure_crates() -> Vec<Crate> {
+    let pure: Vec<Crate> =
+        product_crates().into_iter().filter(|member| member.setting("pure") == true).collect();
+    for name in ["server-core", "client-core"] {
+        assert!(pure.iter().any(|member| member.name == name), "{name} must be marked `pure`");
+    }
+    pure
+}
+
 #[test]
-fn core_is_pure() {
-    let mut faults = Vec::new();
-    for house in ["server/core/src", "client/core/src"] {
-        let sources = files(house, ".rs");
-        assert!(!sources.is_empty(), "{house} is there");
-        for file in sources {
-            for (line, code) in file.code() {
-                for (word, reason) in IMPURE.iter().filter(|(word, _)| code.contains(word)) {
-                    faults.push(format!("{}:{line}: `{word}`: {reason}", file.path.display()));
+fn pure_crates_depend_on_no_runtime_or_network_library() {
+    let mut violations = Vec::new();
+    for Crate { name, .. } in pure_crates() {
+        let tree = cargo(&["tree", "--offline", "--edges", "normal", "--prefix", "none", "-p", &name]);
+        let used = tree.lines().filter_map(|line| line.split(' ').next());
+        violations
+            .extend(used.filter(|used| IO_LIBRARIES.contains(used)).map(|used| format!("{name}: {used}")));
+    }
+    assert_none(&violations, "pure crates cannot do I/O");
+}
+
+#[test]
+fn pure_crates_use_no_clock_io_or_randomness() {
+    let mut violations = Vec::new();
+    for file in pure_crates().iter().flat_map(Crate::sources) {
+        for (line, code) in file.code() {
+            for (words, reason) in FORBIDDEN {
+                for word in words.iter().filter(|word| code.contains(**word)) {
+                    violations.push(format!("{}:{line}: `{word}`: {reason}", file.path.display()));
                 }
             }
         }
     }
-    must_be_empty(&faults, "core is pure");
+    assert_none(&violations, "pure crates only decide");
 }

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use libfuzzer_sys::fuzz_target;
 use import::compose::{Asked, convert};
-use jobspec::yaml::{Files, Found, Given};
 use jobspec::jobfile::{explain, parse};
+use jobspec::yaml::{Files, Found, Given};
+use libfuzzer_sys::fuzz_target;
 
 /// Every file that is asked for holds the same text, which may ask for itself.
 struct Same<'t>(&'t str);
@@ -18,7 +18,11 @@ impl Files for Same<'_> {
     }
 
     fn look(&self, path: &Path) -> Found {
-        if path.extension().is_some() { Found::File { mode: 0o755 } } else { Found::Directory(vec!["a.b".into()]) }
+        if path.extension().is_some() {
+            Found::File { mode: 0o755 }
+        } else {
+            Found::Directory(vec!["a.b".into()])
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! No template makes rendering panic, and one without `${` stays as it is.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use jobspec::interpolate::render;
+use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|template: &str| {
     let echo = |name: &str| Some(name.to_owned());

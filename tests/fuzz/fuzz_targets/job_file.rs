@@ -1,9 +1,9 @@
 //! No text makes the reader of job files panic or hang, every fault has a place, and what is read can be written and read again.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-use jobspec::yaml::{Given};
 use jobspec::jobfile::{explain, parse, read};
+use jobspec::yaml::Given;
+use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
     // A value that YAML would take for more than a text.

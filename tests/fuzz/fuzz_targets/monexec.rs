@@ -3,14 +3,19 @@
 
 use std::path::Path;
 
-use libfuzzer_sys::fuzz_target;
 use import::{Asked, Format};
-use jobspec::yaml::{Given};
 use jobspec::jobfile::{explain, parse};
+use jobspec::yaml::Given;
+use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
     let given = Given { base: Some(Path::new("/srv/app")), ..Given::default() };
-    let read = import::read("monexec.yml", text, &given, &Asked { format: Some(Format::Monexec), ..Asked::default() });
+    let read = import::read(
+        "monexec.yml",
+        text,
+        &given,
+        &Asked { format: Some(Format::Monexec), ..Asked::default() },
+    );
     assert!(read.notes.iter().all(|note| note.line >= 1));
     match read.jobs {
         Ok(jobs) => {

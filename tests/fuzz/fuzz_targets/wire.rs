@@ -9,10 +9,10 @@ use client_core::assignments::{
 };
 use client_core::spec;
 use fuzz::{job as sample, seed, status as report};
+use jobspec::jobfile::explain;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 use proto::ids::JobVersion;
-use jobspec::jobfile::explain;
 use proto::model::AllocState;
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{agent, job, status};

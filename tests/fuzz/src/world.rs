@@ -9,7 +9,10 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 use server_core::scheduler::schedule;
-use server_core::state::{Command, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, Settings, State};
+use server_core::state::{
+    Command, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
+    Settings, State,
+};
 
 const INCARNATION: Incarnation = Incarnation(5);
 
@@ -139,7 +142,11 @@ pub fn commands() -> Vec<Command> {
         reports(AllocState::Stopped),
         Kind::PutHealth { healthy: allocs.iter().map(|(id, _)| *id).collect() },
         lost,
-        Kind::RegisterNode { identity: identity(node.0), held: held(allocs[0].0.0, AllocState::Running), seen: None },
+        Kind::RegisterNode {
+            identity: identity(node.0),
+            held: held(allocs[0].0.0, AllocState::Running),
+            seen: None,
+        },
         Kind::RegisterNode { identity: identity(3), held: held(77, AllocState::Running), seen: None },
         Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned },
         put(job("web", 1)),

@@ -1,6 +1,7 @@
-//! The driver of containers keeps every promise of a driver, on a real engine.
+//! The Docker driver passes the driver conformance tests on a real daemon.
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use client::drivers::process::Processes;
 use client::drivers::testing::conformance::{self, Behaviour, Subject};
 use client::drivers::{AttemptId, BoxFuture, Container, Driver, Known, KnownState, Program, StartSpec};
 use executor::{Choice, Connector};
+use libtest_mimic::{Arguments, Trial};
 use proto::ids::AllocId;
 use serde_json::{Value, json};
 use support::docker::Engine;
@@ -56,8 +58,18 @@ impl Subject for Host {
     }
 }
 
-fn main() {
-    // The keeper is forked before any thread exists; it ends what it runs soon after this process.
+fn main() -> ExitCode {
+    // With one test thread the test runs on the main thread, which the fork of the executor requires.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    let test = Trial::test("docker_driver_conforms_and_recovers_from_interrupted_starts", || {
+        run();
+        Ok(())
+    });
+    libtest_mimic::run(&arguments, vec![test]).exit_code()
+}
+
+fn run() {
+    // The executor stops its tasks soon after this process exits.
     let dir = tempfile::tempdir().expect("a scratch folder");
     let keeper = ensure(dir.path());
     let engine = Engine::shared();
