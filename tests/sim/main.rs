@@ -1,4 +1,4 @@
-//! The whole core under one clock: one server or three, agents, people and faults, a thousand different lives, every promise looked
+//! The whole core under one clock: one server or three, agents, people and faults, many seeds, every promise looked
 //! at after every command. Nothing here waits, and the same seed is the same story.
 //!
 //! There is one log; each server applies it at its own pace, and one of them leads at a time, whatever others believe. openraft is

@@ -8,8 +8,8 @@ use crate::sim::{Broken, Sim};
 
 /// Lines of the story that are shown.
 const SHOWN: usize = 50;
-/// Seeds that are run unless somebody asks for another number.
-const SEEDS: u64 = 1000;
+/// The number of seeds unless `MJ_SIM_SEEDS` sets it. `tests/run --long simulation` runs 6,000.
+const SEEDS: u64 = 150;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -29,7 +29,7 @@ fn tell(seed: u64, bug: Bug, lines: usize) -> String {
 }
 
 #[test]
-fn a_thousand_lives_break_no_promise() {
+fn invariants_hold_for_every_seed() {
     if let Some(seed) = number("MJ_SIM_SEED") {
         let broken = run(seed, Bug::None);
         eprintln!("{}", tell(seed, Bug::None, usize::MAX));
@@ -60,7 +60,7 @@ fn a_thousand_lives_break_no_promise() {
         let all: Vec<String> =
             failed.iter().map(|(seed, broken)| format!("{seed}: {}", broken.law)).collect();
         panic!(
-            "seed {seed} breaks {}: {}\n{}\n{} of {seeds} seeds fail: {}\nagain: MJ_SIM_SEED={seed} cargo test --workspace --test sim a_thousand_lives -- --nocapture",
+            "seed {seed} breaks {}: {}\n{}\n{} of {seeds} seeds fail: {}\nagain: MJ_SIM_SEED={seed} cargo test --workspace --test sim invariants_hold -- --nocapture",
             broken.law,
             broken.what,
             tell(*seed, Bug::None, SHOWN),
@@ -95,6 +95,7 @@ fn every_planted_mistake_is_noticed_by_the_promise_that_it_breaks() {
         let Some((seed, broken)) = lives.find(|(_, broken)| broken.law == *law) else {
             panic!("{bug:?} is not noticed by {law} in {ENOUGH} lives");
         };
+        println!("{bug:?} is detected with seed {seed}");
         assert_eq!(Sim::new(seed, *bug, true).run(), Some(broken), "seed {seed} ends alike when it is told");
     }
 }
