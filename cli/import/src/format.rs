@@ -1,7 +1,8 @@
 //! Whose file a text is, by what stands at its top.
 
-use jobspec::yaml::{self, Diagnostics, Node, Value};
+use jobspec::yaml::{self, Diagnostics, Node};
 
+use super::mapping::entry;
 use super::{compose, monexec};
 
 /// A format that is read. Others that are known are refused by name where a job file is read.
@@ -67,13 +68,6 @@ fn ambiguous(file: &str, text: &str) -> Result<Format, Diagnostics> {
         reader.fault(theirs.0, message, hint);
     })?;
     Ok(Format::Job)
-}
-
-/// Returns the key and the value of an entry of a mapping.
-pub(super) fn entry<'n>(root: &'n Node, name: &str) -> Option<(&'n Node, &'n Node)> {
-    let Value::Map(entries) = &root.value else { return None };
-    let named = |key: &Node| matches!(&key.value, Value::Text { text, .. } if text == name);
-    entries.iter().find(|(key, _)| named(key)).map(|(key, value)| (&**key, &**value))
 }
 
 #[cfg(test)]

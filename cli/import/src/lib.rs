@@ -11,6 +11,7 @@ pub mod docker;
 mod duration;
 mod format;
 pub mod image_build;
+mod mapping;
 pub mod monexec;
 mod printable;
 pub mod take_over;

@@ -37,7 +37,7 @@ use environment::Environment;
 use jobspec::yaml::{Given, Mark, Node, Value};
 use project::Project;
 
-use super::format::entry;
+use super::mapping::entry;
 use super::{Converted, Note, bounded, printable};
 use crate::image_build::Build;
 

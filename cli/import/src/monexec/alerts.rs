@@ -8,7 +8,7 @@ use jobspec::yaml::{self, Diagnostics, Node, Reader, Value, pairs, quote};
 use proto::units::show_duration;
 use serde_json::{Map, Value as Json, json};
 
-use super::super::format::entry;
+use super::super::mapping::entry;
 use super::super::{Note, duration};
 use super::{Given, key_text};
 

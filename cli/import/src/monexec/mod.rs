@@ -19,7 +19,7 @@ use proto::model::{Job, JobType};
 use proto::names::NAME_CHARS;
 use service::Service;
 
-use super::format::entry;
+use super::mapping::entry;
 use super::{Converted, Note, bounded, printable};
 
 /// What becomes of sections that tell people.
