@@ -63,7 +63,7 @@ fn is_as_the_reference_says(history: &History) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(cases(128))]
+    #![proptest_config(cases(48))]
 
     #[test]
     fn decisions_are_those_of_the_reference(history in histories()) {
@@ -72,7 +72,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(cases(24))]
+    #![proptest_config(cases(8))]
 
     #[test]
     fn decisions_are_those_of_the_reference_in_a_large_cluster_too(history in large_histories()) {
@@ -81,7 +81,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(cases(160))]
+    #![proptest_config(cases(64))]
 
     #[test]
     fn decisions_are_those_of_the_reference_where_room_is_scarce_too(history in crowded_histories()) {

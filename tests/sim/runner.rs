@@ -95,7 +95,7 @@ fn every_planted_mistake_is_noticed_by_the_promise_that_it_breaks() {
         let Some((seed, broken)) = lives.find(|(_, broken)| broken.law == *law) else {
             panic!("{bug:?} is not noticed by {law} in {ENOUGH} lives");
         };
-        println!("{bug:?} is detected with seed {seed}");
+
         assert_eq!(Sim::new(seed, *bug, true).run(), Some(broken), "seed {seed} ends alike when it is told");
     }
 }

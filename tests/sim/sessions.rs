@@ -123,7 +123,6 @@ impl Sim {
             previous_incarnation: leader.view.previous_incarnation.map_or(0, |id| id.0),
             heartbeat_ms: 1000,
             node_timeout_ms: timeout.as_millis() as u64,
-            ..Default::default()
         };
         for (other, _) in others.iter().filter(|(_, generation)| generation.is_some()) {
             self.end_session(lead, *other, "a newer session has begun");

@@ -3,5 +3,3 @@
 pub mod kernel;
 pub mod packing;
 pub mod sampled;
-
-pub use support::{cluster, consul, job, process, receivers};

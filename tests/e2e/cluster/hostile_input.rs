@@ -174,7 +174,7 @@ fn bombs_are_refused() {
 fn under_watch(attack: impl FnOnce(&Cluster)) {
     let cluster = Cluster::start(1);
     let (addr, pid) = (cluster.addr().to_owned(), cluster.server_pid());
-    let before = support::process::resident(pid).expect("it lives");
+    let before = support::process::anonymous_memory(pid).expect("it lives");
     let (over, most, asked) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| {
@@ -184,7 +184,7 @@ fn under_watch(attack: impl FnOnce(&Cluster)) {
                     wrong.push(error);
                 }
                 asked.fetch_add(1, Ordering::Relaxed);
-                most.fetch_max(support::process::resident(pid).unwrap_or(0), Ordering::Relaxed);
+                most.fetch_max(support::process::anonymous_memory(pid).unwrap_or(0), Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));
             }
             wrong

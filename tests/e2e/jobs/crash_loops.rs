@@ -96,7 +96,7 @@ fn memory_of_node(cluster: &Cluster) -> u64 {
     let look = |_| {
         let tasks = process::mentioning(&cluster.agent_dir(0).join("allocs"));
         let node = process::mentioning(&cluster.agent_dir(0)).into_iter().filter(|pid| !tasks.contains(pid));
-        node.filter_map(support::process::resident).sum()
+        node.filter_map(support::process::anonymous_memory).sum()
     };
     (0..20).map(look).min().unwrap_or(0)
 }

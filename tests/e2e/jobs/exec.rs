@@ -161,8 +161,8 @@ fn a_slow_reader_delays_no_heartbeat() {
         assert_eq!(signalled.code, 0, "{signalled:?}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    let agent = support::process::resident(cluster.agent_pid(0)).expect("it runs");
-    assert!(agent < 64 << 20, "the agent holds {agent} bytes");
+    let agent = support::process::anonymous_memory(cluster.agent_pid(0)).expect("it runs");
+    assert!(agent < 16 << 20, "the agent holds {agent} bytes");
     assert!(process::is_alive(pids[0]), "it waits for its reader");
     client.kill().expect("it runs");
     client.wait().expect("it ends");

@@ -12,7 +12,7 @@ use support::{job, process};
 use support::http;
 
 /// What the agent and each process of its keeper may take of memory.
-const MEMORY: u64 = 64 << 20;
+const MEMORY: u64 = 16 << 20;
 
 /// What is kept of the loud task's output: the file's `max_files` of `max_file_size`.
 const KEPT: u64 = 2 << 20;
@@ -92,7 +92,7 @@ fn watch_once(cluster: &Cluster, dir: &Path, most: &AtomicU64, kept: &AtomicU64)
     let tasks: Vec<u32> =
         ["yes", "sh", "date", "sleep"].into_iter().flat_map(|name| named(dir, name)).collect();
     for pid in process::mentioning(dir).into_iter().filter(|pid| !tasks.contains(pid)) {
-        most.fetch_max(support::process::resident(pid).unwrap_or(0), Ordering::Relaxed);
+        most.fetch_max(support::process::anonymous_memory(pid).unwrap_or(0), Ordering::Relaxed);
     }
     let files = logs_of(dir, "loud.stdout.");
     let bytes = files.iter().filter_map(|path| path.metadata().ok()).map(|meta| meta.len()).sum();

@@ -53,11 +53,12 @@ pub fn sweep(text: &Path) {
     }
 }
 
-/// Returns the resident memory of a process in bytes; none when it is gone.
+/// Returns the resident heap and stack memory of a process in bytes, or `None` when it has exited. Code pages are left out, because their
+/// number depends on the build profile.
 #[must_use]
-pub fn resident(pid: u32) -> Option<u64> {
+pub fn anonymous_memory(pid: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib << 10)
 }

@@ -84,7 +84,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_webhook_is_told_of_both_ends() {
+    #[ignore = "needs the programs that tests/run installs"]
+    fn webhook_receives_firing_and_resolved_as_root() {
         let webhook = Webhook::start();
         let manager = Alertmanager::start(&webhook);
         let post = |alert: Value| {

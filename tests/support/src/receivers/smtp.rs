@@ -17,11 +17,13 @@ use crate::wait::{SOON, until};
 /// The user and group id of exim4 and of its mail.
 const ID: u32 = 64025;
 
-/// Starts exim4 from the directory `$0` as the user `$1`. Debian's build refuses to start without a user named `Debian-exim`, so that user is
-/// added in a private mount namespace.
+/// Starts exim4 from the directory `$0` as the user `$1`. Debian's build refuses to start without a user and group named `Debian-exim`, so both
+/// are added in a private mount namespace.
 const START: &str = r#"
 { echo "Debian-exim:x:$1:$1::/nonexistent:/bin/false"; cat /etc/passwd; } >"$0/passwd"
+{ echo "Debian-exim:x:$1:"; cat /etc/group; } >"$0/group"
 mount --bind "$0/passwd" /etc/passwd
+mount --bind "$0/group" /etc/group
 exec setpriv --reuid "$1" --regid "$1" --clear-groups --no-new-privs --pdeathsig KILL "$0/exim4" -bdf -C "$0/exim.conf"
 "#;
 
@@ -213,7 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn mail_needs_tls_and_a_login() {
+    #[ignore = "needs root"]
+    fn mail_needs_tls_and_a_login_as_root() {
         let smtp = Smtp::start();
         let login = format!("{}:{}", smtp.user(), smtp.password());
         let (starttls, tls) =
