@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use super::Error;
 use crate::raft::storage::durable;
 
-/// The newest format this binary reads, and the one it writes.
-pub const FORMAT: u32 = 1;
+/// The format that this binary reads and writes.
+pub const FORMAT: u32 = 2;
 
 const FILE: &str = "format";
 const LOCK: &str = "lock";
@@ -73,7 +73,7 @@ pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     durable::sync_dir(dir).map_err(Error::io("sync", dir))
 }
 
-/// Rejects a directory that a newer release wrote.
+/// Rejects a directory of another format. sled would take it for an empty one.
 fn check(path: &Path, text: &str) -> Result<(), Error> {
     let mut lines = text.lines();
     let unreadable = || Error::corrupt(path, "not a format file of minijob");
@@ -82,8 +82,8 @@ fn check(path: &Path, text: &str) -> Result<(), Error> {
     }
     let found = lines.next().and_then(|line| line.strip_prefix("format ")?.parse::<u32>().ok());
     let found = found.ok_or_else(unreadable)?;
-    if found > FORMAT {
-        return Err(Error::Newer { path: path.to_path_buf(), found, supported: FORMAT });
+    if found != FORMAT {
+        return Err(Error::Unsupported { path: path.to_path_buf(), found, supported: FORMAT });
     }
     Ok(())
 }
@@ -123,17 +123,15 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_name() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join(FILE), "minijob log\nformat 3\nmore\n").unwrap();
-        let error = claim(dir.path()).unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .ends_with("was written by a newer minijob: format 3, this binary reads up to 1"),
-            "{error}"
-        );
-        assert!(!dir.path().join(DATA).exists());
+    fn older_and_newer_formats_are_refused_and_left_untouched() {
+        for found in [FORMAT - 1, FORMAT + 1] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(FILE), format!("minijob log\nformat {found}\nmore\n")).unwrap();
+            let error = crate::raft::storage::open(dir.path()).err().expect("it is refused");
+            let expected = format!("has format {found}, but this minijob reads only format {FORMAT}");
+            assert!(error.to_string().contains(&expected), "{error}");
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
     }
 
     #[test]

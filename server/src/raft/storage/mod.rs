@@ -93,7 +93,7 @@ pub trait LogStore: Send {
 ///
 /// # Errors
 ///
-/// [`Error::Newer`] when a later release wrote the directory, [`Error::Locked`] when another
+/// [`Error::Unsupported`] when another version wrote the directory, [`Error::Locked`] when another
 /// process has it open, [`Error::Corrupt`] when it is damaged, [`Error::Io`] and [`Error::Sled`] when the disk or the
 /// database failed. None of them changes what the directory holds.
 pub fn open(dir: &Path) -> Result<Box<dyn LogStore>, Error> {
@@ -133,14 +133,14 @@ pub enum Error {
         /// What it said.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The directory was written by a later release.
-    #[error("{} was written by a newer minijob: format {found}, this binary reads up to {supported}", path.display())]
-    Newer {
+    /// The directory was written by another version.
+    #[error("{} has format {found}, but this minijob reads only format {supported}; use the version that wrote it", path.display())]
+    Unsupported {
         /// The format file.
         path: PathBuf,
         /// The format it names.
         found: u32,
-        /// The newest format this binary knows.
+        /// The format that this binary reads.
         supported: u32,
     },
     /// Another process uses the directory.
