@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, Serde};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
@@ -13,6 +14,10 @@ use serde::Serialize;
 
 /// Instruction budget of one rendering, about 10 ms. A list of a thousand services uses 1% of it.
 pub(crate) const TEMPLATE_STEPS: u64 = 1_000_000;
+
+/// The most names and operators in one tag, and the most `elif` branches in one template. The parser recurses once for each, so without a
+/// limit a template could overflow the stack of the server that validates it.
+const MAX_CHAIN: usize = 250;
 
 /// What stands for what is known without asking, each a mapping: `{{ node.name }}`, `{{ env["DB-HOST"] }}`.
 pub const FACTS: [&str; 10] =
@@ -103,6 +108,7 @@ impl From<Error> for Diagnostic {
 /// # Errors
 /// The first that is wrong.
 pub fn check(source: &str) -> Result<(), Diagnostic> {
+    check_chains(source)?;
     let environment = environment();
     let template = environment.template_from_str(source)?;
     let is_known = |name: &str| {
@@ -117,6 +123,35 @@ pub fn check(source: &str) -> Result<(), Diagnostic> {
     let line = source.lines().position(|line| line.contains(name.as_str())).map(|line| line + 1);
     let names = FACTS.iter().chain(&FUNCTIONS).copied().collect::<Vec<_>>().join(", ");
     Err(Diagnostic { line, message: format!("there is no `{name}`; what there is: {names}") })
+}
+
+/// Enforces [`MAX_CHAIN`] on the tokens, before the parser sees them.
+fn check_chains(source: &str) -> Result<(), Diagnostic> {
+    let (mut in_tag, mut branches) = (0, 0);
+    for token in tokenize(source, false, SyntaxConfig::default()) {
+        // The parser stops at the same place and reports the error.
+        let Ok((token, span)) = token else { break };
+        match token {
+            Token::VariableStart | Token::BlockStart => in_tag = 0,
+            Token::Ident("elif") => (in_tag, branches) = (in_tag + 1, branches + 1),
+            Token::Str(_)
+            | Token::String(_)
+            | Token::Int(_)
+            | Token::Float(_)
+            | Token::Comma
+            | Token::Colon => {}
+            _ => in_tag += 1,
+        }
+        let message = if in_tag > MAX_CHAIN {
+            format!("a tag has more than {MAX_CHAIN} names and operators; split it with `set`")
+        } else if branches > MAX_CHAIN {
+            format!("there are more than {MAX_CHAIN} `elif` branches; look the value up in a mapping")
+        } else {
+            continue;
+        };
+        return Err(Diagnostic { line: Some(span.start_line.into()), message });
+    }
+    Ok(())
 }
 
 /// Renders a template as far as what is known goes.
@@ -239,6 +274,28 @@ mod tests {
             fault.to_string().starts_with("line 2: there is no `nodes`; what there is: job, "),
             "{fault}"
         );
+    }
+
+    /// A test thread has the same 2 MiB of stack as a server's worker thread.
+    #[test]
+    fn long_chains_are_refused_before_they_overflow_the_stack() {
+        let chains = |n: usize| {
+            [
+                format!("{{{{ 1{} }}}}", "+1".repeat(n)),
+                format!("{{{{ {}1 }}}}", "-".repeat(n)),
+                format!("{{{{ {}1 }}}}", "not ".repeat(n)),
+                format!("{{{{ ''{} }}}}", "~'}}'".repeat(n)),
+                format!("{{{{ node{} }}}}", ".a".repeat(n / 2)),
+                format!("{{% if 1 %}}{}{{% endif %}}", "{% elif 1 %}".repeat(n)),
+            ]
+        };
+        for source in chains(MAX_CHAIN - 4) {
+            check(&source).expect("it is within the limit");
+        }
+        for source in chains(80_000) {
+            let error = check(&source).expect_err("it is too long");
+            assert!(error.line == Some(1) && error.message.contains("more than 250"), "{error}");
+        }
     }
 
     #[test]
