@@ -4,7 +4,7 @@ use cel::common::ast::{EntryExpr, Expr as Node};
 use cel::{ExecutionError, IdedExpr, ParseErrors, Value};
 
 use super::facts::Facts;
-use super::{Expr, MAX_DEPTH, Wrong};
+use super::{Expr, MAX_DEPTH, MAX_NESTING, Wrong};
 
 /// Says where and why a text is no expression.
 pub(super) fn syntax(text: &str, errors: &ParseErrors) -> Wrong {
@@ -51,7 +51,10 @@ pub(super) fn depth(tree: &IdedExpr) -> Result<(), Wrong> {
 }
 
 fn too_deep() -> Wrong {
-    Wrong::new(0, "the expression is nested too deeply", "split it into several expressions")
+    let hint = format!(
+        "the limits are {MAX_NESTING} levels of brackets or `?:` and {MAX_DEPTH} levels of operators; split it into several expressions"
+    );
+    Wrong::new(0, "the expression is nested too deeply", hint)
 }
 
 /// Words of the language, which are no names behind a dot.
