@@ -32,6 +32,18 @@ impl Person {
         self.command(args).output().expect("it runs").into()
     }
 
+    /// Returns the value of a metric of the first server in this user's list.
+    pub(crate) fn metric(&self, name: &str) -> Result<f64, String> {
+        let server = self.servers.split(',').next().expect("a server").trim_start_matches("https://");
+        let script = r#"curl -sS -m 5 --cacert "$MINIJOB_CA_FILE" -H "Authorization: Bearer $MINIJOB_TOKEN" "https://$0/metrics""#;
+        let mut curl = Command::new("sh");
+        curl.args(["-c", script, server]).envs(self.environment.iter().cloned());
+        let answer = Answer::from(self.space.enter(&curl).output().expect("it runs"));
+        let value =
+            answer.stdout.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.ok_or_else(|| format!("{answer:?}"))
+    }
+
     /// Submits a job and does not wait for it.
     pub(crate) fn submit(&self, text: &str) -> Answer {
         self.submit_with(text, &[])

@@ -33,7 +33,7 @@ fn an_empty_server_catches_up_from_a_snapshot_where_the_log_is_gone() {
     let (before, leader) = (cluster.sleepers(), cluster.leader());
     let broken = cluster.others(leader)[0];
     let raft = |cluster: &Cluster, number: usize| cluster.machines[number].server_dir().join("raft");
-    let first = files(&raft(&cluster, leader).join("log")).remove(0);
+    let (elections, observer) = (cluster.elections(), cluster.person_on(leader));
     let is_over = AtomicBool::new(false);
     let purged = std::thread::scope(|scope| {
         for name in ["large0", "large1", "large2"] {
@@ -47,13 +47,16 @@ fn an_empty_server_catches_up_from_a_snapshot_where_the_log_is_gone() {
         }
         let purged = std::panic::catch_unwind(|| {
             until(PURGED, "the beginning of the log is gone", || {
-                if first.exists() { Err(format!("{} is there", first.display())) } else { Ok(()) }
+                let purged = observer.metric("minijob_server_raft_purged_index")?;
+                // The first snapshot is taken after about 370 entries.
+                if purged >= 300.0 { Ok(()) } else { Err(format!("purged through {purged}")) }
             });
         });
         is_over.store(true, Ordering::Relaxed);
         purged
     });
     purged.expect("the log is purged");
+    assert_eq!(cluster.elections(), elections, "purging the log must not depose the leader");
 
     let writer = Writer::start(cluster.person_on(leader));
     cluster.kill_server(broken);

@@ -63,9 +63,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         store.append(last + 1, &entries)?;
         store.save_committed(&last.to_be_bytes())?;
         last += count;
-        // The server keeps two snapshots and purges the log through the older one.
+        // The server keeps two snapshots and purges the log through the older one, 16 entries at a time.
         if let Some(older @ 1..) = (last / snapshot_entries).checked_sub(1) {
-            store.purge_through(older * snapshot_entries, b"snapshot")?;
+            let mut purged = store.state().purged.map_or(0, |(index, _)| index);
+            while purged < older * snapshot_entries {
+                purged = (purged + 16).min(older * snapshot_entries);
+                store.purge_through(purged, b"snapshot")?;
+            }
         }
         store.sync()?;
         println!("{last}");

@@ -16,6 +16,10 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 20;
 
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
+/// The most entries that one purge removes, which is 4 MiB at most. Raft sends no heartbeats while it waits for a purge, and sled reads every
+/// entry that it removes, so purging 64 MiB at once can cost the leader its leadership.
+const PURGE_STEP: u64 = 16;
+
 /// When a snapshot is taken.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -59,6 +63,12 @@ impl Policy {
     }
 }
 
+/// Returns the index to purge through next, once the purge that was requested last has finished.
+fn next_purge(purged: Option<u64>, requested: Option<u64>, purgeable: Option<u64>) -> Option<u64> {
+    let next = purgeable?.min(purged.unwrap_or(0) + PURGE_STEP);
+    (purged >= requested && Some(next) > purged).then_some(next)
+}
+
 /// Takes snapshots and purges the log until the consensus core is gone.
 pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Snapshots>, policy: Policy) {
     let mut ticks = tokio::time::interval(policy.check_every);
@@ -69,7 +79,7 @@ pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Sn
     // The log that was there at the start counts as grown: nobody knows how long it has been waiting.
     let mut appended_at_last = 0;
     let mut last = None;
-    let mut purged_through = None;
+    let mut requested = None;
     loop {
         tokio::select! {
             _ = ticks.tick(), if is_restless => is_restless = false,
@@ -103,8 +113,9 @@ pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Sn
         // openraft refuses to purge what its newest snapshot does not hold, so it has to know that one first.
         let known = metrics.borrow().snapshot.map(|id| id.index);
         let purgeable = snapshots.purgeable_through().filter(|index| Some(*index) <= known);
-        if let Some(index) = purgeable.filter(|index| Some(*index) > purged_through) {
-            purged_through = Some(index);
+        let purged = metrics.borrow().purged.map(|id| id.index);
+        if let Some(index) = next_purge(purged, requested, purgeable) {
+            requested = Some(index);
             if raft.trigger().purge_log(index).await.is_err() {
                 return;
             }
@@ -122,6 +133,17 @@ mod tests {
             snapshot_bytes,
             since_last: since_last.map(Duration::from_secs),
         })
+    }
+
+    #[test]
+    fn the_log_is_purged_in_small_steps_one_at_a_time() {
+        assert_eq!(next_purge(None, None, None), None);
+        assert_eq!(next_purge(None, None, Some(40)), Some(16));
+        assert_eq!(next_purge(None, Some(16), Some(40)), None, "the first step is still running");
+        assert_eq!(next_purge(Some(16), Some(16), Some(40)), Some(32));
+        assert_eq!(next_purge(Some(32), Some(32), Some(40)), Some(40));
+        assert_eq!(next_purge(Some(40), Some(40), Some(40)), None);
+        assert_eq!(next_purge(Some(90), Some(40), Some(40)), None, "a snapshot was installed meanwhile");
     }
 
     #[test]
