@@ -26,7 +26,7 @@ impl Levels {
 /// Begins to log. A second call changes nothing.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a level that is none.
+/// When the log level is invalid.
 pub fn init(level: &str, json: bool, global: &Global) -> Result<Levels, Error> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?).with_writer(std::io::stderr);
     // A second subscriber in one process (tests) is refused by the library, and the first one is as good.

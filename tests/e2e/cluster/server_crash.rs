@@ -243,7 +243,7 @@ fn a_newer_data_directory_is_refused() {
         walk(&cluster.server_dir()).into_iter().filter(|path| path.ends_with("format")).collect();
     assert_eq!(formats.len(), 1, "one file says the format: {formats:?}");
     let text = std::fs::read_to_string(&formats[0]).expect("text");
-    let newer = text.replacen('1', "99", 1);
+    let newer = text.replacen("format ", "format 9", 1);
     assert_ne!(text, newer, "{text}");
     std::fs::write(&formats[0], newer).expect("writable");
     let dir = cluster.server_dir();
@@ -251,7 +251,7 @@ fn a_newer_data_directory_is_refused() {
     let output = support::command::bare(&args).output().expect("it runs");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{said}");
-    assert!(said.contains("newer"), "{said}");
+    assert!(said.contains("has format 9") && said.contains("use the version that wrote it"), "{said}");
 }
 
 fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {

@@ -35,7 +35,7 @@ impl Silences {
         self.0 = servers.iter().filter(|server| !server.answers).map(|server| silent(&server)).collect();
     }
 
-    /// Returns the server to remove, if there is one: silent for longer than `timeout`, while all others that vote answer, and are [`VOTERS_LEAST`] at least. Of
+    /// Returns the server to remove, if there is one: silent for longer than `timeout`, while all others that vote answer, and are `VOTERS_LEAST` at least. Of
     /// several the one that was silent for longest.
     #[must_use]
     pub fn gone(&self, servers: &[Seen], timeout: Duration) -> Option<u64> {

@@ -13,7 +13,7 @@ const TOUCHED_MAX: usize = 256;
 pub enum Touched {
     /// One allocation, which is most often so.
     One(AllocId),
-    /// Some, at most [`TOUCHED_MAX`].
+    /// Some, at most `TOUCHED_MAX`.
     Some(Vec<AllocId>),
     /// More, or not an allocation: everything is to be looked at.
     All,
