@@ -1,4 +1,4 @@
-//! Compiles the wire contract without protoc.
+//! Compiles the protobuf definitions without `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=api");

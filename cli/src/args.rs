@@ -7,71 +7,74 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use proto::error::{Error, Kind};
 
 use crate::commands::{Cli, Command};
-use crate::config::{Given, Origin};
+use crate::config::{ArgOrigins, Origin};
 use crate::global::Global;
 use crate::output::Stderr;
 use crate::usage;
 
-/// Reads the command line; answers `--help` and wrong usage by itself.
+/// Parses the process's arguments, printing help or a usage error if needed.
 ///
 /// # Errors
-/// The exit code, when there is nothing left to do.
+/// Returns the exit code after printing help, the version or a usage error.
 pub fn parse() -> Result<Cli, ExitCode> {
-    let given: Vec<OsString> = std::env::args_os().collect();
-    read(&given).map_err(|error| {
-        let json = given.iter().any(|arg| arg == "--json");
+    let argv: Vec<OsString> = std::env::args_os().collect();
+    parse_from(&argv).map_err(|error| {
+        let json = argv.iter().any(|arg| arg == "--json");
         if json && error.use_stderr() {
             let text = error.render().to_string();
             let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
             let message = lines.next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-            let refused = Error::new(Kind::Invalid, message).details(lines.map(str::to_owned).collect());
-            Stderr::json().error(&refused);
+            let usage_error = Error::new(Kind::Invalid, message).details(lines.map(str::to_owned).collect());
+            Stderr::json().error(&usage_error);
             return ExitCode::from(Kind::Invalid.exit_code());
         }
-        // A closed pipe (`minijob --help | head -1`) is no failure.
+        // A closed pipe (`minijob --help | head -1`) is not a failure.
         let _ = error.print();
         ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Kind::Invalid.exit_code()))
     })
 }
 
-/// Applies the grammar to a command line, the program's name first.
+/// Parses a command line whose first element is the program name.
 ///
 /// # Errors
-/// Wrong usage; also `--help` and `--version`, which are answers.
-fn read(given: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut grammar = Cli::command().color(usage::color_choice(given));
-    let matches = grammar.try_get_matches_from_mut(given).map_err(|error| usage::explained(error, given))?;
+/// Fails on invalid usage. clap also reports `--help` and `--version` as errors.
+fn parse_from(argv: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut cli = Cli::command().color(usage::color_choice(argv));
+    let matches = cli.try_get_matches_from_mut(argv).map_err(|error| usage::improve_error(error, argv))?;
     let mut args = Cli::from_arg_matches(&matches)?;
-    // The daemons say where each of their values came from, which the parsed values do not know.
-    let given = origins(&grammar, &matches);
-    prefer_context_flag(&mut args.global, &given);
+    // The daemons report the source of each setting, which the parsed values do not record.
+    let sources = origins(&cli, &matches);
+    prefer_context_flag(&mut args.global, &sources);
     match &mut args.command {
-        Command::Server(server) => server.flags.given = given,
-        Command::Agent(agent) => agent.flags.given = given,
+        Command::Server(server) => server.flags.origins = sources,
+        Command::Agent(agent) => agent.flags.origins = sources,
         _ => {}
     }
     Ok(args)
 }
 
-/// Returns what a command line says of the cluster that is meant, be it unfinished.
+/// Extracts the global options from a possibly incomplete command line, for shell completion.
 #[must_use]
-pub fn cluster_meant(typed: &[OsString]) -> Option<Global> {
-    let mut grammar = Cli::command().ignore_errors(true);
-    let matches = grammar.try_get_matches_from_mut(typed).ok()?;
+pub fn parse_partial_globals(argv: &[OsString]) -> Option<Global> {
+    let mut cli = Cli::command().ignore_errors(true);
+    let matches = cli.try_get_matches_from_mut(argv).ok()?;
     let mut global = Global::from_arg_matches(&matches).ok()?;
-    prefer_context_flag(&mut global, &origins(&grammar, &matches));
+    prefer_context_flag(&mut global, &origins(&cli, &matches));
     Some(global)
 }
 
-/// Returns where each value of the chosen command came from.
-fn origins(grammar: &clap::Command, matches: &ArgMatches) -> Given {
-    let chosen = matches.subcommand().and_then(|(name, own)| Some((grammar.find_subcommand(name)?, own)));
-    chosen.map(|(command, own)| Given::of(command, own)).unwrap_or_default()
+/// Returns the source (flag or environment variable) of each argument of the selected subcommand.
+fn origins(cli: &clap::Command, matches: &ArgMatches) -> ArgOrigins {
+    let subcommand =
+        matches.subcommand().and_then(|(name, sub_matches)| Some((cli.find_subcommand(name)?, sub_matches)));
+    subcommand
+        .map(|(command, sub_matches)| ArgOrigins::from_matches(command, sub_matches))
+        .unwrap_or_default()
 }
 
 /// With `--context`, ignores the environment variables that would override that context.
-fn prefer_context_flag(global: &mut Global, given: &Given) {
-    let is_flag = |name| matches!(given.origin(name), Some(Origin::Flag(_)));
+fn prefer_context_flag(global: &mut Global, sources: &ArgOrigins) {
+    let is_flag = |name| matches!(sources.origin(name), Some(Origin::Flag(_)));
     if is_flag("context") {
         global.addr.take_if(|_| !is_flag("addr"));
         global.token.take_if(|_| !is_flag("token"));
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_holds_together() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

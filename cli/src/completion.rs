@@ -11,7 +11,7 @@ use proto::view::JobSummary;
 use tokio::time::timeout;
 
 use crate::api_client::{Servers, read};
-use crate::args::cluster_meant;
+use crate::args::parse_partial_globals;
 use crate::commands::Cli;
 use crate::commands::completion::COMPLETE_ENV;
 use crate::config::contexts;
@@ -19,56 +19,58 @@ use crate::exit::Failure;
 use crate::global::Global;
 use crate::runtime;
 
-/// Nobody who types waits longer for names.
+/// Maximum time that a completion waits for the servers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Of so many jobs at most are the allocations asked for.
-const JOBS_LOOKED_INTO: usize = 8;
+/// Maximum number of jobs whose allocations are fetched for one completion.
+const MAX_JOB_LOOKUPS: usize = 8;
 
 /// Prints completions and exits, if a shell has requested them.
 pub fn complete_if_requested() {
     if std::env::var_os(COMPLETE_ENV).is_some() {
-        CompleteEnv::with_factory(|| with_names(Cli::command())).var(COMPLETE_ENV).complete();
+        CompleteEnv::with_factory(|| with_name_completion(Cli::command())).var(COMPLETE_ENV).complete();
     }
 }
 
-/// Has names of servers offered for every argument whose placeholder says that it takes one.
-fn with_names(command: Command) -> Command {
-    let offer = |arg: Arg| match Named::by(&arg) {
-        Some(named) => arg.add(ArgValueCompleter::new(move |typed: &OsStr| named.offer(typed))),
+/// Adds name completion to every argument whose placeholder contains `JOB`, `ALLOC` or `NODE`.
+fn with_name_completion(command: Command) -> Command {
+    let offer = |arg: Arg| match NameKinds::from_arg(&arg) {
+        Some(kinds) => arg.add(ArgValueCompleter::new(move |typed: &OsStr| kinds.complete(typed))),
         None => arg,
     };
-    command.mut_args(offer).mut_subcommands(with_names)
+    command.mut_args(offer).mut_subcommands(with_name_completion)
 }
 
-/// What an argument may name.
+/// The kinds of object names that an argument accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Named {
+struct NameKinds {
     job: bool,
     alloc: bool,
     node: bool,
 }
 
-impl Named {
-    fn by(arg: &Arg) -> Option<Self> {
+impl NameKinds {
+    fn from_arg(arg: &Arg) -> Option<Self> {
         let placeholder = arg.get_value_names()?.join(" ");
-        let says = |word| placeholder.split(|letter: char| !letter.is_alphabetic()).any(|it| it == word);
-        let named = Self { job: says("JOB"), alloc: says("ALLOC"), node: says("NODE") };
-        (named.job || named.alloc || named.node).then_some(named)
+        let contains_word =
+            |word| placeholder.split(|letter: char| !letter.is_alphabetic()).any(|it| it == word);
+        let kinds =
+            Self { job: contains_word("JOB"), alloc: contains_word("ALLOC"), node: contains_word("NODE") };
+        (kinds.job || kinds.alloc || kinds.node).then_some(kinds)
     }
 
-    /// Returns the names that begin like what is typed. Servers that do not answer at once offer none.
-    fn offer(self, typed: &OsStr) -> Vec<CompletionCandidate> {
+    /// Returns the names that start with `typed`, or nothing if the servers do not respond in time.
+    fn complete(self, typed: &OsStr) -> Vec<CompletionCandidate> {
         let line: Vec<OsString> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
-        let meant = cluster_meant(&line).and_then(|global| contexts::settle(&global).ok());
-        let (Some(global), Some(typed)) = (meant, typed.to_str()) else { return Vec::new() };
-        let asked = async { Ok(timeout(LOOKUP_TIMEOUT, self.known(&global, typed)).await) };
-        let Ok(Ok(Ok(mut names))) = runtime::small(asked) else { return Vec::new() };
+        let selected = parse_partial_globals(&line).and_then(|global| contexts::apply(&global).ok());
+        let (Some(global), Some(typed)) = (selected, typed.to_str()) else { return Vec::new() };
+        let lookup = async { Ok(timeout(LOOKUP_TIMEOUT, self.fetch_names(&global, typed)).await) };
+        let Ok(Ok(Ok(mut names))) = runtime::single_threaded(lookup) else { return Vec::new() };
         names.retain(|name| name.starts_with(typed));
         names.sort_unstable();
         names.into_iter().map(CompletionCandidate::new).collect()
     }
 
-    async fn known(self, global: &Global, typed: &str) -> Result<Vec<String>, Failure> {
+    async fn fetch_names(self, global: &Global, typed: &str) -> Result<Vec<String>, Failure> {
         let servers = Servers::new(global)?;
         let mut names = Vec::new();
         if self.node {
@@ -77,26 +79,26 @@ impl Named {
         if !self.job && !self.alloc {
             return Ok(names);
         }
-        let home = global.namespace().unwrap_or(DEFAULT_NAMESPACE);
-        let shown = |namespace: &str, name: &str| match namespace {
-            _ if namespace == home => name.to_owned(),
+        let current_namespace = global.namespace().unwrap_or(DEFAULT_NAMESPACE);
+        let display_name = |namespace: &str, name: &str| match namespace {
+            _ if namespace == current_namespace => name.to_owned(),
             _ => format!("{namespace}/{name}"),
         };
         let jobs = read::jobs(&servers, "").await?.view.items;
-        // Where a job will do its allocations are offered when somebody has begun to name one.
+        // If the argument also accepts a job, allocations are offered only after the user has typed a dot.
         if self.alloc && (!self.job || typed.contains('.')) {
-            let may_be_meant = |job: &&JobSummary| {
-                let name = shown(&job.namespace, &job.name);
+            let matches_prefix = |job: &&JobSummary| {
+                let name = display_name(&job.namespace, &job.name);
                 name.starts_with(typed) || typed.starts_with(&format!("{name}."))
             };
-            for job in jobs.iter().filter(may_be_meant).take(JOBS_LOOKED_INTO) {
+            for job in jobs.iter().filter(matches_prefix).take(MAX_JOB_LOOKUPS) {
                 let status = read::job_status(&servers, &job.namespace, &job.name, None).await?.view;
                 let live = status.allocs.iter().filter(|alloc| alloc.ended_at.is_none());
-                names.extend(live.map(|alloc| shown(&alloc.namespace, &alloc.name)));
+                names.extend(live.map(|alloc| display_name(&alloc.namespace, &alloc.name)));
             }
         }
         if self.job {
-            names.extend(jobs.iter().map(|job| shown(&job.namespace, &job.name)));
+            names.extend(jobs.iter().map(|job| display_name(&job.namespace, &job.name)));
         }
         Ok(names)
     }
@@ -109,17 +111,18 @@ mod tests {
     #[test]
     fn every_command_is_offered() {
         let line = ["minijob", ""].map(OsString::from).to_vec();
-        let offered = clap_complete::engine::complete(&mut with_names(Cli::command()), line, 1, None);
+        let offered =
+            clap_complete::engine::complete(&mut with_name_completion(Cli::command()), line, 1, None);
         let offered: Vec<_> =
-            offered.expect("it is a line").iter().map(|one| one.get_value().to_owned()).collect();
+            offered.expect("valid command line").iter().map(|one| one.get_value().to_owned()).collect();
         for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             assert!(offered.iter().any(|one| one == command.get_name()), "{}", command.get_name());
         }
     }
 
     #[test]
-    fn what_takes_a_name_says_so() {
-        let named = |words: &[&str]| {
+    fn placeholders_select_the_name_kinds() {
+        let kinds = |words: &[&str]| {
             let mut command = Cli::command();
             command.build();
             let command = words[..words.len() - 1].iter().fold(&command, |command, word| {
@@ -127,16 +130,16 @@ mod tests {
             });
             let last = words.last().copied().expect("an argument");
             let arg = command.get_arguments().find(|arg| arg.get_id() == last);
-            Named::by(arg.unwrap_or_else(|| panic!("no argument {last}")))
+            NameKinds::from_arg(arg.unwrap_or_else(|| panic!("no argument {last}")))
         };
-        let some = |job, alloc, node| Some(Named { job, alloc, node });
-        assert_eq!(named(&["stop", "jobs"]), some(true, false, false));
-        assert_eq!(named(&["history", "job"]), some(true, false, false));
-        assert_eq!(named(&["status", "target"]), some(true, true, false));
-        assert_eq!(named(&["exec", "alloc"]), some(false, true, false));
-        assert_eq!(named(&["node", "drain", "node"]), some(false, false, true));
-        assert_eq!(named(&["why", "target"]), some(true, true, true));
-        assert_eq!(named(&["alert", "mute", "target"]), some(true, false, true));
-        assert_eq!(named(&["run", "files"]), None);
+        let some = |job, alloc, node| Some(NameKinds { job, alloc, node });
+        assert_eq!(kinds(&["stop", "jobs"]), some(true, false, false));
+        assert_eq!(kinds(&["history", "job"]), some(true, false, false));
+        assert_eq!(kinds(&["status", "target"]), some(true, true, false));
+        assert_eq!(kinds(&["exec", "alloc"]), some(false, true, false));
+        assert_eq!(kinds(&["node", "drain", "node"]), some(false, false, true));
+        assert_eq!(kinds(&["why", "target"]), some(true, true, true));
+        assert_eq!(kinds(&["alert", "mute", "target"]), some(true, false, true));
+        assert_eq!(kinds(&["run", "paths"]), None);
     }
 }

@@ -1,44 +1,45 @@
-//! How a command ends: one table from what happened to what the shell sees.
+//! Maps the outcome of a command to its exit code.
 
 use std::io;
 
 use proto::error::{Error, Kind};
 
-/// The exit code of a command that did its work, whatever it found out.
+/// The exit code of a command that ran to completion. It can be nonzero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exit(pub u8);
 
 impl Exit {
-    /// It is done.
-    pub const DONE: Self = Self(0);
-    /// It was asked to bring something about, and that failed; what failed has been said.
+    /// The command succeeded.
+    pub const SUCCESS: Self = Self(0);
+    /// The requested operation failed, and the command has already printed the cause.
     pub const FAILED: Self = Self(1);
-    /// A person pressed Ctrl-C: 128 and the number of SIGINT, as shells have it.
+    /// The user pressed Ctrl-C. By shell convention, the code is 128 plus the number of SIGINT.
     pub const INTERRUPTED: Self = Self(130);
 }
 
-/// Why a command could not do its work.
+/// An error that aborts a command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Refused, by a server or by ourselves.
+    /// A server or the CLI itself rejected the request. The error kind determines the exit code.
     #[error("{0}")]
-    Refused(#[from] Error),
-    /// What a command was to run somewhere could not be run: told as a refusal, with the exit code that a shell would give.
+    Rejected(#[from] Error),
+    /// A remote command could not be run. The exit code is the one that a shell would return.
     #[error("{0}")]
-    Ended(Error, Exit),
-    /// Standard output takes no more.
+    WithExitCode(Error, Exit),
+    /// Writing to standard output failed.
     #[error("cannot write the output")]
     Output(#[source] io::Error),
 }
 
 impl Failure {
-    /// Returns what to tell and the exit code; nothing to tell when the reader of a pipe simply has gone (`| head`).
+    /// Returns the error to print and the exit code. A broken pipe (as with `| head`) is not an error and
+    /// exits with 0.
     #[must_use]
-    pub fn verdict(&self) -> (Option<Error>, u8) {
+    pub fn error_and_exit_code(&self) -> (Option<Error>, u8) {
         match self {
-            Self::Refused(error) => (Some(error.clone()), error.kind.exit_code()),
-            Self::Ended(error, exit) => (Some(error.clone()), exit.0),
-            Self::Output(cause) if cause.kind() == io::ErrorKind::BrokenPipe => (None, Exit::DONE.0),
+            Self::Rejected(error) => (Some(error.clone()), error.kind.exit_code()),
+            Self::WithExitCode(error, exit) => (Some(error.clone()), exit.0),
+            Self::Output(cause) if cause.kind() == io::ErrorKind::BrokenPipe => (None, Exit::SUCCESS.0),
             Self::Output(cause) => {
                 let message = format!("{self}: {cause}");
                 (Some(Error::new(Kind::Internal, message)), Exit::FAILED.0)
@@ -52,8 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_the_exit_code_of_its_kind() {
-        let code = |kind| Failure::Refused(Error::new(kind, "x")).verdict().1;
+    fn error_kind_determines_the_exit_code() {
+        let code = |kind| Failure::Rejected(Error::new(kind, "x")).error_and_exit_code().1;
         assert_eq!(code(Kind::Refused), 1);
         assert_eq!(code(Kind::Invalid), 2);
         assert_eq!(code(Kind::NotFound), 3);
@@ -62,10 +63,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_gone_is_no_failure_but_a_full_disk_is() {
-        let gone = Failure::Output(io::Error::from(io::ErrorKind::BrokenPipe)).verdict();
+    fn broken_pipe_succeeds_but_full_disk_fails() {
+        let gone = Failure::Output(io::Error::from(io::ErrorKind::BrokenPipe)).error_and_exit_code();
         assert_eq!((gone.0.is_none(), gone.1), (true, 0));
-        let full = Failure::Output(io::Error::from(io::ErrorKind::StorageFull)).verdict();
+        let full = Failure::Output(io::Error::from(io::ErrorKind::StorageFull)).error_and_exit_code();
         assert_eq!((full.0.is_some(), full.1), (true, 1));
     }
 }

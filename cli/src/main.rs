@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     match commands::dispatch(cli.command, &cli.global) {
         Ok(exit) => ExitCode::from(exit.0),
         Err(failure) => {
-            let (error, code) = failure.verdict();
+            let (error, code) = failure.error_and_exit_code();
             if let Some(error) = error {
                 output::Stderr::new(&cli.global).error(&error);
             }

@@ -1,29 +1,29 @@
-//! What a command runs on. A command that asks one question needs one thread; `version` and `validate` need none of this.
+//! Creates the Tokio runtime: single-threaded for client commands and multi-threaded for daemons.
 
 use proto::error::{Error, Kind};
 
 use crate::exit::Failure;
 
-/// Runs a command's conversation with servers on the calling thread.
+/// Runs a client command on the calling thread.
 ///
 /// # Errors
-/// What the command says; [`Kind::Internal`] when the kernel gives no event queue.
-pub fn small<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    run(tokio::runtime::Builder::new_current_thread(), work)
+/// The command's own error, or [`Kind::Internal`] if the runtime cannot be created.
+pub fn single_threaded<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    run(tokio::runtime::Builder::new_current_thread(), future)
 }
 
-/// Runs a daemon on as many threads as there are cores.
+/// Runs a daemon with one worker thread per core.
 ///
 /// # Errors
-/// See [`small`].
-pub fn large<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    run(tokio::runtime::Builder::new_multi_thread(), work)
+/// See [`single_threaded`].
+pub fn multi_threaded<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    run(tokio::runtime::Builder::new_multi_thread(), future)
 }
 
 fn run<T>(
     mut builder: tokio::runtime::Builder,
-    work: impl Future<Output = Result<T, Failure>>,
+    future: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let none = |cause| Error::new(Kind::Internal, format!("cannot start: {cause}"));
-    builder.enable_all().build().map_err(none)?.block_on(work)
+    let start_error = |cause| Error::new(Kind::Internal, format!("cannot start: {cause}"));
+    builder.enable_all().build().map_err(start_error)?.block_on(future)
 }

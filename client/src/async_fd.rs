@@ -11,7 +11,7 @@ use tokio::io::unix::AsyncFd;
 /// # Errors
 /// If the descriptor does not support epoll.
 #[expect(unsafe_code, reason = "tokio has no safe way to register a descriptor")]
-pub(crate) fn watched(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn register(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: The `AsyncFd` owns the descriptor, so it stays open until it is deregistered. No caller
     // replaces it through `get_mut`.
     Ok(unsafe { AsyncFd::register_with_interest(fd, interest) }?)

@@ -4,52 +4,49 @@ use std::time::Duration;
 
 use proto::time::{BootTime, Timestamp};
 
-/// Longest single sleep. The runtime's timers do not count suspend, time since boot does: after a suspend a delay that
-/// has passed meanwhile is noticed this late at most.
-const NAP_MAX: Duration = Duration::from_secs(10);
+/// Maximum duration of a single sleep. Tokio's timers do not count suspended time, but boot time does. A
+/// deadline that passes during a suspend is noticed at most this much later.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 
-/// Where time comes from.
+/// A source of boot time and wall-clock time.
 #[derive(Clone, Copy, Debug)]
 pub enum Clock {
-    /// The machine's clocks.
-    Machine,
-    /// The runtime's, as if the machine had booted an hour before `start`: for tests with paused time.
+    /// The system clocks.
+    System,
+    /// Tokio's clock, for tests with paused time. The simulated boot is one hour before `start`.
     #[cfg(test)]
-    Runtime {
-        /// When it was made.
-        start: tokio::time::Instant,
-    },
+    Runtime { start: tokio::time::Instant },
 }
 
 impl Clock {
-    /// Returns the time since boot, for delays.
+    /// Returns the time since boot. Use it for delays and deadlines.
     #[must_use]
     pub fn boot(self) -> BootTime {
         match self {
-            Self::Machine => proto::time::boottime(),
+            Self::System => proto::time::boottime(),
             #[cfg(test)]
             Self::Runtime { start } => BootTime(3_600_000).plus(start.elapsed()),
         }
     }
 
-    /// Returns the wall time, for people.
+    /// Returns the wall-clock time. Use it for timestamps that users see.
     #[must_use]
     pub fn wall(self) -> Timestamp {
         match self {
-            Self::Machine => proto::time::now(),
+            Self::System => proto::time::now(),
             #[cfg(test)]
             Self::Runtime { start } => Timestamp(1_700_000_000_000).plus(start.elapsed()),
         }
     }
 
-    /// Waits until then. Cancel safe.
+    /// Sleeps until boot time `at`. Cancel safe.
     pub async fn sleep_until(self, at: BootTime) {
         loop {
-            let left = at.since(self.boot());
-            if left.is_zero() {
+            let remaining = at.since(self.boot());
+            if remaining.is_zero() {
                 return;
             }
-            tokio::time::sleep(left.min(NAP_MAX)).await;
+            tokio::time::sleep(remaining.min(MAX_SLEEP)).await;
         }
     }
 }

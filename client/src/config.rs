@@ -16,59 +16,63 @@ use crate::runner::tasks::user::DefaultUser;
 use crate::runner::tasks::volumes::VolumePolicy;
 
 /// Default interval for reconciling running tasks with their records.
-const SWEEP_EVERY: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Settings of an agent.
+/// Agent configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where it keeps everything; made when it is missing.
+    /// Directory for all agent state. Created if missing.
     pub data_dir: PathBuf,
-    /// Unique among live nodes; none: the host name.
+    /// Node name, unique among live nodes. Defaults to the host name.
     pub name: Option<String>,
-    /// `host:port` of servers, dialled in turn. Without any the agent only keeps what it has.
+    /// Server addresses as `host:port`, tried in order. With no servers, the agent only maintains its
+    /// existing allocations.
     pub servers: Vec<String>,
-    /// What servers know it by, where they speak without TLS.
+    /// Token that authenticates the agent to servers that run without TLS.
     pub token: Option<String>,
-    /// The cluster's key, to enrol with; none: it has enrolled, or servers speak without TLS.
+    /// Cluster key for enrollment. Not needed if the agent is already enrolled or the servers run without
+    /// TLS.
     pub key: Option<ClusterKey>,
-    /// The address that others reach its tasks at.
+    /// Address at which clients reach this node's tasks.
     pub address: String,
-    /// Whom tasks run as that name nobody.
+    /// The user for tasks that do not set `user`.
     pub default_user: DefaultUser,
-    /// Whether tasks may name root.
+    /// Whether tasks may run as root.
     pub allow_root: bool,
-    /// For constraints; shown as attributes `meta.<key>`.
+    /// Metadata for constraints, exposed as `meta.<key>` attributes.
     pub meta: BTreeMap<String, String>,
-    /// What this machine fails together with; none: with nothing but itself.
+    /// Failure domain of the node. `None` means that the node fails independently of all others.
     pub failure_domain: Option<String>,
-    /// What this machine has; none: what the kernel says.
+    /// Total resources of the node. Detected from the kernel if `None`.
     pub capacity: Option<Resources>,
-    /// What of it is kept for the machine itself: tasks may take the rest.
+    /// Resources reserved for the host. Tasks may use the rest.
     pub reserve: Resources,
-    /// What of its disk tasks may use. Host volumes are shown as attributes `volume.<name>`.
+    /// Host paths that tasks may mount. Host volumes are exposed as `volume.<name>` attributes.
     pub volumes: VolumePolicy,
-    /// Whether the container engine answers, shown as the attribute `driver.docker`, else why not as `docker.away`; none: it has none to ask.
-    pub engine: Option<docker::Status>,
-    /// Other addresses of this machine by name, shown as attributes `network.<name>`.
+    /// Status of the Docker daemon, exposed as the attribute `driver.docker` if it is up and `docker.away`
+    /// otherwise. `None` if Docker is not configured.
+    pub docker_attribute: Option<docker::Status>,
+    /// Additional named addresses of the node, exposed as `network.<name>` attributes.
     pub networks: BTreeMap<String, String>,
-    /// Where others learn what its tasks offer.
+    /// Registries in which the services of tasks are registered.
     pub registries: Vec<discovery::Config>,
-    /// Which containers of others they learn of too; none: of none.
-    pub adopt: Option<registrator::Config>,
-    /// Units of systemd that it looks at, and tells servers of.
+    /// Settings for registering unmanaged containers. `None` disables registrator mode.
+    pub registrator_config: Option<registrator::Config>,
+    /// The systemd units to monitor and report to the servers.
     pub watch: Vec<String>,
-    /// How they are. What is wrong with the first is shown as the attribute `consul.away`, or by its other name, with the reason.
-    pub announced: discovery::Status,
-    /// How much room its disk has.
-    pub gauge: DiskUsage,
-    /// How often it compares what runs with what should; every 30 s by default.
-    pub sweep_every: Duration,
-    /// Where time comes from.
+    /// Status of the registries. The error of the first failing registry is exposed as the attribute
+    /// `<registry>.away`, such as `consul.away`.
+    pub registry_status: discovery::Status,
+    /// Reads the free disk space.
+    pub disk_usage: DiskUsage,
+    /// How often running tasks are reconciled with their records. Defaults to 30 s.
+    pub sweep_interval: Duration,
     pub clock: Clock,
 }
 
 impl Config {
-    /// Returns the defaults: host name, no servers, loopback address, `nobody` for root.
+    /// Returns the default configuration: the host name as node name, no servers, and the loopback address.
+    /// If the agent runs as root, tasks run as `nobody`.
     #[must_use]
     pub fn new(data_dir: PathBuf) -> Self {
         Self {
@@ -85,15 +89,15 @@ impl Config {
             capacity: None,
             reserve: Resources::default(),
             volumes: VolumePolicy::default(),
-            engine: None,
+            docker_attribute: None,
             networks: BTreeMap::new(),
             registries: Vec::new(),
-            adopt: None,
+            registrator_config: None,
             watch: Vec::new(),
-            announced: discovery::Status::Up,
-            gauge: DiskUsage::Machine,
-            sweep_every: SWEEP_EVERY,
-            clock: Clock::Machine,
+            registry_status: discovery::Status::Up,
+            disk_usage: DiskUsage::Host,
+            sweep_interval: SWEEP_INTERVAL,
+            clock: Clock::System,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pki::enroll_client::{self, Enrolled};
-use pki::files::{self, Folder};
+use pki::files::{self, PkiDir};
 use pki::proof::Secret;
 use pki::renew::{self, Renewal};
 use pki::tls::{Credentials, Trust};
@@ -14,175 +14,178 @@ use proto::key::ClusterKey;
 use proto::time::{Timestamp, now};
 use tokio::sync::Mutex;
 
-/// What makes this agent a member of a cluster. Clones are the same.
+/// The agent's cluster credentials. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Membership {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    folder: Folder,
-    own: Member,
+    dir: PkiDir,
+    member: Member,
     secrets: Vec<Secret>,
     credentials: Credentials,
-    /// One question at a time: the second caller finds the answer of the first.
-    asking: Mutex<()>,
+    /// Serializes enrollment, so that a second caller reuses the certificate that the first obtained.
+    enroll_lock: Mutex<()>,
 }
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("own", &self.own).finish_non_exhaustive()
+        f.debug_struct("Shared").field("member", &self.member).finish_non_exhaustive()
     }
 }
 
-/// Returns whether an agent has enrolled with this data directory, and so needs neither key nor token.
+/// Returns whether the data directory holds a certificate, in which case the agent needs no key or token.
 #[must_use]
 pub fn has_enrolled(data_dir: &Path) -> bool {
-    matches!(Folder::new(data_dir).member(), Ok(Some(_)))
+    matches!(PkiDir::new(data_dir).member(), Ok(Some(_)))
 }
 
-/// Why this agent has no certificate that holds.
+/// An error that leaves the agent without a valid certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollmentError {
-    /// Its files cannot be used.
+    /// The certificate files cannot be read or written.
     #[error(transparent)]
     Files(files::Error),
-    /// A server gave none.
+    /// The server did not issue a certificate.
     #[error(transparent)]
-    Asked(enroll_client::Error),
-    /// There is no key to ask with.
+    Request(enroll_client::Error),
+    /// A new certificate is needed, but the cluster key is not available.
     #[error(
-        "this agent's certificate {why}, and it has no key to get another one: start it once with --key-file and the cluster's key"
+        "the agent's certificate {problem}, and enrolling again requires the cluster key: start the agent once with --key-file"
     )]
     NoKey {
-        /// What is wrong with the one that there is.
-        why: &'static str,
+        /// The problem with the current certificate.
+        problem: &'static str,
     },
 }
 
 impl Membership {
-    /// Reads what the data directory has. None without a key and without a certificate: then servers are spoken to without TLS. A
-    /// certificate is enough: the key may be taken away once this agent has enrolled.
+    /// Loads the credentials from the data directory. The key is not needed once the agent has enrolled.
+    ///
+    /// Returns `None` if there is neither a key nor a certificate. The agent then connects without TLS.
     ///
     /// # Errors
-    /// [`EnrollmentError::Files`]
+    /// [`EnrollmentError::Files`] if the stored files cannot be read.
     pub fn open(
         data_dir: &Path,
-        own: Member,
+        member: Member,
         key: Option<&ClusterKey>,
     ) -> Result<Option<Self>, EnrollmentError> {
-        let folder = Folder::new(data_dir);
-        let (shown, trust) = (
-            folder.member().map_err(EnrollmentError::Files)?,
-            folder.trust().map_err(EnrollmentError::Files)?,
-        );
-        if key.is_none() && shown.is_none() {
+        let dir = PkiDir::new(data_dir);
+        let (identity, trust) =
+            (dir.member().map_err(EnrollmentError::Files)?, dir.trust().map_err(EnrollmentError::Files)?);
+        if key.is_none() && identity.is_none() {
             return Ok(None);
         }
-        let credentials = match (shown, trust) {
-            // One that was renamed enrols anew: servers compare what it says with what it shows.
-            (Some(shown), Some(trust)) if shown.info().member == own => Credentials::of_member(shown, trust),
-            _ => Credentials::of_person(Trust::nobody()),
+        let credentials = match (identity, trust) {
+            // A renamed agent must enroll again, because servers compare its name with its certificate.
+            (Some(identity), Some(trust)) if identity.info().member == member => {
+                Credentials::for_member(identity, trust)
+            }
+            _ => Credentials::for_client(Trust::empty()),
         };
-        let secrets = key.map(|key| key.secret(purpose::ENROL)).into_iter().collect();
-        let shared = Shared { folder, own, secrets, credentials, asking: Mutex::default() };
+        let secrets = key.map(|key| key.secret(purpose::ENROLL)).into_iter().collect();
+        let shared = Shared { dir, member, secrets, credentials, enroll_lock: Mutex::default() };
         Ok(Some(Self { shared: Arc::new(shared) }))
     }
 
-    /// Returns what this agent shows and whom it believes.
+    /// Returns the agent's certificate and trusted CAs.
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
         &self.shared.credentials
     }
 
-    /// Sees to it that there is a certificate that holds, if need be by enrolling with the server at `addr`. At once when there is one.
+    /// Enrolls with the server at `addr`, unless the agent already has a valid certificate.
     ///
     /// # Errors
     /// See [`EnrollmentError`].
     pub async fn ensure(&self, addr: &str) -> Result<(), EnrollmentError> {
         let shared = &self.shared;
-        let _one_at_a_time = shared.asking.lock().await;
-        let why = match self.renewal(now()) {
+        let _guard = shared.enroll_lock.lock().await;
+        let problem = match self.renewal(now()) {
             Some(Renewal::Fresh(_) | Renewal::Due(_)) => return Ok(()),
             Some(Renewal::Expired(_)) => "has expired",
-            None => "names another node, or is not there",
+            None => "is missing or belongs to another node",
         };
         if shared.secrets.is_empty() {
-            return Err(EnrollmentError::NoKey { why });
+            return Err(EnrollmentError::NoKey { problem });
         }
-        self.enrol(addr).await
+        self.enroll(addr).await
     }
 
-    /// Enrols anew with the server at `addr`, although the certificate holds: its CA is another one, as that of servers is that took the
-    /// place of ones that were lost. It is believed because it has the cluster's key, and whether this agent belongs to its cluster is
-    /// judged when it registers.
+    /// Enrolls again even though the certificate is valid. This is needed when the server has a different CA,
+    /// for example because it replaces lost servers. The server is trusted because it has the cluster key.
+    /// Whether the agent belongs to its cluster is checked at registration.
     ///
     /// # Errors
     /// See [`EnrollmentError`].
-    pub async fn anew(&self, addr: &str) -> Result<(), EnrollmentError> {
-        let _one_at_a_time = self.shared.asking.lock().await;
-        self.enrol(addr).await
+    pub async fn reenroll(&self, addr: &str) -> Result<(), EnrollmentError> {
+        let _guard = self.shared.enroll_lock.lock().await;
+        self.enroll(addr).await
     }
 
-    /// Returns whether there is a key to enrol with.
+    /// Returns whether the cluster key is available for enrollment.
     #[must_use]
     pub fn has_key(&self) -> bool {
         !self.shared.secrets.is_empty()
     }
 
-    async fn enrol(&self, addr: &str) -> Result<(), EnrollmentError> {
+    async fn enroll(&self, addr: &str) -> Result<(), EnrollmentError> {
         let shared = &self.shared;
-        let enrolled = enroll_client::enroll(addr, &shared.secrets, &[], &shared.own, &[]).await;
-        let Enrolled { own, trust, .. } = enrolled.map_err(EnrollmentError::Asked)?;
-        tracing::info!(server = addr, "enrolled: this agent has a certificate");
-        self.adopt(&own, trust)
+        let enrolled = enroll_client::enroll(addr, &shared.secrets, &[], &shared.member, &[]).await;
+        let Enrolled { identity, trust, .. } = enrolled.map_err(EnrollmentError::Request)?;
+        tracing::info!(server = addr, "enrolled and received a certificate");
+        self.install(&identity, trust)
     }
 
-    /// Renews the certificate before it expires, until it is dropped. One that expired all the same is replaced when a server is next dialled.
+    /// Renews the certificate before it expires, until the future is dropped. An expired certificate is
+    /// replaced on the next connection attempt.
     pub async fn run(self, servers: Vec<String>) {
         loop {
             let wait = match self.renewal(now()) {
-                Some(Renewal::Due(again)) => {
+                Some(Renewal::Due(retry_delay)) => {
                     self.renew(&servers).await;
-                    again
+                    retry_delay
                 }
                 Some(Renewal::Fresh(wait) | Renewal::Expired(wait)) => wait,
-                None => pki::renew::RENEW_AGAIN,
+                None => pki::renew::MIN_RETRY_DELAY,
             };
             tokio::time::sleep(wait).await;
         }
     }
 
-    /// Asks the servers in turn for another certificate.
+    /// Tries each server in order until one renews the certificate.
     async fn renew(&self, servers: &[String]) {
         for server in servers {
-            let renewed =
-                enroll_client::renew(server, &self.shared.credentials).await.map_err(EnrollmentError::Asked);
-            match renewed.and_then(|(own, trust)| self.adopt(&own, trust)) {
+            let renewed = enroll_client::renew(server, &self.shared.credentials)
+                .await
+                .map_err(EnrollmentError::Request);
+            match renewed.and_then(|(identity, trust)| self.install(&identity, trust)) {
                 Ok(()) => {
-                    tracing::info!(server, "this agent's certificate is renewed");
+                    tracing::info!(server, "agent certificate renewed");
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(server, why = %error, "this agent's certificate is not renewed yet")
+                    tracing::warn!(server, %error, "cannot renew the agent certificate; will retry")
                 }
             }
         }
     }
 
-    fn adopt(&self, own: &Identity, trust: Trust) -> Result<(), EnrollmentError> {
-        let Shared { folder, credentials, .. } = &*self.shared;
-        folder.keep_member(own).map_err(EnrollmentError::Files)?;
-        folder.keep_trust(&trust).map_err(EnrollmentError::Files)?;
-        credentials.trust(trust);
-        credentials.replace(own);
+    fn install(&self, identity: &Identity, trust: Trust) -> Result<(), EnrollmentError> {
+        let Shared { dir, credentials, .. } = &*self.shared;
+        dir.save_member(identity).map_err(EnrollmentError::Files)?;
+        dir.save_trust(&trust).map_err(EnrollmentError::Files)?;
+        credentials.set_trust(trust);
+        credentials.set_identity(identity);
         Ok(())
     }
 
-    /// What is to be done about the certificate; none: there is none.
+    /// Returns the renewal state of the certificate, or `None` if there is no certificate.
     fn renewal(&self, now: Timestamp) -> Option<Renewal> {
-        let Shared { credentials, own, .. } = &*self.shared;
+        let Shared { credentials, member, .. } = &*self.shared;
         let identity = credentials.identity().filter(|_| credentials.is_enrolled())?;
-        Some(renew::decide(&identity, now, own.id))
+        Some(renew::decide(&identity, now, member.id))
     }
 }

@@ -1,97 +1,92 @@
-//! How a refusal is said: one list of kinds, and one table of what they are on each transport.
+//! API errors: the list of error kinds and their mapping to HTTP statuses, gRPC codes and exit codes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $word:literal, http $http:literal, grpc $grpc:ident, exit $exit:literal;)*) => {
-        /// Why a request was refused.
+    ($($(#[$doc:meta])* $name:ident = $as_str:literal, http $http:literal, grpc $grpc:ident, exit $exit:literal;)*) => {
+        /// The category of an API error.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
         pub enum Kind {
-            $($(#[$doc])* #[serde(rename = $word)] $name,)*
+            $($(#[$doc])* #[serde(rename = $as_str)] $name,)*
         }
 
         impl Kind {
-            /// The word for it, as in JSON.
+            /// Returns the name used in JSON.
             #[must_use]
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word,)* }
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $as_str,)* }
             }
-            /// Its HTTP status.
             #[must_use]
             pub const fn http_status(self) -> u16 {
                 match self { $(Self::$name => $http,)* }
             }
-            /// Its gRPC code.
             #[cfg(feature = "grpc")]
             const fn grpc_code(self) -> tonic::Code {
                 match self { $(Self::$name => tonic::Code::$grpc,)* }
             }
-            /// The exit code of a command that met it.
+            /// Returns the CLI exit code for this kind of error.
             #[must_use]
             pub const fn exit_code(self) -> u8 {
                 match self { $(Self::$name => $exit,)* }
             }
-            /// Returns the kind of that word.
+            /// Parses the name used in JSON.
             #[must_use]
-            pub fn from_word(word: &str) -> Option<Self> {
-                match word { $($word => Some(Self::$name),)* _ => None }
+            pub fn from_name(as_str: &str) -> Option<Self> {
+                match as_str { $($as_str => Some(Self::$name),)* _ => None }
             }
         }
     };
 }
 
 kinds! {
-    /// The request makes no sense as it is.
+    /// The request is malformed.
     Invalid = "invalid", http 400, grpc InvalidArgument, exit 2;
-    /// What it names does not exist.
+    /// The object does not exist.
     NotFound = "not_found", http 404, grpc NotFound, exit 3;
-    /// Somebody else changed it meanwhile, or the same request id came with another body.
+    /// The object was modified concurrently, or a request ID was reused with a different body.
     Conflict = "conflict", http 409, grpc Aborted, exit 1;
-    /// It is understood and not allowed in the present state.
+    /// The request is valid but not allowed in the current state.
     Refused = "refused", http 422, grpc FailedPrecondition, exit 1;
-    /// No token, a wrong one, or one without the capability.
+    /// The token is missing, invalid or lacks the required permission.
     Forbidden = "forbidden", http 403, grpc PermissionDenied, exit 5;
-    /// Another server leads.
+    /// Another server is the leader.
     NotLeader = "not_leader", http 421, grpc Unavailable, exit 4;
-    /// Nobody leads, a queue is full, or the outcome is not known; trying again is right.
+    /// There is no leader, a queue is full, or the outcome is unknown. The request can be retried.
     Unavailable = "unavailable", http 503, grpc Unavailable, exit 4;
-    /// More bytes than the limit.
+    /// The request or response exceeds a size limit.
     TooLarge = "too_large", http 413, grpc ResourceExhausted, exit 2;
-    /// A defect of ours.
+    /// A bug in minijob.
     Internal = "internal", http 500, grpc Internal, exit 1;
 }
 
-/// A refusal as every transport carries it.
+/// An API error. The format is the same on every transport.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, JsonSchema)]
 #[error("{message}")]
 pub struct Error {
-    /// Which kind.
     pub kind: Kind,
-    /// One sentence for people: what, which value, why.
+    /// Human-readable description of the error.
     pub message: String,
-    /// One line per single fault, where there are several.
+    /// One line per individual problem, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<String>,
-    /// The next step, or empty.
+    /// Suggested next step. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hint: String,
 }
 
 impl Error {
-    /// Makes a refusal.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), details: Vec::new(), hint: String::new() }
     }
 
-    /// Adds the next step.
+    /// Sets the suggested next step.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
     }
 
-    /// Adds the single faults.
     #[must_use]
     pub fn details(mut self, details: Vec<String>) -> Self {
         self.details = details;
@@ -99,7 +94,7 @@ impl Error {
     }
 }
 
-/// The trailer that carries an [`Error`] as JSON beside the gRPC status.
+/// The gRPC trailer that carries an [`Error`] as JSON.
 #[cfg(feature = "grpc")]
 const TRAILER: &str = "minijob-error-bin";
 
@@ -115,10 +110,11 @@ impl From<Error> for tonic::Status {
 
 #[cfg(feature = "grpc")]
 impl From<&tonic::Status> for Error {
-    /// Reads a refusal back; a status that no minijob server made (a closed connection, a proxy) becomes the nearest kind.
+    /// Decodes the error from the trailer. A status without one, such as from a proxy or a closed connection,
+    /// maps to the closest kind.
     fn from(status: &tonic::Status) -> Self {
-        let carried = status.metadata().get_bin(TRAILER).and_then(|value| value.to_bytes().ok());
-        if let Some(error) = carried.and_then(|body| serde_json::from_slice(&body).ok()) {
+        let trailer = status.metadata().get_bin(TRAILER).and_then(|value| value.to_bytes().ok());
+        if let Some(error) = trailer.and_then(|body| serde_json::from_slice(&body).ok()) {
             return error;
         }
         let kind = match status.code() {
@@ -141,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_survives_grpc_whole() {
+    fn error_round_trips_through_grpc_status() {
         let error = Error::new(Kind::Refused, "job `a` is stopped")
             .hint("minijob start a")
             .details(vec!["one".into(), "two".into()]);
@@ -151,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_status_becomes_the_nearest_kind() {
+    fn status_without_trailer_maps_to_closest_kind() {
         let status = tonic::Status::unavailable("tcp connect error");
         assert_eq!(Error::from(&status).kind, Kind::Unavailable);
     }

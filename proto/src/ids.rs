@@ -1,4 +1,4 @@
-//! Names of things: every id is its own type, so that one never fits where another is wanted.
+//! Identifiers. Each kind of ID is a distinct type, so IDs cannot be mixed up.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,23 +7,23 @@ use std::str::FromStr;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Digits of a shown id: base 32 without letters that read like digits (Crockford's alphabet, lower case).
+/// Alphabet of displayed IDs: Crockford's base 32, in lower case.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Characters of a shown 64-bit id: 13 digits of 5 bits.
-pub const SHOWN_LEN: usize = 13;
+/// Length of a displayed 64-bit ID: 13 digits of 5 bits each.
+pub const ID_LEN: usize = 13;
 
-/// What is wrong with a text that should be an id.
+/// The error returned when a string is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not an id: expected {SHOWN_LEN} characters of 0-9 and a-z without i, l, o and u")]
-pub struct BadId {
-    /// The text as given.
+#[error("`{text}` is not an id: expected {ID_LEN} characters of 0-9 and a-z without i, l, o and u")]
+pub struct ParseIdError {
     pub text: String,
 }
 
-/// Mixes a number so that neighbours look unlike each other; [`unmix`] is its inverse.
+/// Scrambles a number so that consecutive numbers look unrelated. [`unmix`] is the inverse.
 ///
-/// Ids come from a counter. Shown as they are, all would share a prefix and people could not shorten them.
+/// IDs come from a counter. Without scrambling they would share a prefix, and users could not abbreviate
+/// them.
 const fn mix(mut x: u64) -> u64 {
     x ^= x >> 32;
     x = x.wrapping_mul(MULTIPLIER);
@@ -44,7 +44,8 @@ const fn unmix(mut x: u64) -> u64 {
 const MULTIPLIER: u64 = 0xd6e8_feb8_6659_fd93;
 const INVERSE: u64 = inverse(MULTIPLIER);
 
-/// Newton's iteration for the inverse of an odd number modulo 2^64: each round doubles the number of right bits.
+/// Computes the inverse of an odd number modulo 2^64 by Newton's iteration. Each round doubles the number of
+/// correct bits.
 const fn inverse(odd: u64) -> u64 {
     let mut x = odd;
     let mut round = 0;
@@ -55,16 +56,16 @@ const fn inverse(odd: u64) -> u64 {
     x
 }
 
-/// Writes a number as its shown form.
-fn show(number: u64) -> String {
+/// Encodes a number as a displayed ID.
+fn encode(number: u64) -> String {
     let mixed = mix(number);
-    (0..SHOWN_LEN).rev().map(|place| DIGITS[((mixed >> (place * 5)) & 31) as usize] as char).collect()
+    (0..ID_LEN).rev().map(|position| DIGITS[((mixed >> (position * 5)) & 31) as usize] as char).collect()
 }
 
-/// Reads a shown form; the inverse of [`show`].
-fn read(text: &str) -> Result<u64, BadId> {
-    let bad = || BadId { text: text.to_owned() };
-    if text.len() != SHOWN_LEN {
+/// Decodes a displayed ID. The inverse of [`encode`].
+fn decode(text: &str) -> Result<u64, ParseIdError> {
+    let bad = || ParseIdError { text: text.to_owned() };
+    if text.len() != ID_LEN {
         return Err(bad());
     }
     let mut value: u128 = 0;
@@ -75,7 +76,7 @@ fn read(text: &str) -> Result<u64, BadId> {
     u64::try_from(value).map(unmix).map_err(|_| bad())
 }
 
-macro_rules! shown_id {
+macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,18 +84,18 @@ macro_rules! shown_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&show(self.0))
+                f.pad(&encode(self.0))
             }
         }
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{}({}={})", stringify!($name), show(self.0), self.0)
+                write!(f, "{}({}={})", stringify!($name), encode(self.0), self.0)
             }
         }
         impl FromStr for $name {
-            type Err = BadId;
-            fn from_str(text: &str) -> Result<Self, BadId> {
-                read(text).map($name)
+            type Err = ParseIdError;
+            fn from_str(text: &str) -> Result<Self, ParseIdError> {
+                decode(text).map($name)
             }
         }
         impl JsonSchema for $name {
@@ -121,21 +122,23 @@ macro_rules! shown_id {
     };
 }
 
-shown_id! {
-    /// An allocation: one placed instance of a group. Numbered by a counter in state, never reused.
+id_type! {
+    /// Identifies an allocation, which is one placed instance of a group. Assigned from a counter in the
+    /// cluster state and never reused.
     AllocId
 }
-shown_id! {
-    /// A machine with an agent: random, made once, kept in the agent's data directory.
+id_type! {
+    /// Identifies a node. Generated randomly once and stored in the agent's data directory.
     NodeId
 }
-shown_id! {
-    /// A Raft member: random, made once, kept in the server's data directory.
+id_type! {
+    /// Identifies a Raft member. Generated randomly once and stored in the server's data directory.
     ServerId
 }
-shown_id! {
-    /// One life of a cluster's state: random at bootstrap, and new after a snapshot was restored into new servers.
-    Incarnation
+id_type! {
+    /// Identifies one lifetime of the cluster state. Generated randomly at bootstrap, and again when a
+    /// snapshot is restored into new servers.
+    ClusterEpoch
 }
 
 macro_rules! counter {
@@ -152,7 +155,6 @@ macro_rules! counter {
             }
         }
         impl $name {
-            /// Returns the number after this one.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -162,27 +164,29 @@ macro_rules! counter {
 }
 
 counter! {
-    /// Grows by one per command: the position of a change in the history of the state.
+    /// The position of a change in the history of the cluster state. Increases by one per command.
     Revision
 }
 counter! {
-    /// The version of a job: 1 for the first submission, one more for every change.
+    /// The version of a job. Starts at 1 and increases by one with every change.
     JobVersion
 }
 counter! {
-    /// Grows with every registration of a node, so that a plan made for an earlier session of it is refused.
+    /// Increases each time a node registers, so that plans made for an earlier session of the node are
+    /// rejected.
     Generation
 }
 
-/// The revision at which a leader began to lead. A Raft term is no substitute: a restarted leader resumes in the same term.
-pub type Reign = Revision;
+/// The revision at which a leader established its leadership. The Raft term cannot serve this purpose,
+/// because a restarted leader resumes in the same term.
+pub type LeaderEpoch = Revision;
 
-/// Names one write, so that a client may send it again without it being applied twice. Random, 128 bits.
+/// A random 128-bit idempotency key. It lets a client retry a write without the write being applied twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u128);
 
 impl RequestId {
-    /// Returns whether the writer gave no id: the write is then not protected against being applied twice.
+    /// Returns whether the client sent no ID, in which case the write is not deduplicated.
     #[must_use]
     pub const fn is_none(self) -> bool {
         self.0 == 0
@@ -195,20 +199,19 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// The namespace of a job whose file names none.
+/// The namespace of jobs that do not set one.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
-/// A job's full name: its namespace and its name within it.
+/// The full name of a job: its namespace and its name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct JobKey {
-    /// The isolation unit, `default` unless the file says otherwise.
+    /// `default` unless the job file sets a namespace.
     pub namespace: String,
-    /// Unique in its namespace.
+    /// Unique within the namespace.
     pub name: String,
 }
 
 impl JobKey {
-    /// Puts a namespace and a name together.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
@@ -224,21 +227,21 @@ impl fmt::Display for JobKey {
     }
 }
 
-/// Returns 64 random bits of the operating system, never 0.
+/// Returns a nonzero random number from the operating system.
 ///
 /// # Panics
-/// When the kernel has no random numbers, which Linux has since before any process runs.
+/// If the kernel's random number generator fails.
 #[must_use]
 pub fn random_u64() -> u64 {
     loop {
-        let number = getrandom::u64().expect("the kernel gives random numbers");
+        let number = getrandom::u64().expect("the kernel provides random numbers");
         if number != 0 {
             return number;
         }
     }
 }
 
-/// Returns a new request id, see [`random_u64`].
+/// Returns a random request ID. See [`random_u64`].
 #[must_use]
 pub fn random_request_id() -> RequestId {
     RequestId((u128::from(random_u64()) << 64) | u128::from(random_u64()))
@@ -249,25 +252,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shown_id_reads_back_as_the_number_it_was() {
+    fn id_round_trips_through_display() {
         for number in [0, 1, 2, 31, 32, u64::MAX, u64::MAX - 1, 0x1234_5678_9abc_def0] {
             let id = AllocId(number);
-            assert_eq!(id.to_string().len(), SHOWN_LEN);
+            assert_eq!(id.to_string().len(), ID_LEN);
             assert_eq!(id.to_string().parse::<AllocId>(), Ok(id));
         }
     }
 
     #[test]
-    fn neighbours_have_different_prefixes() {
+    fn consecutive_ids_have_different_prefixes() {
         let prefixes: std::collections::BTreeSet<String> =
             (1..=1000).map(|n| AllocId(n).to_string()[..6].to_owned()).collect();
         assert!(prefixes.len() > 990, "only {} of 1000 prefixes differ", prefixes.len());
     }
 
     #[test]
-    fn a_text_that_is_no_id_is_refused_with_its_text() {
+    fn invalid_id_error_contains_input() {
         for text in ["", "abc", "zzzzzzzzzzzzz", "0000000000000000", "000000000000u"] {
-            assert_eq!(text.parse::<NodeId>(), Err(BadId { text: text.to_owned() }));
+            assert_eq!(text.parse::<NodeId>(), Err(ParseIdError { text: text.to_owned() }));
         }
     }
 }

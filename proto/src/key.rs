@@ -1,7 +1,7 @@
-//! The cluster's key: one secret in one file, by which members know each other.
+//! The cluster key: a shared secret, stored in a file, that members use to authenticate each other.
 //!
-//! Whoever holds it is a member. Nothing of it travels: what is shown to others is derived from it, one secret per purpose, so that
-//! one that leaks opens nothing else.
+//! Anyone who has the key can join the cluster. Members use a separate derived secret for each purpose
+//! instead of the key itself, so leaking one secret does not compromise the others.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -13,77 +13,52 @@ use data_encoding::BASE32_NOPAD;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-/// What the line of a key file begins with; the number is the version of what follows.
+/// Prefix of each line in a key file. The number is the format version.
 const PREFIX: &str = "minijob-key-1:";
-/// Random bytes of a key.
-const BYTES: usize = 32;
-/// Keys in a file: one, or while it is changed the new one and the one before.
-const KEYS: usize = 2;
-/// The longest file that is read: its keys with some white space around them.
-const FILE_BYTES: u64 = 256;
-/// Only the owner reads it.
+/// Length of a key in bytes.
+const KEY_BYTES: usize = 32;
+/// Maximum number of keys in a file. During key rotation, the file holds the new key and the previous one.
+const MAX_KEYS: usize = 2;
+/// Maximum number of bytes read from a key file: enough for two keys and some white space.
+const MAX_FILE_BYTES: u64 = 256;
+/// Key files are accessible to their owner only.
 const MODE: u32 = 0o600;
 
-/// The key of a cluster: 256 random bits. It is never shown by accident.
+/// The cluster key: 256 random bits. The `Debug` output omits the secret.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ClusterKey([u8; BYTES]);
+pub struct ClusterKey([u8; KEY_BYTES]);
 
-/// Why there is no key.
+/// An error generating, reading or writing a cluster key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The file is there already.
-    #[error("{} is there already: a key is never overwritten; use it, or name another file", path.display())]
-    Exists {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The file could not be written.
+    #[error("{} already exists and will not be overwritten; use the existing key or choose another path", path.display())]
+    Exists { path: PathBuf },
     #[error("cannot write the key file {}: {source}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The file could not be read.
-    #[error("cannot read the key file {}: {source}; `minijob operator key FILE` makes one", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Others may read the file.
-    #[error("others can read the key file {} (mode {mode:03o}): `chmod 600 {}` makes it yours alone", path.display(), path.display())]
-    Open {
-        /// The file.
-        path: PathBuf,
-        /// Its permissions.
-        mode: u32,
-    },
-    /// The file holds no key.
-    #[error("{} holds no key: one line `{PREFIX}` with 52 letters and digits is expected, or two while the key is changed; `minijob operator key FILE` makes one", path.display())]
-    Content {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The system gave no random bytes.
-    #[error("the system gave no random bytes: {0}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error("cannot read the key file {}: {source}; create one with `minijob operator key FILE`", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    /// The file is accessible to its group or to other users.
+    #[error("the key file {} is accessible to other users (mode {mode:03o}); run `chmod 600 {}`", path.display(), path.display())]
+    InsecurePermissions { path: PathBuf, mode: u32 },
+    #[error("{} is not a valid key file: expected one line (two during key rotation) of `{PREFIX}` followed by 52 letters and digits; create one with `minijob operator key FILE`", path.display())]
+    Malformed { path: PathBuf },
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(String),
 }
 
 impl ClusterKey {
-    /// Makes a new one.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// [`KeyError::Random`]
+    /// [`KeyError::Random`] if the operating system provides no random bytes.
     pub fn generate() -> Result<Self, KeyError> {
-        let mut bytes = [0; BYTES];
+        let mut bytes = [0; KEY_BYTES];
         getrandom::fill(&mut bytes).map_err(|error| KeyError::Random(error.to_string()))?;
         Ok(Self(bytes))
     }
 
-    /// Reads the line of a key file; white space around it counts for nothing. None: it is no key.
+    /// Parses one line of a key file, ignoring surrounding white space. Returns `None` if the line is not a
+    /// valid key.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let encoded = text.trim().strip_prefix(PREFIX)?.to_ascii_uppercase();
@@ -91,16 +66,16 @@ impl ClusterKey {
         Some(Self(bytes.try_into().ok()?))
     }
 
-    /// Returns the line of a key file, which is the secret itself.
+    /// Returns the key as a line of a key file. The result is the secret itself.
     #[must_use]
     pub fn reveal(&self) -> String {
         format!("{PREFIX}{}", base32(&self.0))
     }
 
-    /// Writes it into a new file that only its owner reads.
+    /// Writes the key to a new file with mode 0600.
     ///
     /// # Errors
-    /// [`KeyError::Exists`] when there is such a file, whatever it holds; [`KeyError::Write`].
+    /// [`KeyError::Exists`] if the file already exists, or [`KeyError::Write`] on an I/O error.
     pub fn write_new(&self, path: &Path) -> Result<(), KeyError> {
         let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
         let mut file = opened.map_err(|source| match source.kind() {
@@ -111,7 +86,7 @@ impl ClusterKey {
         written.map_err(|source| KeyError::Write { path: path.to_owned(), source })
     }
 
-    /// Reads the key of a key file; while it is changed the new one.
+    /// Reads the key from a key file. During key rotation, returns the new key.
     ///
     /// # Errors
     /// See [`ClusterKey::read_all`].
@@ -120,56 +95,58 @@ impl ClusterKey {
         Ok(keys.swap_remove(0))
     }
 
-    /// Reads all keys of a key file: one, or while it is changed two, the new one first.
+    /// Reads all keys from a key file. During key rotation there are two, and the new key is first.
     ///
     /// # Errors
-    /// [`KeyError::Read`]; [`KeyError::Open`] when its group or others may do anything with it; [`KeyError::Content`].
+    /// [`KeyError::Read`] on an I/O error, [`KeyError::InsecurePermissions`] if the group or other users have
+    /// any access to the file, or [`KeyError::Malformed`] if its content is invalid.
     pub fn read_all(path: &Path) -> Result<Vec<Self>, KeyError> {
         let failed = |source| KeyError::Read { path: path.to_owned(), source };
         let file = File::open(path).map_err(failed)?;
-        // Of what was opened: the name may stand for another file by now.
+        // Check the open file, because the path may refer to a different file by now.
         let mode = file.metadata().map_err(failed)?.mode() & 0o777;
         if mode & 0o077 != 0 {
-            return Err(KeyError::Open { path: path.to_owned(), mode });
+            return Err(KeyError::InsecurePermissions { path: path.to_owned(), mode });
         }
         let mut bytes = Vec::new();
-        file.take(FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+        file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
         let keys = std::str::from_utf8(&bytes).ok().and_then(Self::parse_all);
-        keys.ok_or_else(|| KeyError::Content { path: path.to_owned() })
+        keys.ok_or_else(|| KeyError::Malformed { path: path.to_owned() })
     }
 
-    /// Reads the lines of a key file. None: one of them is no key, or there are too many or none.
+    /// Parses a key file. Returns `None` unless it contains exactly one key or two distinct keys.
     fn parse_all(text: &str) -> Option<Vec<Self>> {
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         let keys: Vec<Self> = lines.map(Self::parse).collect::<Option<_>>()?;
-        let is_clear = keys.windows(2).all(|two| two[0] != two[1]);
-        ((1..=KEYS).contains(&keys.len()) && is_clear).then_some(keys)
+        let are_distinct = keys.windows(2).all(|pair| pair[0] != pair[1]);
+        ((1..=MAX_KEYS).contains(&keys.len()) && are_distinct).then_some(keys)
     }
 
-    /// Makes a key file hold these keys, the newest first: at once, and only its owner reads it.
+    /// Atomically replaces the key file with `keys`, newest first, and sets its mode to 0600.
     ///
     /// # Errors
-    /// [`KeyError::Write`]; the file is as it was.
+    /// [`KeyError::Write`] on an I/O error.
     pub fn replace(keys: &[Self], path: &Path) -> Result<(), KeyError> {
         let text: String = keys.iter().map(|key| key.reveal() + "\n").collect();
         crate::fs::write_atomic(path, text.as_bytes(), MODE)
             .map_err(|source| KeyError::Write { path: path.to_owned(), source })
     }
 
-    /// Returns the token of people that a cluster begins with: the same on every machine that has the key.
+    /// Returns the cluster's initial API token, which is derived from the key.
     #[must_use]
     pub fn token(&self) -> String {
         base32(&self.secret("token"))
     }
 
-    /// Returns what tells this key from others and says nothing about it.
+    /// Returns a fingerprint that identifies the key without revealing anything about it.
     #[must_use]
-    pub fn mark(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let secret = self.secret("mark");
-        secret.iter().take(8).fold(0, |mark, byte| (mark << 8) | u64::from(*byte))
+        secret.iter().take(8).fold(0, |fingerprint, byte| (fingerprint << 8) | u64::from(*byte))
     }
 
-    /// Returns the secret for one purpose: HMAC-SHA256 of its name. It tells nothing about the key or about other secrets.
+    /// Derives the secret for one purpose as the HMAC-SHA256 of `purpose`. It reveals nothing about the key
+    /// or about other derived secrets.
     #[must_use]
     pub fn secret(&self, purpose: &str) -> [u8; 32] {
         let mut mac =
@@ -179,7 +156,8 @@ impl ClusterKey {
     }
 }
 
-/// Writes bytes as letters and digits that read well aloud and pass in a header: RFC 4648, lower case, not padded.
+/// Encodes bytes as lower-case, unpadded base 32 (RFC 4648), which is easy to read aloud and safe in HTTP
+/// headers.
 #[must_use]
 pub fn base32(bytes: &[u8]) -> String {
     BASE32_NOPAD.encode(bytes).to_ascii_lowercase()
@@ -202,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_written_is_read_and_nobody_else_reads_it() {
+    fn written_key_round_trips_with_mode_0600() {
         let (dir, key) = (dir(), ClusterKey::generate().expect("random"));
         let path = dir.path().join("key");
         key.write_new(&path).expect("written");
@@ -212,29 +190,29 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_there_is_not_overwritten() {
+    fn existing_file_is_not_overwritten() {
         let dir = dir();
         let path = dir.path().join("key");
         std::fs::write(&path, "precious").expect("written");
-        let refused = ClusterKey::generate().expect("random").write_new(&path).expect_err("there");
-        assert!(matches!(refused, KeyError::Exists { .. }), "{refused}");
+        let error = ClusterKey::generate().expect("random").write_new(&path).expect_err("there");
+        assert!(matches!(error, KeyError::Exists { .. }), "{error}");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), "precious");
     }
 
     #[test]
-    fn a_key_that_others_can_read_is_refused_with_the_command_that_helps() {
+    fn insecure_permissions_error_suggests_chmod() {
         let dir = dir();
         let path = dir.path().join("key");
         ClusterKey::generate().expect("random").write_new(&path).expect("written");
         for mode in [0o640, 0o604, 0o644] {
             std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).expect("ours");
-            let refused = ClusterKey::read(&path).expect_err("open to others").to_string();
-            assert!(refused.contains("chmod 600"), "{refused}");
+            let error = ClusterKey::read(&path).expect_err("open to others").to_string();
+            assert!(error.contains("chmod 600"), "{error}");
         }
     }
 
     #[test]
-    fn while_the_key_is_changed_a_file_holds_two_the_new_one_first() {
+    fn file_holds_two_keys_during_rotation_newest_first() {
         let (dir, [old, new]) = (dir(), [(); 2].map(|()| ClusterKey::generate().expect("random")));
         let path = dir.path().join("key");
         old.write_new(&path).expect("written");
@@ -242,7 +220,7 @@ mod tests {
         assert_eq!(std::fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
         assert_eq!(ClusterKey::read_all(&path).expect("two"), [new.clone(), old.clone()]);
         assert_eq!(ClusterKey::read(&path).expect("the new one"), new);
-        assert_ne!(new.mark(), old.mark());
+        assert_ne!(new.fingerprint(), old.fingerprint());
         ClusterKey::replace(std::slice::from_ref(&new), &path).expect("written");
         assert_eq!(ClusterKey::read_all(&path).expect("one"), std::slice::from_ref(&new));
         for wrong in [vec![new.clone(), new.clone()], vec![new.clone(), old.clone(), new], vec![]] {
@@ -252,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_and_says_what_makes_one() {
+    fn invalid_key_error_suggests_generating_one() {
         let dir = dir();
         let whole = ClusterKey::generate().expect("random").reveal();
         let texts = [
@@ -267,23 +245,23 @@ mod tests {
             let path = dir.path().join(number.to_string());
             std::fs::write(&path, text).expect("written");
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).expect("ours");
-            let refused = ClusterKey::read(&path).expect_err(text).to_string();
-            assert!(refused.contains("minijob operator key FILE"), "{text}: {refused}");
+            let error = ClusterKey::read(&path).expect_err(text).to_string();
+            assert!(error.contains("minijob operator key FILE"), "{text}: {error}");
         }
         let missing = ClusterKey::read(&dir.path().join("none")).expect_err("missing").to_string();
         assert!(missing.contains("minijob operator key FILE"), "{missing}");
     }
 
     #[test]
-    fn secrets_are_the_same_everywhere_and_another_for_every_purpose() {
-        let key = ClusterKey([7; BYTES]);
+    fn secrets_are_deterministic_and_differ_by_purpose() {
+        let key = ClusterKey([7; KEY_BYTES]);
         assert_eq!(key.secret("peer"), key.secret("peer"));
         assert_ne!(key.secret("peer"), key.secret("token"));
-        assert_ne!(key.secret("peer"), ClusterKey([8; BYTES]).secret("peer"));
-        // Computed once: servers of all versions must derive the same.
-        assert_eq!(base32(&key.secret("peer")), FIXED);
+        assert_ne!(key.secret("peer"), ClusterKey([8; KEY_BYTES]).secret("peer"));
+        // Golden value: servers of all versions must derive the same secret.
+        assert_eq!(base32(&key.secret("peer")), GOLDEN_SECRET);
         assert!(!format!("{key:?}").contains(&base32(&key.0)));
     }
 
-    const FIXED: &str = "jkx5rz6dcljklpkanxvn46ejj3pxgcv3klmd6xejjmw4ug2ax36a";
+    const GOLDEN_SECRET: &str = "jkx5rz6dcljklpkanxvn46ejj3pxgcv3klmd6xejjmw4ug2ax36a";
 }

@@ -1,71 +1,80 @@
-//! What may be a name, of whatever has one.
+//! Validation rules for names, and suggestions for misspelled words.
 
 /// Maximum length of a name: one DNS label, because registries use names in host names.
-pub const NAME_CHARS: usize = 63;
+pub const MAX_NAME_LEN: usize = 63;
 
-/// The rule in words.
-pub const RULE: &str = "lower-case letters, digits and `-`, at most 63, a letter or digit at both ends";
+/// Human-readable form of the rule for names.
+pub const RULE: &str =
+    "at most 63 lower-case letters, digits and `-`, starting and ending with a letter or digit";
 
-/// The rule for machines in words.
-pub const MACHINE_RULE: &str = "letters, digits, `-` and `.`, at most 63, a letter or digit at both ends";
+/// Human-readable form of the rule for server and node names.
+pub const HOST_RULE: &str =
+    "at most 63 letters, digits, `-` and `.`, starting and ending with a letter or digit";
 
-/// The rule for services in words. Registries take more than DNS does, and who reads them knows names that others have given.
+/// Human-readable form of the rule for service names. It is looser than DNS, because registries accept more
+/// and existing consumers may depend on such names.
 pub const SERVICE_RULE: &str =
-    "letters, digits, `-`, `_` and `.`, at most 63, a letter or digit at both ends";
+    "at most 63 letters, digits, `-`, `_` and `.`, starting and ending with a letter or digit";
 
-/// Returns whether a text can name a job, a namespace, a group, a task or a port: `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, at most 63
-/// characters, which is a DNS label.
+/// Returns whether `text` is a valid name for a job, namespace, group, task or port. A name is a DNS label:
+/// `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, at most 63 characters.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
-    let ends = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    is_made_of(text, ends, |c| ends(c) || c == '-')
+    let is_edge_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    matches_charset(text, is_edge_char, |c| is_edge_char(c) || c == '-')
 }
 
-/// Returns whether a text can name a server or a node: as [`is_name`], and with the dots and capitals that host names have.
+/// Returns whether `text` is a valid server or node name. Like [`is_name`], but also allows dots and capital
+/// letters.
 #[must_use]
-pub fn is_machine_name(text: &str) -> bool {
-    let ends = |c: char| c.is_ascii_alphanumeric();
-    is_made_of(text, ends, |c| ends(c) || c == '-' || c == '.')
+pub fn is_host_name(text: &str) -> bool {
+    let is_edge_char = |c: char| c.is_ascii_alphanumeric();
+    matches_charset(text, is_edge_char, |c| is_edge_char(c) || c == '-' || c == '.')
 }
 
-/// Returns whether a text can name a service: as [`is_machine_name`], and with `_`.
+/// Returns whether `text` is a valid service name. Like [`is_host_name`], but also allows `_`.
 #[must_use]
 pub fn is_service_name(text: &str) -> bool {
-    let ends = |c: char| c.is_ascii_alphanumeric();
-    is_made_of(text, ends, |c| ends(c) || "-_.".contains(c))
+    let is_edge_char = |c: char| c.is_ascii_alphanumeric();
+    matches_charset(text, is_edge_char, |c| is_edge_char(c) || "-_.".contains(c))
 }
 
-/// Returns the name that somebody probably meant, or nothing.
+/// Converts `text` to a valid name. Returns an empty string if that is not possible.
 #[must_use]
-pub fn proposed_name(text: &str) -> String {
-    let fits = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = text.chars().take(NAME_CHARS).map(fits).collect();
+pub fn suggest_name(text: &str) -> String {
+    let normalize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = text.chars().take(MAX_NAME_LEN).map(normalize).collect();
     name.trim_matches('-').to_owned()
 }
 
-/// Returns a rule with an example made of the text that broke it, where there is one.
+/// Returns a hint that states `rule` and, if possible, suggests a valid name based on `text`.
 #[must_use]
-pub fn advice(rule: &str, text: &str) -> String {
-    let proposal = proposed_name(text);
+pub fn rule_hint(rule: &str, text: &str) -> String {
+    let proposal = suggest_name(text);
     if proposal.is_empty() { rule.to_owned() } else { format!("{rule}: for example `{proposal}`") }
 }
 
-fn is_made_of(text: &str, ends: impl Fn(char) -> bool, within: impl Fn(char) -> bool) -> bool {
-    (1..=NAME_CHARS).contains(&text.len())
-        && text.chars().all(within)
-        && text.starts_with(&ends)
-        && text.ends_with(ends)
+fn matches_charset(
+    text: &str,
+    is_edge_char: impl Fn(char) -> bool,
+    is_inner_char: impl Fn(char) -> bool,
+) -> bool {
+    (1..=MAX_NAME_LEN).contains(&text.len())
+        && text.chars().all(is_inner_char)
+        && text.starts_with(&is_edge_char)
+        && text.ends_with(is_edge_char)
 }
 
-/// Returns the nearest of some words, if any is near enough to be a typing error.
+/// Returns the word closest to `text`, if it is close enough for `text` to be a typo.
 pub fn nearest<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
-    // A longer text is no typing error of our words, and comparing costs the product of both lengths.
-    const LONGEST: usize = 40;
-    if text.len() > LONGEST {
+    // Longer input cannot be a typo of a known word, and the comparison cost is the product of both lengths.
+    const MAX_LEN: usize = 40;
+    if text.len() > MAX_LEN {
         return None;
     }
     let text = text.to_ascii_lowercase().replace('-', "_");
-    // Words of another length are as many steps away at least, and need not be compared.
+    // The length difference is a lower bound on the edit distance, so skip words whose length differs too
+    // much.
     let length = text.chars().count();
     let words = words.filter(|word| word.len().abs_diff(length) <= (word.len().max(length) / 3).max(1));
     let distance = |word: &'w str| (strsim::damerau_levenshtein(&text, &word.to_ascii_lowercase()), word);
@@ -73,7 +82,7 @@ pub fn nearest<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&
     (steps <= (word.len().max(text.len()) / 3).max(1) && steps < word.len()).then_some(word)
 }
 
-/// The hint for a typing error.
+/// Formats the hint for a typo.
 pub fn did_you_mean(word: &str) -> String {
     format!("did you mean `{word}`?")
 }
@@ -93,29 +102,29 @@ mod tests {
     }
 
     #[test]
-    fn machines_may_be_named_as_hosts_are() {
+    fn host_names_allow_dots_and_capitals() {
         for good in ["vm7", "VM-7", "vm7.example.com", &"a".repeat(63)] {
-            assert!(is_machine_name(good), "{good}");
+            assert!(is_host_name(good), "{good}");
         }
         for bad in ["", "a b", ".a", "a.", "a/b", "a_b", "é", &"a".repeat(64)] {
-            assert!(!is_machine_name(bad), "{bad}");
+            assert!(!is_host_name(bad), "{bad}");
         }
     }
 
     #[test]
-    fn advice_is_the_rule_and_what_was_probably_meant() {
-        assert_eq!(advice(RULE, "My_Web App!"), format!("{RULE}: for example `my-web-app`"));
-        assert_eq!(advice(RULE, "!"), RULE);
+    fn rule_hint_suggests_valid_name() {
+        assert_eq!(rule_hint(RULE, "My_Web App!"), format!("{RULE}: for example `my-web-app`"));
+        assert_eq!(rule_hint(RULE, "!"), RULE);
     }
 
     #[test]
-    fn services_have_the_names_that_registries_take() {
+    fn service_names_allow_underscores() {
         assert!(["shop", "shop_api", "Shop.v2"].into_iter().all(is_service_name));
         assert!(!["", "_shop", "a b", "a/b"].into_iter().any(is_service_name));
     }
 
     #[test]
-    fn the_nearest_word_is_found_and_a_far_one_is_not_proposed() {
+    fn nearest_suggests_only_close_words() {
         let words = ["count", "command", "args"];
         assert_eq!(nearest("cuont", words.into_iter()), Some("count"));
         assert_eq!(nearest("Comand", words.into_iter()), Some("command"));

@@ -1,13 +1,14 @@
-//! Names of signals, as Linux numbers them.
+//! Linux signal names and numbers.
 
-/// The names without `SIG`, from 1 on.
+/// Signal names without the `SIG` prefix, in order, starting with signal 1.
 pub const NAMES: [&str; 31] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE",
     "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ",
     "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
 
-/// Returns the number of a signal: of a name with or without `SIG`, in any case, or of a number from 1 to 64 itself.
+/// Parses a signal name or a number from 1 to 64. Names are case-insensitive, and the `SIG` prefix is
+/// optional.
 #[must_use]
 pub fn number(text: &str) -> Option<i32> {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
@@ -18,7 +19,7 @@ pub fn number(text: &str) -> Option<i32> {
     NAMES.iter().position(|name| *name == bare).map(|index| index as i32 + 1)
 }
 
-/// Writes a signal by its name, or by its number where it has none.
+/// Formats a signal as its name, or as its number if it has no name.
 #[must_use]
 pub fn show(number: i32) -> String {
     let name = usize::try_from(number - 1).ok().and_then(|index| NAMES.get(index));
@@ -30,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_is_a_name_in_any_form_or_a_number() {
+    fn parses_signal_names_and_numbers() {
         for text in ["SIGHUP", "HUP", "hup", "sighup", "1"] {
             assert_eq!(number(text), Some(1), "{text}");
         }

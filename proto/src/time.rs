@@ -1,4 +1,4 @@
-//! The one place that reads a clock; everything else is given `now`.
+//! Clocks and time types. Only this module reads a clock. Other code takes `now` as a parameter.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,11 +8,12 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Wall time: milliseconds since 1970-01-01 UTC. For people and for records, never for leases.
+/// Wall-clock time in milliseconds since 1970-01-01 UTC. Use it for display and records, never for leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub u64);
 
-/// Milliseconds since this machine booted, suspend included (CLOCK_BOOTTIME). For leases, delays and deadlines.
+/// Milliseconds since the host booted, including suspend (CLOCK_BOOTTIME). Use it for leases, delays and
+/// deadlines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
@@ -29,14 +30,15 @@ pub fn boottime() -> BootTime {
     BootTime(at.tv_sec as u64 * 1000 + at.tv_nsec as u64 / 1_000_000)
 }
 
-/// Returns how long this machine has been awake since it booted (CLOCK_MONOTONIC), by which systemd dates what happens.
+/// Returns the time since boot, excluding suspend (CLOCK_MONOTONIC). systemd uses this clock for its
+/// timestamps.
 #[must_use]
-pub fn awake() -> Duration {
+pub fn monotonic() -> Duration {
     let at = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     Duration::new(at.tv_sec as u64, at.tv_nsec as u32)
 }
 
-/// Returns a duration in whole milliseconds, as records and messages hold it; what is longer than they can hold is the longest.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 #[must_use]
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -45,12 +47,12 @@ pub fn millis(duration: Duration) -> u64 {
 macro_rules! arithmetic {
     ($name:ident) => {
         impl $name {
-            /// Returns the time that much later.
+            /// Adds `duration`, saturating on overflow.
             #[must_use]
             pub fn plus(self, duration: Duration) -> Self {
                 Self(self.0.saturating_add(millis(duration)))
             }
-            /// Returns how long after `earlier` this is; zero when it is not after it.
+            /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
             #[must_use]
             pub fn since(self, earlier: Self) -> Duration {
                 Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -100,7 +102,7 @@ impl<'de> Deserialize<'de> for Timestamp {
 impl FromStr for Timestamp {
     type Err = jiff::Error;
 
-    /// Reads RFC 3339 with any offset; what is before 1970 is 1970.
+    /// Parses RFC 3339 with any offset. Times before 1970 are clamped to the Unix epoch.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let at: jiff::Timestamp = text.parse()?;
         Ok(Self(u64::try_from(at.as_millisecond()).unwrap_or(0)))
@@ -112,10 +114,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timestamp_is_shown_in_utc_with_milliseconds_and_reads_back() {
+    fn timestamp_round_trips_as_utc_with_milliseconds() {
         let at = Timestamp(1_700_000_000_125);
         assert_eq!(at.to_string(), "2023-11-14T22:13:20.125Z");
-        let json = serde_json::to_string(&at).expect("serialises");
+        let json = serde_json::to_string(&at).expect("serializes");
         assert_eq!(serde_json::from_str::<Timestamp>(&json).expect("parses"), at);
     }
 

@@ -1,72 +1,56 @@
-//! Durations, sizes and CPU as people write them: `5s`, `256MiB`, `500m`. A bare number is refused with a suggestion.
+//! Parsing and formatting of durations, sizes and CPU amounts, such as `5s`, `256MiB` and `500m`. A duration
+//! or size without a unit is rejected with a suggestion.
 
 use std::time::Duration;
 
-/// Why a text is not a quantity: says what it is and what would be right.
+/// The error returned when a string is not a valid quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadUnit {
-    /// A number without a unit.
+pub enum UnitError {
     #[error("`{text}` has no unit: write for example `{suggestion}`")]
-    Bare {
-        /// The text as given.
+    MissingUnit {
         text: String,
-        /// The same number with the likeliest unit.
+        /// The same number with the most likely unit.
         suggestion: String,
     },
-    /// A number with a unit that is written otherwise here.
-    #[error("`{text}` is not {what}: did you mean `{suggestion}`? expected {expected}")]
-    Otherwise {
-        /// The text as given.
+    /// The unit is recognized, but minijob spells it differently.
+    #[error("`{text}` is not {noun}: did you mean `{suggestion}`? expected {expected}")]
+    MisspelledUnit {
         text: String,
-        /// What it should be, with its article.
-        what: &'static str,
-        /// The same amount as it is written here.
+        /// The kind of quantity, with its article, such as "a size".
+        noun: &'static str,
+        /// The same amount with the correct spelling.
         suggestion: String,
-        /// Examples of what would be right.
+        /// Examples of valid input.
         expected: &'static str,
     },
-    /// Not a number with a known unit.
-    #[error("`{text}` is not {what}: expected {expected}")]
-    Unreadable {
-        /// The text as given.
-        text: String,
-        /// What it should be, with its article.
-        what: &'static str,
-        /// Examples of what would be right.
-        expected: &'static str,
-    },
-    /// More than the type can hold, or less than its finest step.
-    #[error("`{text}` is out of range for {what}: expected {expected}")]
-    Range {
-        /// The text as given.
-        text: String,
-        /// What it should be, with its article.
-        what: &'static str,
-        /// The range.
-        expected: &'static str,
-    },
+    /// The input is not a number with a known unit.
+    #[error("`{text}` is not {noun}: expected {expected}")]
+    Malformed { text: String, noun: &'static str, expected: &'static str },
+    /// The amount is too large, or finer than the smallest unit.
+    #[error("`{text}` is out of range for {noun}: expected {expected}")]
+    OutOfRange { text: String, noun: &'static str, expected: &'static str },
 }
 
 struct Quantity {
-    what: &'static str,
+    noun: &'static str,
     expected: &'static str,
     range: &'static str,
-    /// Units with their factor to the base unit.
+    /// Unit names and their sizes in base units.
     units: &'static [(&'static str, u64)],
-    /// Units as others write them, in lower case, and what they are here.
-    others: &'static [(&'static str, &'static str)],
-    /// The unit that a bare number is suggested to mean; empty where a bare number has a meaning.
-    likeliest: &'static str,
+    /// Common alternative spellings, in lower case, and the units they stand for.
+    aliases: &'static [(&'static str, &'static str)],
+    /// The unit to suggest for a bare number. Empty if a bare number is valid.
+    suggested_unit: &'static str,
     /// The largest amount, in base units.
-    most: u64,
+    max: u64,
 }
 
 const DURATION: Quantity = Quantity {
-    what: "a duration",
+    noun: "a duration",
     expected: "a number and ms, s, m, h or d, such as `250ms`, `5s`, `10m`, `1h`, `7d`",
     range: "0ms to 3650d",
     units: &[("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)],
-    others: &[
+    aliases: &[
         ("msec", "ms"),
         ("millis", "ms"),
         ("sec", "s"),
@@ -84,12 +68,12 @@ const DURATION: Quantity = Quantity {
         ("day", "d"),
         ("days", "d"),
     ],
-    likeliest: "s",
-    most: 3650 * 86_400_000,
+    suggested_unit: "s",
+    max: 3650 * 86_400_000,
 };
 
 const SIZE: Quantity = Quantity {
-    what: "a size",
+    noun: "a size",
     expected: "a number and B, KiB, MiB, GiB, TiB (or kB, MB, GB, TB = powers of 1000), such as `64KiB`, `256MiB`, `1GiB`",
     range: "0B to 1024TiB",
     units: &[
@@ -104,8 +88,8 @@ const SIZE: Quantity = Quantity {
         ("GB", 1_000_000_000),
         ("TB", 1_000_000_000_000),
     ],
-    // Whoever says `64M` means what others make of it: a power of 1024.
-    others: &[
+    // Other tools read `64M` as a power of 1024, so suggest the binary unit.
+    aliases: &[
         ("byte", "B"),
         ("bytes", "B"),
         ("k", "KiB"),
@@ -117,49 +101,51 @@ const SIZE: Quantity = Quantity {
         ("gi", "GiB"),
         ("ti", "TiB"),
     ],
-    likeliest: "MiB",
-    most: 1024 << 40,
+    suggested_unit: "MiB",
+    max: 1024 << 40,
 };
 
 const CPU: Quantity = Quantity {
-    what: "an amount of CPU",
+    noun: "an amount of CPU",
     expected: "cores or millicores, such as `0.5`, `2` or `500m`",
     range: "1m to 4096 cores",
     units: &[("m", 1), ("", 1000)],
-    others: &[("core", ""), ("cores", ""), ("cpu", ""), ("cpus", ""), ("millis", "m"), ("millicores", "m")],
-    likeliest: "",
-    most: 4096 * 1000,
+    aliases: &[("core", ""), ("cores", ""), ("cpu", ""), ("cpus", ""), ("millis", "m"), ("millicores", "m")],
+    suggested_unit: "",
+    max: 4096 * 1000,
 };
 
-/// Reads a duration, to the millisecond.
+/// Parses a duration with millisecond precision.
 ///
 /// # Errors
-/// [`BadUnit`] for a bare number (`5`), an unknown unit, a fraction of a millisecond, or more than ten years.
-pub fn parse_duration(text: &str) -> Result<Duration, BadUnit> {
+/// [`UnitError`] for a bare number (`5`), an unknown unit, a fraction of a millisecond, or more than ten
+/// years.
+pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     parse(&DURATION, text).map(Duration::from_millis)
 }
 
-/// Reads a size in bytes: `KiB MiB GiB TiB` are powers of 1024, `kB MB GB TB` of 1000.
+/// Parses a size in bytes. `KiB MiB GiB TiB` are powers of 1024, and `kB MB GB TB` are powers of 1000.
 ///
 /// # Errors
-/// [`BadUnit`] for a bare number, an unknown unit, a fraction of a byte, or more than 1024 TiB.
-pub fn parse_size(text: &str) -> Result<u64, BadUnit> {
+/// [`UnitError`] for a bare number, an unknown unit, a fraction of a byte, or more than 1024 TiB.
+pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     parse(&SIZE, text)
 }
 
-/// Reads an amount of CPU in millicores: `500m`, `0.5` and `2` (cores).
+/// Parses an amount of CPU into millicores. Accepts millicores (`500m`) and cores (`0.5`, `2`).
 ///
 /// # Errors
-/// [`BadUnit`] for an unknown unit, less than a millicore, or more than 4096 cores.
-pub fn parse_cpu(text: &str) -> Result<u32, BadUnit> {
+/// [`UnitError`] for an unknown unit, less than a millicore, or more than 4096 cores.
+pub fn parse_cpu(text: &str) -> Result<u32, UnitError> {
     let millis = parse(&CPU, text)?;
     if millis == 0 {
-        return Err(BadUnit::Range { text: text.to_owned(), what: CPU.what, expected: CPU.range });
+        return Err(UnitError::OutOfRange { text: text.to_owned(), noun: CPU.noun, expected: CPU.range });
     }
     Ok(millis as u32)
 }
 
-/// Writes a duration in the largest unit that divides it: `90s`, `5m`, `250ms`. [`parse_duration`] reads it back.
+/// Formats a duration in the largest unit that divides it evenly: `90s`, `5m`, `250ms`. The inverse of
+/// [`parse_duration`].
 #[must_use]
 pub fn show_duration(duration: Duration) -> String {
     show(
@@ -168,13 +154,13 @@ pub fn show_duration(duration: Duration) -> String {
     )
 }
 
-/// Writes a size in the largest binary unit that divides it. [`parse_size`] reads it back.
+/// Formats a size in the largest binary unit that divides it evenly. The inverse of [`parse_size`].
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     show(bytes, &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)])
 }
 
-/// Writes millicores: `500m`, and whole cores as `2`. [`parse_cpu`] reads it back.
+/// Formats millicores as `500m`, or as `2` for whole cores. The inverse of [`parse_cpu`].
 #[must_use]
 pub fn show_cpu(millis: u32) -> String {
     show(u64::from(millis), &[("", 1000), ("m", 1)])
@@ -186,12 +172,12 @@ fn show(amount: u64, units: &[(&str, u64)]) -> String {
     format!("{}{unit}", amount / factor)
 }
 
-fn parse(quantity: &Quantity, text: &str) -> Result<u64, BadUnit> {
+fn parse(quantity: &Quantity, text: &str) -> Result<u64, UnitError> {
     let trimmed = text.trim();
     let split = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
     let (number, unit) = (&trimmed[..split], trimmed[split..].trim_start());
-    let unreadable =
-        || BadUnit::Unreadable { text: text.to_owned(), what: quantity.what, expected: quantity.expected };
+    let malformed =
+        || UnitError::Malformed { text: text.to_owned(), noun: quantity.noun, expected: quantity.expected };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |part: &str| part.bytes().all(|b| b.is_ascii_digit());
     if whole.is_empty()
@@ -199,33 +185,34 @@ fn parse(quantity: &Quantity, text: &str) -> Result<u64, BadUnit> {
         || !digits(fraction)
         || (fraction.is_empty() && number.contains('.'))
     {
-        return Err(unreadable());
+        return Err(malformed());
     }
-    if unit.is_empty() && !quantity.likeliest.is_empty() {
-        let suggestion = format!("{number}{}", quantity.likeliest);
-        return Err(BadUnit::Bare { text: text.to_owned(), suggestion });
+    if unit.is_empty() && !quantity.suggested_unit.is_empty() {
+        let suggestion = format!("{number}{}", quantity.suggested_unit);
+        return Err(UnitError::MissingUnit { text: text.to_owned(), suggestion });
     }
     let Some((_, factor)) = quantity.units.iter().find(|(name, _)| *name == unit) else {
-        return Err(match otherwise(quantity, unit) {
-            Some(meant) => BadUnit::Otherwise {
+        return Err(match suggest_unit(quantity, unit) {
+            Some(suggested) => UnitError::MisspelledUnit {
                 text: text.to_owned(),
-                what: quantity.what,
-                suggestion: format!("{number}{meant}"),
+                noun: quantity.noun,
+                suggestion: format!("{number}{suggested}"),
                 expected: quantity.expected,
             },
-            None => unreadable(),
+            None => malformed(),
         });
     };
     let out_of_range =
-        || BadUnit::Range { text: text.to_owned(), what: quantity.what, expected: quantity.range };
-    scale(whole, fraction, *factor).filter(|amount| *amount <= quantity.most).ok_or_else(out_of_range)
+        || UnitError::OutOfRange { text: text.to_owned(), noun: quantity.noun, expected: quantity.range };
+    scale(whole, fraction, *factor).filter(|amount| *amount <= quantity.max).ok_or_else(out_of_range)
 }
 
-/// Returns the unit that is meant by one that is written otherwise: `M`, `gb`, `min`.
-fn otherwise(quantity: &Quantity, unit: &str) -> Option<&'static str> {
+/// Returns the correct spelling of a misspelled unit such as `M`, `gb` or `min`.
+fn suggest_unit(quantity: &Quantity, unit: &str) -> Option<&'static str> {
     let lower = unit.to_ascii_lowercase();
-    let cased = quantity.units.iter().map(|(name, _)| *name).find(|name| name.to_ascii_lowercase() == lower);
-    cased.or_else(|| quantity.others.iter().find(|(other, _)| *other == lower).map(|(_, name)| *name))
+    let case_match =
+        quantity.units.iter().map(|(name, _)| *name).find(|name| name.to_ascii_lowercase() == lower);
+    case_match.or_else(|| quantity.aliases.iter().find(|(other, _)| *other == lower).map(|(_, name)| *name))
 }
 
 /// Returns `whole.fraction * factor` if that is a whole number that fits.
@@ -260,12 +247,12 @@ mod tests {
         assert_eq!(parse_cpu("0.5"), Ok(500));
         assert_eq!(parse_cpu("500m"), Ok(500));
         assert_eq!(parse_cpu("2"), Ok(2000));
-        assert!(parse_cpu("0").is_err(), "nothing can run on no CPU");
+        assert!(parse_cpu("0").is_err(), "zero CPU is invalid");
         assert!(parse_cpu("0.0001").is_err(), "less than a millicore");
     }
 
     #[test]
-    fn sizes_tell_mebibytes_from_megabytes() {
+    fn sizes_distinguish_mebibytes_from_megabytes() {
         assert_eq!(parse_size("256MiB"), Ok(256 << 20));
         assert_eq!(parse_size("256MB"), Ok(256_000_000));
         assert!(parse_size("256Mb").is_err());
@@ -273,25 +260,25 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_is_written_otherwise_is_shown_as_it_is_written_here() {
-        let meant = |error: BadUnit| match error {
-            BadUnit::Otherwise { suggestion, .. } => suggestion,
+    fn misspelled_unit_gets_suggestion() {
+        let suggested = |error: UnitError| match error {
+            UnitError::MisspelledUnit { suggestion, .. } => suggestion,
             other => other.to_string(),
         };
-        let size = |text: &str| meant(parse_size(text).expect_err("no unit of ours"));
+        let size = |text: &str| suggested(parse_size(text).expect_err("unknown unit"));
         assert_eq!(
             ["64M", "1gb", "256Mb", "2Gi", "1.5g", "8k"].map(size),
             ["64MiB", "1GB", "256MB", "2GiB", "1.5GiB", "8KiB"]
         );
-        let duration = |text: &str| meant(parse_duration(text).expect_err("no unit of ours"));
+        let duration = |text: &str| suggested(parse_duration(text).expect_err("unknown unit"));
         assert_eq!(["5min", "10 sec", "2Hours", "5S"].map(duration), ["5m", "10s", "2h", "5s"]);
-        assert_eq!(meant(parse_cpu("2 cores").expect_err("no unit of ours")), "2");
-        let said = parse_size("64M").expect_err("no unit of ours").to_string();
-        assert!(said.starts_with("`64M` is not a size: did you mean `64MiB`? expected"), "{said}");
+        assert_eq!(suggested(parse_cpu("2 cores").expect_err("unknown unit")), "2");
+        let message = parse_size("64M").expect_err("unknown unit").to_string();
+        assert!(message.starts_with("`64M` is not a size: did you mean `64MiB`? expected"), "{message}");
     }
 
     #[test]
-    fn nonsense_is_refused_and_never_panics() {
+    fn malformed_input_is_rejected() {
         for text in [
             "",
             ".",
@@ -311,16 +298,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_reads_back(amount in 0u64..(1 << 40)) {
-            let duration = Duration::from_millis(amount % DURATION.most);
+        fn formatted_quantities_round_trip(amount in 0u64..(1 << 40)) {
+            let duration = Duration::from_millis(amount % DURATION.max);
             prop_assert_eq!(parse_duration(&show_duration(duration)), Ok(duration));
             prop_assert_eq!(parse_size(&show_size(amount)), Ok(amount));
-            let millis = (amount % CPU.most) as u32 + 1;
+            let millis = (amount % CPU.max) as u32 + 1;
             prop_assert_eq!(parse_cpu(&show_cpu(millis)), Ok(millis));
         }
 
         #[test]
-        fn no_text_makes_it_panic(text in ".{0,40}") {
+        fn parsing_never_panics(text in ".{0,40}") {
             let _ = (parse_duration(&text), parse_size(&text), parse_cpu(&text));
         }
     }

@@ -1,4 +1,5 @@
-//! Who this server is: what its data directory says, and the lock that makes it the only process there.
+//! The server's identity, stored in its data directory, and the lock that keeps other processes out of that
+//! directory.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
@@ -9,111 +10,84 @@ use proto::ids::{ServerId, random_request_id, random_u64};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-/// The name of the file with the cluster's token, in the data directory.
+/// Name of the file in the data directory that holds the cluster token.
 pub const TOKEN_FILE: &str = "token";
 const SERVER_ID_FILE: &str = "server_id";
 const LOCK_FILE: &str = "lock";
-/// Only the owner reads it.
 const SECRET_MODE: u32 = 0o600;
 
-/// Who this server is, in this run of its process.
+/// Identifies a server and the current run of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Made once, kept in the data directory.
+    /// Generated on first start and stored in the data directory.
     pub server: ServerId,
-    /// New with every start.
+    /// A random value generated on every start.
     pub boot_nonce: u64,
 }
 
-/// Who this server is. The data directory is this process's own as long as this lives.
+/// The server's identity and token. Holds the lock on the data directory until it is dropped.
 #[derive(Debug)]
 pub struct Identity {
-    /// The server's id, and this start of it.
     pub member: Member,
-    /// What every request must bring: as in the file, or made now.
+    /// The token that API requests must present.
     pub token: String,
-    /// Whether the token was made now: the first start of this data directory.
+    /// Whether the token file was created by this start.
     pub token_is_new: bool,
     _lock: File,
 }
 
-/// Why a data directory cannot be used.
+/// An error opening the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It could not be made.
-    #[error("cannot make the data directory {}", path.display())]
-    Create {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Another process has it.
-    #[error("another minijob server uses the data directory {}", path.display())]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// The lock could not be taken.
+    #[error("cannot create the data directory {}", path.display())]
+    Create { path: PathBuf, source: io::Error },
+    #[error("another minijob server is using the data directory {}", path.display())]
+    InUse { path: PathBuf },
     #[error("cannot lock {}", path.display())]
-    Lock {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A file could not be read.
+    Lock { path: PathBuf, source: io::Error },
     #[error("cannot read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A file could not be written.
+    Read { path: PathBuf, source: io::Error },
     #[error("cannot write {}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A file holds what it cannot: an empty token would let everybody in.
-    #[error("{} does not hold {what}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+    /// A file has invalid content. An empty token is invalid because it would admit every client.
+    #[error("{} does not contain {expected}", path.display())]
     Content {
-        /// The file.
         path: PathBuf,
-        /// What it should hold.
-        what: &'static str,
+        /// A description of the expected content.
+        expected: &'static str,
     },
 }
 
 impl Identity {
-    /// Takes a data directory for this process. The first time it is made, with a random id and a random token of 128 bits.
+    /// Opens and locks a data directory. On first use, creates it with a random server id and a random
+    /// 128-bit token.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::InUse`] while another process has it, a second call in the same process included.
+    /// [`Error::InUse`] if the directory is already locked, even by this process. Another [`Error`] if a file
+    /// cannot be accessed or is invalid.
     pub fn open(data_dir: &Path) -> Result<Self, Error> {
         Self::open_with(data_dir, None)
     }
 
-    /// The same; a first start writes that token, which all servers of a cluster derive from its key.
+    /// Like `open`, but a first start stores `token` if it is given. The servers of a cluster derive that
+    /// token from the cluster key.
     ///
     /// # Errors
     /// See [`Identity::open`].
     pub fn open_with(data_dir: &Path, token: Option<&str>) -> Result<Self, Error> {
-        let made = token.map_or_else(|| random_request_id().to_string(), str::to_owned);
-        make_private(data_dir).map_err(|source| Error::Create { path: data_dir.to_owned(), source })?;
+        let initial_token = token.map_or_else(|| random_request_id().to_string(), str::to_owned);
+        create_private_dir(data_dir).map_err(|source| Error::Create { path: data_dir.to_owned(), source })?;
         let lock = lock(data_dir)?;
         let server = server_id(&data_dir.join(SERVER_ID_FILE))?;
-        let (token, token_is_new) = read_token(&data_dir.join(TOKEN_FILE), made)?;
+        let (token, token_is_new) = read_token(&data_dir.join(TOKEN_FILE), initial_token)?;
         let member = Member { server, boot_nonce: random_u64() };
         Ok(Self { member, token, token_is_new, _lock: lock })
     }
 }
 
-/// Makes a directory for its owner alone. Others pass through those above it, where tasks of an agent may have their own.
-fn make_private(dir: &Path) -> io::Result<()> {
+/// Creates a directory that only its owner can access. Its parents stay traversable, because they may also
+/// contain an agent's task directories.
+fn create_private_dir(dir: &Path) -> io::Result<()> {
     if let Some(parent) = dir.parent() {
         DirBuilder::new().recursive(true).create(parent)?;
     }
@@ -134,7 +108,7 @@ fn lock(data_dir: &Path) -> Result<File, Error> {
 fn server_id(path: &Path) -> Result<ServerId, Error> {
     match read(path)? {
         Some(text) => {
-            text.parse().map_err(|_| Error::Content { path: path.to_owned(), what: "a server's id" })
+            text.parse().map_err(|_| Error::Content { path: path.to_owned(), expected: "a server id" })
         }
         None => {
             let id = ServerId(random_u64());
@@ -144,16 +118,16 @@ fn server_id(path: &Path) -> Result<ServerId, Error> {
     }
 }
 
-fn read_token(path: &Path, made: String) -> Result<(String, bool), Error> {
+fn read_token(path: &Path, initial_token: String) -> Result<(String, bool), Error> {
     match read(path)? {
-        Some(text) if text.is_empty() => Err(Error::Content { path: path.to_owned(), what: "a token" }),
+        Some(text) if text.is_empty() => Err(Error::Content { path: path.to_owned(), expected: "a token" }),
         Some(text) => {
-            keep_secret(path)?;
+            restrict_permissions(path)?;
             Ok((text, false))
         }
         None => {
-            write_new(path, &made)?;
-            Ok((made, true))
+            write_new(path, &initial_token)?;
+            Ok((initial_token, true))
         }
     }
 }
@@ -166,18 +140,18 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Takes away what others may do with a secret that somebody has copied or edited carelessly.
-fn keep_secret(path: &Path) -> Result<(), Error> {
+/// Resets the mode of a secret file to 0600 if group or others have access, for example after a manual copy.
+fn restrict_permissions(path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Write { path: path.to_owned(), source };
     let mode = std::fs::metadata(path).map_err(failed)?.permissions().mode();
     if mode & 0o077 == 0 {
         return Ok(());
     }
-    tracing::warn!(path = %path.display(), "others could read the token; now only its owner can");
+    tracing::warn!(path = %path.display(), "the token file was accessible to other users; its mode is now 0600");
     std::fs::set_permissions(path, Permissions::from_mode(SECRET_MODE)).map_err(failed)
 }
 
-/// Writes a small file that only the owner reads: after a power cut it is there whole or not at all.
+/// Atomically writes a small file that only its owner can read.
 fn write_new(path: &Path, text: &str) -> Result<(), Error> {
     let written = proto::fs::write_atomic(path, format!("{text}\n").as_bytes(), SECRET_MODE);
     written.map_err(|source| Error::Write { path: path.to_owned(), source })
@@ -192,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_the_same_after_a_restart_and_its_process_is_not() {
+    fn restart_keeps_server_id_and_changes_boot_nonce() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("a/b");
         let first = Identity::open(&data).unwrap();
@@ -214,11 +188,11 @@ mod tests {
         drop(identity);
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         Identity::open(dir.path()).unwrap();
-        assert_eq!(mode(&path), 0o600, "taken back from others");
+        assert_eq!(mode(&path), 0o600, "the mode is restricted again");
     }
 
     #[test]
-    fn its_directory_is_its_owner_s_alone_and_others_pass_through_those_above_it() {
+    fn data_dir_is_private_and_parents_are_traversable() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("minijob/server");
         Identity::open(&data).unwrap();
@@ -226,19 +200,19 @@ mod tests {
         assert_eq!(
             mode(data.parent().unwrap()) & 0o055,
             0o055,
-            "tasks run as others below an agent's directory beside it"
+            "tasks of other users must reach an agent directory under the same parent"
         );
     }
 
     #[test]
-    fn a_directory_has_one_server() {
+    fn data_dir_cannot_be_opened_twice() {
         let dir = tempfile::tempdir().unwrap();
         let _first = Identity::open(dir.path()).unwrap();
         assert!(matches!(Identity::open(dir.path()), Err(Error::InUse { .. })));
     }
 
     #[test]
-    fn an_empty_token_or_a_garbled_id_is_refused_and_not_replaced() {
+    fn empty_token_or_invalid_server_id_is_rejected() {
         for file in [TOKEN_FILE, SERVER_ID_FILE] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join(file), "\n").unwrap();

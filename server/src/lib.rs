@@ -1,6 +1,6 @@
-//! The minijob server: remembers and decides; never runs a task.
+//! The minijob server. It stores the cluster state and makes scheduling decisions, but never runs tasks.
 #![deny(unsafe_op_in_unsafe_fn)]
-// A test that unwraps fails with the place and the reason, which is what it is for.
+// Tests may unwrap: the panic reports the location and the cause.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod alerts;

@@ -4,14 +4,14 @@ use futures::future::join_all;
 use proto::ids::ServerId;
 use proto::view::{ServerList, ServerView, Version};
 use proto::wire::WIRE_VERSION;
-use server_core::membership::bootstrap::Greeting;
+use server_core::membership::bootstrap::PeerInfo;
 use server_core::state::MAX_CLUSTER_VERSION;
 
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::raft::{DISK_VERSION, MemberStatus};
 
-/// Returns the version of the program, and the newest wire, state and disk formats that it knows.
+/// Returns the program version and the newest wire, state and disk format versions that it supports.
 #[must_use]
 pub fn version() -> Version {
     Version {
@@ -25,34 +25,35 @@ pub fn version() -> Version {
 /// Probes every server and returns their status, sorted by name. `name` and `address` are those of this server.
 pub async fn servers(
     cluster: &Cluster,
-    forming: Option<&Membership>,
+    membership: Option<&Membership>,
     name: &str,
     address: &str,
 ) -> ServerList {
-    let own = cluster.member().server;
+    let own_id = cluster.member().server;
     let this = ServerView {
-        id: own,
+        id: own_id,
         name: name.to_owned(),
         address: address.to_owned(),
-        leader: cluster.leadership().borrow().leading,
+        leader: cluster.leadership().borrow().is_leader,
         voter: false,
         reachable: true,
         lag: None,
         version: Some(version()),
         free_disk: cluster.free_disk(),
-        certificate_ends: forming.and_then(|forming| forming.greeting().certificate_ends),
+        certificate_expires_at: membership
+            .and_then(|membership| membership.local_info().certificate_expires_at),
     };
     let members = cluster.raft().members();
-    let met = join_all(members.iter().map(|status| probe(forming, own, status))).await;
+    let peer_infos = join_all(members.iter().map(|status| probe(membership, own_id, status))).await;
     let last = cluster.raft_metrics();
-    let furthest = met.iter().flatten().map(|greeting| greeting.applied);
-    let last = furthest.chain(last.applied).max().unwrap_or(0);
+    let applied = peer_infos.iter().flatten().map(|info| info.applied);
+    let last = applied.chain(last.applied).max().unwrap_or(0);
     let mut items: Vec<ServerView> = members
         .iter()
-        .zip(&met)
-        .map(|(status, greeting)| view(&this, status, greeting.as_ref(), last))
+        .zip(&peer_infos)
+        .map(|(status, info)| view(&this, status, info.as_ref(), last))
         .collect();
-    if let Some(own) = items.iter_mut().find(|server| server.id == own) {
+    if let Some(own) = items.iter_mut().find(|server| server.id == own_id) {
         own.lag = Some(last.saturating_sub(cluster.raft_metrics().applied.unwrap_or(0)));
     } else if items.is_empty() {
         items.push(this);
@@ -63,34 +64,34 @@ pub async fn servers(
 
 /// Returns the status of another server, or `None` if it does not respond or a different server has its address.
 pub(crate) async fn probe(
-    forming: Option<&Membership>,
+    membership: Option<&Membership>,
     own: ServerId,
     status: &MemberStatus,
-) -> Option<Greeting> {
-    let forming = forming.filter(|_| status.member.id != own.0)?;
-    let greeting = forming.greet(&status.member.addr).await.ok()?;
-    (greeting.server.id == status.member.id).then_some(greeting)
+) -> Option<PeerInfo> {
+    let membership = membership.filter(|_| status.member.id != own.0)?;
+    let info = membership.peer_info(&status.member.addr).await.ok()?;
+    (info.server.id == status.member.id).then_some(info)
 }
 
-fn view(this: &ServerView, status: &MemberStatus, met: Option<&Greeting>, last: u64) -> ServerView {
+fn view(this: &ServerView, status: &MemberStatus, peer_info: Option<&PeerInfo>, last: u64) -> ServerView {
     if status.member.id == this.id.0 {
-        return ServerView { voter: status.votes, ..this.clone() };
+        return ServerView { voter: status.is_voter, ..this.clone() };
     }
     ServerView {
         id: ServerId(status.member.id),
         name: status.member.name.clone(),
         address: status.member.addr.clone(),
-        leader: status.leads && met.is_some(),
-        voter: status.votes,
-        reachable: met.is_some(),
-        lag: met.map(|greeting| last.saturating_sub(greeting.applied)),
-        version: met.map(|greeting| Version {
-            version: greeting.version.clone(),
-            wire: greeting.wire,
-            state: greeting.state,
-            disk: greeting.disk,
+        leader: status.is_leader && peer_info.is_some(),
+        voter: status.is_voter,
+        reachable: peer_info.is_some(),
+        lag: peer_info.map(|info| last.saturating_sub(info.applied)),
+        version: peer_info.map(|info| Version {
+            version: info.version.clone(),
+            wire: info.wire,
+            state: info.state,
+            disk: info.disk,
         }),
-        free_disk: met.and_then(|greeting| greeting.free_disk),
-        certificate_ends: met.and_then(|greeting| greeting.certificate_ends),
+        free_disk: peer_info.and_then(|info| info.free_disk),
+        certificate_expires_at: peer_info.and_then(|info| info.certificate_expires_at),
     }
 }

@@ -5,37 +5,39 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::drivers::docker::{self, Containers};
-use client::drivers::process::Processes;
-use client::drivers::testing::conformance::{self, Behaviour, Subject};
-use client::drivers::{AttemptId, BoxFuture, Container, Driver, Known, KnownState, Program, StartSpec};
-use executor::{Choice, Connector};
+use client::drivers::docker::{self, DockerDriver};
+use client::drivers::process::ProcessDriver;
+use client::drivers::testing::conformance::{self, Behavior, Subject};
+use client::drivers::{
+    AttemptId, AttemptInfo, AttemptState, BoxFuture, Container, Driver, Program, StartSpec,
+};
+use executor::{CgroupMode, Connector};
 use libtest_mimic::{Arguments, Trial};
 use proto::ids::AllocId;
 use serde_json::{Value, json};
-use support::docker::Engine;
+use support::docker::DockerDaemon;
 
 const IMAGE: &str = "conformance/box:1";
 
 struct Host {
-    keeper: Connector,
+    executor: Connector,
     config: docker::Config,
     dir: PathBuf,
 }
 
 impl Subject for Host {
     fn driver(&self) -> Arc<dyn Driver> {
-        Arc::new(Containers::new(&Processes::new(&self.keeper), &self.config, &self.dir))
+        Arc::new(DockerDriver::new(&ProcessDriver::new(&self.executor), &self.config, &self.dir))
     }
 
-    fn shape(&self, spec: &mut StartSpec, behaviour: Behaviour) {
+    fn configure(&self, spec: &mut StartSpec, behavior: Behavior) {
         let mut container = Container::new(IMAGE);
-        let script = match behaviour {
-            Behaviour::Forever => "exec sleep 1000".to_owned(),
-            Behaviour::IgnoresTerm => "trap '' TERM; echo ready; while :; do sleep 1; done".to_owned(),
-            Behaviour::Exits(code) => format!("sleep 0.05; exit {code}"),
-            Behaviour::Prints(text) => format!("echo '{text}'; exit 1"),
-            Behaviour::Missing => {
+        let script = match behavior {
+            Behavior::Forever => "exec sleep 1000".to_owned(),
+            Behavior::IgnoresTerm => "trap '' TERM; echo ready; while :; do sleep 1; done".to_owned(),
+            Behavior::Exits(code) => format!("sleep 0.05; exit {code}"),
+            Behavior::Prints(text) => format!("echo '{text}'; exit 1"),
+            Behavior::Missing => {
                 container.settings.entrypoint = Some(vec!["no-such-program".into()]);
                 String::new()
             }
@@ -44,7 +46,7 @@ impl Subject for Host {
         spec.program = Program::Container(Box::new(container));
     }
 
-    fn settled<'a>(&'a self, spec: &'a StartSpec) -> BoxFuture<'a, ()> {
+    fn wait_ready<'a>(&'a self, spec: &'a StartSpec) -> BoxFuture<'a, ()> {
         let log = self.log_dir().join(format!("{}.stdout.0", spec.id.task));
         Box::pin(async move {
             while !std::fs::read_to_string(&log).unwrap_or_default().contains("ready") {
@@ -70,51 +72,53 @@ fn main() -> ExitCode {
 
 fn run() {
     // The executor stops its tasks soon after this process exits.
-    let dir = tempfile::tempdir().expect("a scratch folder");
-    let keeper = ensure(dir.path());
-    let engine = Engine::shared();
-    let _inside = engine.enter();
-    engine.image(IMAGE, &json!({}));
-    // Begun now: the keeper does not wait for a driver that long.
-    let forgetful = Engine::start(&["--live-restore"]);
-    forgetful.image(IMAGE, &json!({}));
-    let config = docker::Config::at(engine.socket());
-    let host = Host { keeper, config, dir: dir.path().to_owned() };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let executor = start_executor(dir.path());
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
+    // Start this daemon now. Later, the executor would exit while waiting that long for a driver.
+    let crashing_docker = DockerDaemon::start(&["--live-restore"]);
+    crashing_docker.image(IMAGE, &json!({}));
+    let config = docker::Config::at(docker.socket());
+    let host = Host { executor, config, dir: dir.path().to_owned() };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
     runtime.block_on(conformance::all(&host));
-    runtime.block_on(interrupted_starts(&host, engine));
-    let host = Host { config: docker::Config::at(forgetful.socket()), ..host };
-    runtime.block_on(forgotten_start(&host, &forgetful));
+    runtime.block_on(interrupted_starts(&host, docker));
+    let host = Host { config: docker::Config::at(crashing_docker.socket()), ..host };
+    runtime.block_on(forgotten_start(&host, &crashing_docker));
 }
 
-/// An engine that dies in the middle of a start forgets that the container runs, and leaves it running when it removes it. The next attempt never runs
-/// beside it.
-async fn forgotten_start(host: &Host, engine: &Engine) {
+/// A Docker daemon that crashes during a start does not know that the container runs, and removing the
+/// container leaves its process alive. The next attempt must not run alongside that process.
+async fn forgotten_start(host: &Host, docker: &DockerDaemon) {
     let spec = |attempt: u32| {
         let id = AttemptId { alloc: 9500, task: "web".into(), attempt };
         let mut spec = StartSpec::new(id, "", host.log_dir());
-        host.shape(&mut spec, Behaviour::Forever);
+        host.configure(&mut spec, Behavior::Forever);
         spec
     };
     let driver = host.driver();
-    let first = driver.start(spec(1)).await.expect("an answer").expect("it starts");
-    let name = name_of(engine, &host.dir, 9500);
-    let known = engine.call(&format!("GET /containers/{name}/json"), &Value::Null).expect("it is there");
-    engine.forget_start(known["Id"].as_str().expect("a number"));
-    engine.begin();
-    assert!(support::process::is_alive(first.pid), "the engine has left it alone");
+    let first = driver.start(spec(1)).await.expect("a response").expect("the task starts");
+    let name = name_of(docker, &host.dir, 9500);
+    let inspected =
+        docker.call(&format!("GET /containers/{name}/json"), &Value::Null).expect("the container exists");
+    docker.forget_start(inspected["Id"].as_str().expect("a container ID"));
+    docker.ensure_running();
+    assert!(support::process::is_alive(first.pid), "the process must survive the Docker restart");
     driver.start(spec(2)).await.expect("an answer").expect("it starts");
     assert!(!support::process::is_alive(first.pid), "two attempts run at once");
     driver.stop(spec(2).id, libc::SIGKILL, Duration::ZERO).await.expect("an answer").expect("it runs");
 }
 
-/// What a start had made when its agent was killed goes, unless the next agent is about to start it. What is not ours stays.
-async fn interrupted_starts(host: &Host, engine: &Engine) {
+/// The driver removes containers left by starts that an agent crash interrupted, unless the new agent is
+/// about to start them. Containers of other owners are kept.
+async fn interrupted_starts(host: &Host, docker: &DockerDaemon) {
     let id = |alloc: u64| AttemptId { alloc, task: "web".into(), attempt: 1 };
     let spec = |alloc: u64| {
         let mut spec = StartSpec::new(id(alloc), "", host.log_dir());
-        host.shape(&mut spec, Behaviour::Forever);
+        host.configure(&mut spec, Behavior::Forever);
         spec
     };
     let kill = async |driver: &Arc<dyn Driver>, alloc: u64| {
@@ -122,7 +126,7 @@ async fn interrupted_starts(host: &Host, engine: &Engine) {
     };
     let driver = host.driver();
     driver.start(spec(9000)).await.expect("an answer").expect("it starts");
-    let ours = name_of(engine, &host.dir, 9000);
+    let ours = name_of(docker, &host.dir, 9000);
     kill(&driver, 9000).await;
     drop(driver);
     let named = |alloc: u64, rest: &str| {
@@ -134,12 +138,12 @@ async fn interrupted_starts(host: &Host, engine: &Engine) {
             labels["minijob.attempt"] = attempt.into();
         }
         let body = json!({ "Image": IMAGE, "Cmd": ["true"], "Labels": labels });
-        engine.call(&format!("POST /containers/create?name={name}"), &body).expect("it is made");
+        docker.call(&format!("POST /containers/create?name={name}"), &body).expect("create the container");
         name.to_owned()
     };
-    let there = |name: &String| engine.call(&format!("GET /containers/{name}/json"), &Value::Null).is_ok();
+    let exists = |name: &String| docker.call(&format!("GET /containers/{name}/json"), &Value::Null).is_ok();
 
-    let left = [
+    let leftovers = [
         make(&named(9001, "web-3"), &host.dir, 9001, "3"),
         make(&named(9001, "net-0"), &host.dir, 9001, ""),
         make(&named(9002, "net-0"), &host.dir, 9002, ""),
@@ -147,44 +151,48 @@ async fn interrupted_starts(host: &Host, engine: &Engine) {
     let others = [make("others-1", Path::new("/"), 9001, "3"), make("others-2", Path::new("/"), 9003, "")];
     let driver = host.driver();
     let gone = async {
-        while left.iter().any(there) {
+        while leftovers.iter().any(exists) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     let gone = tokio::time::timeout(Duration::from_secs(20), gone).await;
-    gone.expect("the engine has nothing of interrupted starts");
-    assert!(others.iter().all(there), "it was not ours");
+    gone.expect("the containers of interrupted starts are removed");
+    assert!(others.iter().all(exists), "containers of other owners must be kept");
     for name in &others {
-        engine.call(&format!("DELETE /containers/{name}"), &Value::Null).expect("it goes");
+        docker.call(&format!("DELETE /containers/{name}"), &Value::Null).expect("remove the container");
     }
     drop(driver);
 
     for round in 0..20 {
         let alloc = 9100 + round;
         make(&named(alloc, "web-1"), &host.dir, alloc, "1");
-        // It begins to look for them now.
+        // Creating the driver starts its cleanup, which races with the start below.
         let driver = host.driver();
         tokio::time::sleep(Duration::from_millis(3 * round)).await;
         driver.start(spec(alloc)).await.expect("an answer").expect("it starts");
         let listed = driver.list().await.expect("an answer");
-        let runs = |one: &Known| one.id == id(alloc) && matches!(one.state, KnownState::Running { .. });
-        assert!(listed.iter().any(runs), "round {round}: what was started runs: {listed:?}");
+        let runs =
+            |one: &AttemptInfo| one.id == id(alloc) && matches!(one.state, AttemptState::Running { .. });
+        assert!(listed.iter().any(runs), "round {round}: the started task must be running: {listed:?}");
         kill(&driver, alloc).await;
     }
 }
 
 /// Returns the name of an allocation's only container.
-fn name_of(engine: &Engine, owner: &Path, alloc: u64) -> String {
+fn name_of(docker: &DockerDaemon, owner: &Path, alloc: u64) -> String {
     let labels = [format!("minijob.owner={}", owner.display()), format!("minijob.alloc={}", AllocId(alloc))];
     let filters = json!({ "label": labels }).to_string();
-    let found = engine.call(&format!("GET /containers/json?filters={filters}"), &Value::Null);
+    let found = docker.call(&format!("GET /containers/json?filters={filters}"), &Value::Null);
     let found = found.expect("an answer");
-    found[0]["Names"][0].as_str().expect("it is there").trim_start_matches('/').to_owned()
+    found[0]["Names"][0].as_str().expect("the container exists").trim_start_matches('/').to_owned()
 }
 
-fn ensure(dir: &Path) -> Connector {
-    let end_with_agent = Some(Duration::from_millis(500));
-    let config =
-        executor::Config { end_with_agent, cgroups: Choice::Auto, ..executor::Config::new(dir.to_owned()) };
-    executor::ensure(&config).expect("a keeper starts")
+fn start_executor(dir: &Path) -> Connector {
+    let exit_with_agent = Some(Duration::from_millis(500));
+    let config = executor::Config {
+        exit_with_agent,
+        cgroups: CgroupMode::Auto,
+        ..executor::Config::new(dir.to_owned())
+    };
+    executor::ensure(&config).expect("the executor starts")
 }

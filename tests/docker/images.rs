@@ -1,199 +1,235 @@
-//! Images, as the agent pulls and removes them, on a real engine with real registries.
+//! Tests image pulls and image garbage collection against a real Docker daemon and real registries.
 
 use std::path::Path;
 use std::time::Duration;
 
 use bollard::{API_DEFAULT_VERSION, Docker};
-use client::drivers::docker::images::{Config, ImageError, Images, Progress, Wanted};
+use client::drivers::docker::images::{Config, ImageError, Images, Progress, PullRequest};
 use client::node::disk_usage::DiskUsage;
 use proto::model::{Auth, ImageName};
 use proto::time::{Timestamp, now};
 use serde_json::{Value, json};
 use support::disk::{Disk, with_own_mounts};
-use support::docker::{Engine, PASSWORD, Registry, USER};
+use support::docker::{DockerDaemon, PASSWORD, Registry, USER};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-async fn client(engine: &Engine) -> Docker {
-    let socket = engine.socket().display().to_string();
+async fn client(docker: &DockerDaemon) -> Docker {
+    let socket = docker.socket().display().to_string();
     let client = Docker::connect_with_unix(&socket, 120, API_DEFAULT_VERSION).expect("a path");
-    client.negotiate_version().await.expect("it answers")
+    client.negotiate_version().await.expect("Docker responds")
 }
 
-fn wanted(name: &str) -> Wanted {
-    Wanted { name: ImageName::parse(name).expect("a name"), platform: None, auth: None }
+fn pull_request(name: &str) -> PullRequest {
+    PullRequest { name: ImageName::parse(name).expect("a name"), platform: None, auth: None }
 }
 
-/// Puts an image into a registry that the engine does not have afterwards.
-fn publish(engine: &Engine, registry: &Registry, name: &str) -> (String, String) {
+/// Pushes a new image to a registry and removes it from the Docker daemon.
+fn publish(docker: &DockerDaemon, registry: &Registry, name: &str) -> (String, String) {
     let local = format!("made-for-{name}");
-    engine.image(&local, &json!({ "Labels": { "name": name } }));
-    let pushed = registry.push(engine, &local, name);
-    engine.forget_image(&local);
+    docker.image(&local, &json!({ "Labels": { "name": name } }));
+    let pushed = registry.push(docker, &local, name);
+    docker.remove_image(&local);
     pushed
 }
 
-fn has(engine: &Engine, name: &str) -> bool {
-    engine.call(&format!("GET /images/{name}/json"), &Value::Null).is_ok()
+fn has_image(docker: &DockerDaemon, name: &str) -> bool {
+    docker.call(&format!("GET /images/{name}/json"), &Value::Null).is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_who_want_an_image_wait_for_one_pull() {
-    let (engine, dir) = (Engine::shared(), tempfile::tempdir().expect("a scratch folder"));
-    let registry = Registry::start(engine, false);
-    let (name, digest) = publish(engine, &registry, "crowd:1");
-    let (client, images) = (client(engine).await, Images::new(Config::new(dir.path())));
+async fn concurrent_requests_share_one_pull() {
+    let (docker, dir) = (DockerDaemon::shared(), tempfile::tempdir().expect("a temporary directory"));
+    let registry = Registry::start(docker, false);
+    let (name, digest) = publish(docker, &registry, "crowd:1");
+    let (client, images) = (client(docker).await, Images::new(Config::new(dir.path())));
 
-    let pulls: Vec<_> = (0..20).map(|_| images.pull(&client, wanted(&name))).collect();
+    let pulls: Vec<_> = (0..20).map(|_| images.pull(&client, pull_request(&name))).collect();
     let progress = pulls[0].progress();
     let pulled = futures::future::join_all(pulls.into_iter().map(|pull| pull.outcome())).await;
     for outcome in pulled {
-        let outcome = outcome.expect("it is there");
+        let outcome = outcome.expect("the pull succeeds");
         assert_eq!((outcome.digest.as_deref(), outcome.is_new), (Some(digest.as_str()), true));
     }
     let Progress { layers_done, layers, bytes_done, bytes } = *progress.borrow();
-    assert_eq!((layers_done, layers), (1, 1), "its one layer is there");
+    assert_eq!((layers_done, layers), (1, 1), "the only layer is complete");
     assert_eq!(bytes_done, bytes);
 
-    // The answer is one event: two would not be one document.
+    // Two events would not parse as one JSON document, so this also checks that there was only one pull.
     let filters = json!({ "event": ["pull"], "image": [name] });
     let until = now().0 / 1000 + 1;
-    let event = engine.call(&format!("GET /events?since=0&until={until}&filters={filters}"), &Value::Null);
+    let event = docker.call(&format!("GET /events?since=0&until={until}&filters={filters}"), &Value::Null);
     assert_eq!(event.expect("one pull")["Action"], "pull");
 
-    let again = images.pull(&client, wanted(&name)).outcome().await.expect("it is there");
-    assert!(!again.is_new, "the engine has the newest");
-    let exact = wanted(&format!("{}@{digest}", name.rsplit_once(':').expect("a tag").0));
-    images.pull(&client, exact).outcome().await.expect("it is there by its digest");
+    let again = images.pull(&client, pull_request(&name)).outcome().await.expect("the pull succeeds");
+    assert!(!again.is_new, "Docker already has the latest image");
+    let exact = pull_request(&format!("{}@{digest}", name.rsplit_once(':').expect("a tag").0));
+    images.pull(&client, exact).outcome().await.expect("the pull by digest succeeds");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_refused_hears_it_from_the_registry_and_who_is_cut_off_may_try_again() {
-    let (engine, dir) = (Engine::shared(), tempfile::tempdir().expect("a scratch folder"));
-    let (open, closed) = (Registry::start(engine, false), Registry::start(engine, true));
-    let (name, _) = publish(engine, &closed, "secret:1");
-    let client = client(engine).await;
+async fn registry_rejections_are_permanent_and_network_errors_transient() {
+    let (docker, dir) = (DockerDaemon::shared(), tempfile::tempdir().expect("a temporary directory"));
+    let (open, closed) = (Registry::start(docker, false), Registry::start(docker, true));
+    let (name, _) = publish(docker, &closed, "secret:1");
+    let client = client(docker).await;
     let images = |auth_file: Option<&Path>| {
         let auth_file = auth_file.map(Path::to_owned);
-        Images::new(Config { auth_file, stall: Duration::from_secs(1), ..Config::new(dir.path()) })
+        Images::new(Config { auth_file, stall_timeout: Duration::from_secs(1), ..Config::new(dir.path()) })
     };
-    let refused = async |images: &Images, wanted| {
-        images.pull(&client, wanted).outcome().await.expect_err("it is refused")
+    let refused = async |images: &Images, request| {
+        images.pull(&client, request).outcome().await.expect_err("the pull fails")
     };
 
-    let missing = refused(&images(None), wanted(&format!("{}/none:1", open.addr()))).await;
-    assert!(matches!(&missing, ImageError::Final(words) if words.contains("not found")), "{missing:?}");
-    let stranger = refused(&images(None), wanted(&name)).await;
-    assert!(matches!(&stranger, ImageError::Final(words) if words.contains("no basic auth")), "{stranger:?}");
+    let missing = refused(&images(None), pull_request(&format!("{}/none:1", open.addr()))).await;
+    assert!(
+        matches!(&missing, ImageError::Permanent(message) if message.contains("not found")),
+        "{missing:?}"
+    );
+    let anonymous = refused(&images(None), pull_request(&name)).await;
+    assert!(
+        matches!(&anonymous, ImageError::Permanent(message) if message.contains("no basic auth")),
+        "{anonymous:?}"
+    );
     let auth = |password: &str| Some(Auth { username: USER.into(), password: password.into() });
-    let wrong = refused(&images(None), Wanted { auth: auth("guess"), ..wanted(&name) }).await;
-    assert!(matches!(&wrong, ImageError::Final(words) if words.contains("unauthorized")), "{wrong:?}");
+    let wrong = refused(&images(None), PullRequest { auth: auth("guess"), ..pull_request(&name) }).await;
+    assert!(
+        matches!(&wrong, ImageError::Permanent(message) if message.contains("unauthorized")),
+        "{wrong:?}"
+    );
 
     let file = dir.path().join("registries.json");
     std::fs::write(&file, json!({ "credHelpers": { closed.addr(): "of-nobody" } }).to_string())
         .expect("writable");
-    let helpless = refused(&images(Some(&file)), wanted(&name)).await;
-    assert!(helpless.to_string().contains("docker-credential-of-nobody: No such file"), "{helpless:?}");
+    let missing_helper = refused(&images(Some(&file)), pull_request(&name)).await;
+    assert!(
+        missing_helper.to_string().contains("docker-credential-of-nobody: No such file"),
+        "{missing_helper:?}"
+    );
     // `minijob:open sesame`
     let entry = json!({ "auths": { closed.addr(): { "auth": "bWluaWpvYjpvcGVuIHNlc2FtZQ==" } } });
     std::fs::write(&file, entry.to_string()).expect("writable");
-    assert!(images(Some(&file)).pull(&client, wanted(&name)).outcome().await.expect("let in").is_new);
-    let own = Wanted { auth: auth(PASSWORD), ..wanted(&name) };
-    images(None).pull(&client, own).outcome().await.expect("the job knows the password itself");
+    assert!(
+        images(Some(&file))
+            .pull(&client, pull_request(&name))
+            .outcome()
+            .await
+            .expect("the auth file grants access")
+            .is_new
+    );
+    let with_job_auth = PullRequest { auth: auth(PASSWORD), ..pull_request(&name) };
+    images(None).pull(&client, with_job_auth).outcome().await.expect("the job's credentials grant access");
 
-    let away = format!("{}/none:1", open.addr());
+    let unreachable = format!("{}/none:1", open.addr());
     drop(open);
-    let away = refused(&images(None), wanted(&away)).await;
-    assert!(matches!(&away, ImageError::Passing(words) if words.contains("refused")), "{away:?}");
+    let unreachable = refused(&images(None), pull_request(&unreachable)).await;
+    assert!(
+        matches!(&unreachable, ImageError::Transient(message) if message.contains("refused")),
+        "{unreachable:?}"
+    );
     let silent = {
-        let _inside = engine.enter();
+        let _netns = docker.enter();
         std::net::TcpListener::bind("127.0.0.1:0").expect("a port")
     };
     let silent = format!("{}/none:1", silent.local_addr().expect("bound"));
-    let silent = refused(&images(None), wanted(&silent)).await;
+    let silent = refused(&images(None), pull_request(&silent)).await;
     assert!(
-        matches!(&silent, ImageError::Passing(words) if words.ends_with("nothing has come for 1s")),
+        matches!(&silent, ImageError::Transient(message) if message.ends_with("no progress for 1s")),
         "{silent:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_images_of_ours_that_nobody_uses_are_removed() {
-    let (engine, dir) = (Engine::shared(), tempfile::tempdir().expect("a scratch folder"));
-    let registry = Registry::start(engine, false);
-    let client = client(engine).await;
+async fn gc_removes_only_unused_images_that_minijob_pulled() {
+    let (docker, dir) = (DockerDaemon::shared(), tempfile::tempdir().expect("a temporary directory"));
+    let registry = Registry::start(docker, false);
+    let client = client(docker).await;
     let [old, used, tagged, theirs] =
-        ["old:1", "used:1", "tagged:1", "theirs:1"].map(|name| publish(engine, &registry, name).0);
-    engine.pull(&theirs, false).expect("a person pulls");
+        ["old:1", "used:1", "tagged:1", "theirs:1"].map(|name| publish(docker, &registry, name).0);
+    docker.pull(&theirs, false).expect("a manual pull succeeds");
     let images = Images::new(Config::new(dir.path()));
     for name in [&old, &used, &tagged, &theirs] {
-        images.pull(&client, wanted(name)).outcome().await.expect("it is there");
+        images.pull(&client, pull_request(name)).outcome().await.expect("the pull succeeds");
     }
-    engine
+    docker
         .call("POST /containers/create?name=keeps", &json!({ "Image": used, "Cmd": ["true"] }))
         .expect("made");
-    engine.call(&format!("POST /images/{tagged}/tag?repo=of-a-person&tag=1"), &Value::Null).expect("tagged");
+    docker.call(&format!("POST /images/{tagged}/tag?repo=of-a-person&tag=1"), &Value::Null).expect("tagged");
 
     let later = |days: u32| Timestamp(now().0 + (DAY * days).as_millis() as u64);
     assert_eq!(images.sweep(&client, later(6)).await.expect("it answers"), Vec::<String>::new());
-    // The next agent knows what the one before has pulled.
+    // A restarted agent remembers which images it has pulled.
     let images = Images::new(Config::new(dir.path()));
     assert_eq!(images.sweep(&client, later(15)).await.expect("it answers").len(), 1);
-    let left = [&old, &used, &theirs, "of-a-person:1"].map(|name| has(engine, name));
-    assert_eq!(left, [false, true, true, true]);
+    let remaining = [&old, &used, &theirs, "of-a-person:1"].map(|name| has_image(docker, name));
+    assert_eq!(remaining, [false, true, true, true]);
 
-    // On a full disk what was not used a moment ago goes before anything is pulled.
-    engine.call("DELETE /containers/keeps", &Value::Null).expect("it goes");
-    let full = Config { gauge: DiskUsage::Set(std::sync::Arc::default()), ..Config::new(dir.path()) };
+    // On a full disk, all images that were not used very recently are removed.
+    docker.call("DELETE /containers/keeps", &Value::Null).expect("remove the container");
+    let full = Config { disk_usage: DiskUsage::Fake(std::sync::Arc::default()), ..Config::new(dir.path()) };
     let images = Images::new(full);
-    assert!(images.sweep(&client, later(15)).await.expect("it answers").is_empty(), "it was used just now");
+    assert!(
+        images.sweep(&client, later(15)).await.expect("it answers").is_empty(),
+        "the image was in use until now"
+    );
     assert_eq!(images.sweep(&client, later(16)).await.expect("it answers").len(), 1);
-    assert!(!has(engine, &used) && has(engine, &theirs));
+    assert!(!has_image(docker, &used) && has_image(docker, &theirs));
     for name in [theirs.as_str(), "of-a-person:1"] {
-        engine.forget_image(name);
+        docker.remove_image(name);
     }
 }
 
-/// Puts an image of so many megabytes into a registry that the engine does not have afterwards.
-fn publish_bulky(engine: &Engine, registry: &Registry, name: &str, megabytes: usize) -> String {
-    let root = tempfile::tempdir().expect("a scratch folder");
-    let mut noise =
-        std::io::Read::take(std::fs::File::open("/dev/urandom").expect("there is"), (megabytes << 20) as u64);
+/// Pushes an image of the given size to a registry and removes it from the Docker daemon.
+fn publish_bulky(docker: &DockerDaemon, registry: &Registry, name: &str, megabytes: usize) -> String {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let mut noise = std::io::Read::take(
+        std::fs::File::open("/dev/urandom").expect("open /dev/urandom"),
+        (megabytes << 20) as u64,
+    );
     std::io::copy(&mut noise, &mut std::fs::File::create(root.path().join("noise")).expect("writable"))
         .expect("written");
     let local = format!("made-for-{name}");
-    engine.image_of(root.path(), &local, &json!({})).expect("it fits");
-    let (pushed, _) = registry.push(engine, &local, name);
-    engine.forget_image(&local);
+    docker.image_from_dir(root.path(), &local, &json!({})).expect("it fits");
+    let (pushed, _) = registry.push(docker, &local, name);
+    docker.remove_image(&local);
     pushed
 }
 
-/// The disk of an engine is really full: what does not fit now may fit later, and does when what nobody uses has gone.
+/// On a really full disk, a pull fails with a transient error. It succeeds after unused images have been
+/// removed.
 #[test]
-fn a_full_disk_loses_what_nobody_uses_and_takes_what_is_wanted() {
+fn pull_on_full_disk_succeeds_after_gc() {
     with_own_mounts(|| {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = Disk::mount(&dir.path().join("engine"), 128 << 20);
         let root = dir.path().join("engine/docker");
-        let engine = Engine::start(&["--data-root", root.to_str().expect("plain characters")]);
-        let registry = Registry::start(&engine, false);
-        // A pull needs room for what comes and for what it becomes.
+        let docker = DockerDaemon::start(&["--data-root", root.to_str().expect("the path is UTF-8")]);
+        let registry = Registry::start(&docker, false);
+        // A pull needs space for both the download and the unpacked layers.
         let (old, new) =
-            (publish_bulky(&engine, &registry, "old:1", 40), publish_bulky(&engine, &registry, "new:1", 10));
+            (publish_bulky(&docker, &registry, "old:1", 40), publish_bulky(&docker, &registry, "new:1", 10));
         tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-            let (client, images) = (client(&engine).await, Images::new(Config::new(dir.path())));
-            images.pull(&client, wanted(&old)).outcome().await.expect("it fits");
-            disk.leave(4 << 20);
-            let full = images.pull(&client, wanted(&new)).outcome().await.expect_err("there is no room");
+            let (client, images) = (client(&docker).await, Images::new(Config::new(dir.path())));
+            images.pull(&client, pull_request(&old)).outcome().await.expect("it fits");
+            disk.leave_free(4 << 20);
+            let full =
+                images.pull(&client, pull_request(&new)).outcome().await.expect_err("the disk is full");
             assert!(
-                matches!(&full, ImageError::Passing(words) if words.contains("no space left")),
+                matches!(&full, ImageError::Transient(message) if message.contains("no space left")),
                 "{full:?}"
             );
-            assert!(has(&engine, &old), "it was pulled just now, and its container may be about to be made");
+            assert!(
+                has_image(&docker, &old),
+                "a recently pulled image must be kept, because its container may not exist yet"
+            );
             let later = Timestamp(now().0 + Duration::from_secs(11 * 60).as_millis() as u64);
             assert_eq!(images.sweep(&client, later).await.expect("it answers").len(), 1);
-            images.pull(&client, wanted(&new)).outcome().await.expect("there is room now");
+            images
+                .pull(&client, pull_request(&new))
+                .outcome()
+                .await
+                .expect("the image fits after garbage collection");
         });
-        assert!(!has(&engine, &old) && has(&engine, &new));
+        assert!(!has_image(&docker, &old) && has_image(&docker, &new));
     });
 }

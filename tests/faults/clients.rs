@@ -1,5 +1,5 @@
-//! Clients that write and read jobs, and what they saw, for the checker of linearizability. A job is a register: its value is what its
-//! newest version was submitted with, and no value is ever written twice.
+//! Concurrent clients that write and read jobs and record a history for the linearizability checker. Each job
+//! acts as a register whose value is the message of its latest version. No value is written twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,98 +9,102 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::linearizability::{Operation, Violation, check};
-use support::register::{Answer, Ask, Register};
+use support::register::{Register, Request, Response};
 use support::rng::Rng;
 
-use crate::people::Person;
+use crate::user::User;
 
-/// How long the same registers are used. The checker's work grows with the writes of one register whose outcome nobody knows.
+/// How long a set of registers stays in use. Rotating them bounds the checker's cost, which grows with the
+/// number of unacknowledged writes per register.
 const EPOCH: Duration = Duration::from_secs(8);
 
-/// Registers that are used at the same time.
+/// The number of registers in use at a time.
 const REGISTERS: u64 = 3;
 
-/// Clients at work.
+/// A set of running client threads.
 pub(crate) struct Clients {
-    begin: Instant,
-    is_over: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Record>>,
+    started_at: Instant,
+    should_stop: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<History>>,
 }
 
-/// What clients asked and were answered, by register.
+/// The requests and responses of the clients, by register.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
-    /// Times are nanoseconds since the beginning.
-    pub(crate) registers: BTreeMap<String, Vec<Operation<Ask, Answer>>>,
-    /// Answers that are neither a result nor "not known".
-    pub(crate) strange: Vec<String>,
+pub(crate) struct History {
+    /// Times are in nanoseconds since the clients started.
+    pub(crate) registers: BTreeMap<String, Vec<Operation<Request, Response>>>,
+    /// Responses that are neither a valid result nor an unknown outcome.
+    pub(crate) unexpected: Vec<String>,
 }
 
 impl Clients {
-    /// Lets each person write and read all the time.
-    pub(crate) fn start(persons: Vec<Person>, seed: u64) -> Self {
-        let (begin, is_over) = (Instant::now(), Arc::new(AtomicBool::new(false)));
-        let one = |(number, person): (usize, Person)| {
-            let over = is_over.clone();
-            let client = Client { number, person, begin, dice: Rng::new(seed, &format!("client {number}")) };
-            std::thread::spawn(move || client.work(&over))
+    /// Starts one client per user. Each client writes and reads continuously.
+    pub(crate) fn start(users: Vec<User>, seed: u64) -> Self {
+        let (started_at, should_stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+        let one = |(number, user): (usize, User)| {
+            let stop = should_stop.clone();
+            let client =
+                Client { number, user, started_at, rng: Rng::new(seed, &format!("client {number}")) };
+            std::thread::spawn(move || client.run(&stop))
         };
-        let threads = persons.into_iter().enumerate().map(one).collect();
-        Self { begin, is_over, threads }
+        let threads = users.into_iter().enumerate().map(one).collect();
+        Self { started_at, should_stop, threads }
     }
 
-    /// Ends with what is under way; then `person` reads every register once more.
-    pub(crate) fn finish(self, person: Person) -> Record {
-        self.is_over.store(true, Ordering::Relaxed);
+    /// Stops the clients after their current operations, then reads every register once more as `user`.
+    pub(crate) fn finish(self, user: User) -> History {
+        self.should_stop.store(true, Ordering::Relaxed);
         let number = self.threads.len();
-        let mut all = Record::default();
-        for record in self.threads.into_iter().map(|thread| thread.join().expect("it writes")) {
-            all.strange.extend(record.strange);
+        let mut all = History::default();
+        for record in
+            self.threads.into_iter().map(|thread| thread.join().expect("the client thread does not panic"))
+        {
+            all.unexpected.extend(record.unexpected);
             for (name, operations) in record.registers {
                 all.registers.entry(name).or_default().extend(operations);
             }
         }
-        let last = Client { number, person, begin: self.begin, dice: Rng::new(0, "last") };
+        let last = Client { number, user, started_at: self.started_at, rng: Rng::new(0, "last") };
         for name in all.registers.keys().cloned().collect::<Vec<_>>() {
-            let is_known = last.does(&name, Ask::Get, &mut all);
-            assert!(is_known.is_some(), "{name} cannot be read: {:?}", all.strange);
+            let response = last.execute(&name, Request::Get, &mut all);
+            assert!(response.is_some(), "{name} cannot be read: {:?}", all.unexpected);
         }
         all
     }
 }
 
-/// One of them.
 struct Client {
     number: usize,
-    person: Person,
-    begin: Instant,
-    dice: Rng,
+    user: User,
+    started_at: Instant,
+    rng: Rng,
 }
 
 impl Client {
-    fn work(mut self, over: &AtomicBool) -> Record {
-        let mut record = Record::default();
+    fn run(mut self, stop: &AtomicBool) -> History {
+        let mut record = History::default();
         let mut versions: BTreeMap<String, u64> = BTreeMap::new();
         for count in 0u32.. {
-            if over.load(Ordering::Relaxed) {
+            if stop.load(Ordering::Relaxed) {
                 break;
             }
-            let epoch = self.begin.elapsed().as_secs() / EPOCH.as_secs();
-            let name = format!("register{epoch}-{}", self.dice.below(REGISTERS));
+            let epoch = self.started_at.elapsed().as_secs() / EPOCH.as_secs();
+            let name = format!("register{epoch}-{}", self.rng.below(REGISTERS));
             let value = self.number as u32 * 1_000_000 + count;
-            // Most who expect a version have seen it; a few expect a job that is not there.
+            // Conditional writes expect the last version that this client saw, or 0 if it has not seen the
+            // job.
             let seen = versions.get(&name).copied().unwrap_or(0);
-            let ask = match self.dice.below(10) {
-                0..5 => Ask::Get,
-                5..7 => Ask::Put { value, expected: None },
-                _ => Ask::Put { value, expected: Some(seen) },
+            let request = match self.rng.below(10) {
+                0..5 => Request::Get,
+                5..7 => Request::Put { value, expected: None },
+                _ => Request::Put { value, expected: Some(seen) },
             };
-            let pause = match self.does(&name, ask, &mut record) {
-                Some(Answer::Written(version) | Answer::Seen(Some((version, _)))) => {
+            let pause = match self.execute(&name, request, &mut record) {
+                Some(Response::Written(version) | Response::Read(Some((version, _)))) => {
                     versions.insert(name, version);
-                    self.dice.within(5, 50)
+                    self.rng.within(5, 50)
                 }
-                Some(_) => self.dice.within(5, 50),
+                Some(_) => self.rng.within(5, 50),
                 None => 200,
             };
             std::thread::sleep(Duration::from_millis(pause));
@@ -108,67 +112,67 @@ impl Client {
         record
     }
 
-    /// Asks, and keeps what came of it. None: it is not known.
-    fn does(&self, name: &str, ask: Ask, record: &mut Record) -> Option<Answer> {
-        let asked = self.now();
-        let answer = match self.asks(name, &ask) {
+    /// Performs a request and records it in the history. Returns `None` if the outcome is unknown.
+    fn execute(&self, name: &str, request: Request, record: &mut History) -> Option<Response> {
+        let invoked_at = self.now();
+        let answer = match self.send(name, &request) {
             Ok(answer) => answer,
-            Err(strange) => {
-                record.strange.push(format!("client {}, {name}, {ask:?}: {strange}", self.number));
+            Err(error) => {
+                record.unexpected.push(format!("client {}, {name}, {request:?}: {error}", self.number));
                 None
             }
         };
         let at = self.now();
-        // A read without an answer says nothing.
-        if answer.is_some() || !matches!(ask, Ask::Get) {
-            let answer = answer.clone().map(|answer| (at, answer));
-            let operation = Operation { client: self.number, asked, ask, answer };
+        // A read without a response does not constrain the history.
+        if answer.is_some() || !matches!(request, Request::Get) {
+            let response = answer.clone().map(|answer| (at, answer));
+            let operation = Operation { client: self.number, invoked_at, request, response };
             record.registers.entry(name.to_owned()).or_default().push(operation);
         }
         answer
     }
 
-    fn asks(&self, name: &str, ask: &Ask) -> Result<Option<Answer>, String> {
-        match ask {
-            Ask::Get => read(&self.person, name),
-            Ask::Put { value, expected } => write(&self.person, name, *value, *expected),
+    fn send(&self, name: &str, request: &Request) -> Result<Option<Response>, String> {
+        match request {
+            Request::Get => read(&self.user, name),
+            Request::Put { value, expected } => write(&self.user, name, *value, *expected),
         }
     }
 
     fn now(&self) -> u64 {
-        self.begin.elapsed().as_nanos() as u64
+        self.started_at.elapsed().as_nanos() as u64
     }
 }
 
-/// Writes a register. None: nobody knows whether it was written.
+/// Writes a register. Returns `None` if the outcome is unknown.
 pub(crate) fn write(
-    person: &Person,
+    user: &User,
     name: &str,
     value: u32,
     expected: Option<u64>,
-) -> Result<Option<Answer>, String> {
+) -> Result<Option<Response>, String> {
     let text = format!("name: {name}\ncount: 0\ncommand: \"true\"\nmeta: {{value: \"{value}\"}}\n");
     let (value, expected) = (value.to_string(), expected.map(|version| version.to_string()));
     let mut flags = vec!["--json", "--message", &value];
     flags.extend(expected.iter().flat_map(|version| ["--check-version", version]));
-    let answer = person.submit_with(&text, &flags);
+    let answer = user.submit_with(&text, &flags);
     match answer.code {
-        // The value is new, so that a write that changes nothing was one that had been done before.
-        0 if answer.json()["changed"] == true => Ok(Some(Answer::Written(version(&answer.json())?))),
-        1 if answer.stderr.contains("\"conflict\"") => Ok(Some(Answer::Conflict)),
+        // Each value is unique, so an unchanged job would mean that this write was applied twice.
+        0 if answer.json()["changed"] == true => Ok(Some(Response::Written(version(&answer.json())?))),
+        1 if answer.stderr.contains("\"conflict\"") => Ok(Some(Response::Conflict)),
         4 => Ok(None),
         _ => Err(format!("{answer:?}")),
     }
 }
 
-/// Reads a register. None: there was no answer.
-pub(crate) fn read(person: &Person, name: &str) -> Result<Option<Answer>, String> {
-    read_with(person, name, &[])
+/// Reads a register. Returns `None` if no server responded.
+pub(crate) fn read(user: &User, name: &str) -> Result<Option<Response>, String> {
+    read_with(user, name, &[])
 }
 
-/// The same with more flags.
-pub(crate) fn read_with(person: &Person, name: &str, flags: &[&str]) -> Result<Option<Answer>, String> {
-    let answer = person.run(&[&["history", name, "--json"], flags].concat());
+/// Like `read`, with extra flags.
+pub(crate) fn read_with(user: &User, name: &str, flags: &[&str]) -> Result<Option<Response>, String> {
+    let answer = user.run(&[&["history", name, "--json"], flags].concat());
     match answer.code {
         0 => {
             let versions = answer.json();
@@ -177,41 +181,46 @@ pub(crate) fn read_with(person: &Person, name: &str, flags: &[&str]) -> Result<O
             let current = current.ok_or_else(|| format!("{answer:?}"))?;
             let value = current["message"].as_str().and_then(|text| text.parse().ok());
             let value = value.ok_or_else(|| format!("no value: {answer:?}"))?;
-            Ok(Some(Answer::Seen(Some((version(current)?, value)))))
+            Ok(Some(Response::Read(Some((version(current)?, value)))))
         }
-        3 => Ok(Some(Answer::Seen(None))),
+        3 => Ok(Some(Response::Read(None))),
         4 => Ok(None),
         _ => Err(format!("{answer:?}")),
     }
 }
 
-fn version(of: &Value) -> Result<u64, String> {
-    of["version"].as_u64().ok_or_else(|| format!("no version: {of}"))
+fn version(item: &Value) -> Result<u64, String> {
+    item["version"].as_u64().ok_or_else(|| format!("no version: {item}"))
 }
 
-impl Record {
-    /// Every register's history is one that a single copy could have.
+impl History {
+    /// Checks that the history of every register is linearizable.
     ///
     /// # Errors
-    /// The first that is none, with all of it.
-    pub(crate) fn is_linearizable(&self) -> Result<(), String> {
+    /// Describes the first violation, with the full history of that register.
+    pub(crate) fn check_linearizable(&self) -> Result<(), String> {
         for (name, operations) in &self.registers {
-            check::<Register>(operations).map_err(|violation| told(name, operations, &violation))?;
+            check::<Register>(operations)
+                .map_err(|violation| describe_violation(name, operations, &violation))?;
         }
         Ok(())
     }
 
-    /// How many were answered, and how many writes were not.
+    /// Returns the number of operations with a response, and the number of writes without one.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let all = self.registers.values().flatten();
-        let (answered, open): (Vec<_>, Vec<_>) = all.partition(|operation| operation.answer.is_some());
+        let (answered, open): (Vec<_>, Vec<_>) = all.partition(|operation| operation.response.is_some());
         (answered.len(), open.len())
     }
 }
 
-fn told(name: &str, operations: &[Operation<Ask, Answer>], violation: &Violation) -> String {
+fn describe_violation(
+    name: &str,
+    operations: &[Operation<Request, Response>],
+    violation: &Violation,
+) -> String {
     let mut operations: Vec<_> = operations.iter().collect();
-    operations.sort_by_key(|operation| operation.asked);
+    operations.sort_by_key(|operation| operation.invoked_at);
     let lines: Vec<String> = operations.iter().map(|operation| format!("{operation:?}")).collect();
-    format!("{name} is not linearizable: {violation:#?}\nall of it:\n{}", lines.join("\n"))
+    format!("{name} is not linearizable: {violation:#?}\nfull history:\n{}", lines.join("\n"))
 }

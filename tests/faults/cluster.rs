@@ -1,4 +1,4 @@
-//! A cluster on machines of its own: forming it, and what it is at this moment.
+//! A cluster on simulated hosts: bootstrapping it and querying its state.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,89 +7,88 @@ use serde_json::Value;
 use support::wait::until;
 
 use crate::credentials::Credentials;
-use crate::machine::Machine;
+use crate::host::Host;
 use crate::net::Net;
 
-/// How long anything may take on a small machine that does much else. What is promised of the time is asserted by itself.
-pub(crate) const LONG: Duration = Duration::from_secs(90);
+/// A generous timeout for any wait on a small, busy host. Timing requirements are asserted separately.
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// One cluster at a time: three servers and three agents are enough for two cores.
-static TURN: Mutex<()> = Mutex::new(());
+/// Allows one cluster at a time, because three servers and three agents already keep two cores busy.
+static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
-/// Waits until no other story has machines.
-pub(crate) fn turn() -> MutexGuard<'static, ()> {
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+/// Waits until no other test has a cluster, and returns the lock guard.
+pub(crate) fn guard() -> MutexGuard<'static, ()> {
+    CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Machines with servers and agents. Dropping it leaves nothing of them.
+/// A set of hosts with servers and agents. Dropping it removes all their processes and files.
 pub(crate) struct Cluster {
-    pub(crate) machines: Vec<Machine>,
+    pub(crate) hosts: Vec<Host>,
     servers: usize,
     pub(crate) credentials: Credentials,
-    // Dropped after the machines, and the turn last.
+    // Field order matters: the network is dropped after the hosts, and the lock is released last.
     pub(crate) net: Net,
-    _turn: MutexGuard<'static, ()>,
+    _lock: MutexGuard<'static, ()>,
 }
 
 impl Cluster {
-    /// Three machines, each with a server and an agent, all known.
-    pub(crate) fn of_three() -> Self {
-        let mut cluster = Self::bare(3, 3);
-        cluster.form();
+    /// Starts three hosts, each with a server and an agent, and waits until all have joined.
+    pub(crate) fn start_three() -> Self {
+        let mut cluster = Self::new(3, 3);
+        cluster.bootstrap();
         cluster
     }
 
-    /// Machines with nothing on them yet; the first `servers` are meant to have one.
-    pub(crate) fn bare(machines: usize, servers: usize) -> Self {
-        let turn = turn();
-        let net = Net::make();
-        let machines =
-            (0..machines).map(|number| Machine::new(number, net.dir(), net.plug(number))).collect();
-        let credentials = Credentials::make(net.dir());
-        Self { machines, servers, credentials, net, _turn: turn }
+    /// Creates hosts without starting any daemons. The first `servers` hosts will run a server.
+    pub(crate) fn new(hosts: usize, servers: usize) -> Self {
+        let guard = guard();
+        let net = Net::create();
+        let hosts = (0..hosts).map(|number| Host::new(number, net.dir(), net.add_host(number))).collect();
+        let credentials = Credentials::create(net.dir());
+        Self { hosts, servers, credentials, net, _lock: guard }
     }
 
-    /// Starts all servers, the last one first, and all agents, and waits until everybody is known.
-    pub(crate) fn form(&mut self) {
+    /// Starts all servers in reverse order, then all agents, and waits until all have joined.
+    pub(crate) fn bootstrap(&mut self) {
         for number in (0..self.servers).rev() {
             self.start_server(number);
         }
         self.wait_for_servers(self.servers);
-        for number in 0..self.machines.len() {
+        for number in 0..self.hosts.len() {
             self.start_agent(number);
         }
-        self.wait_for_nodes(self.machines.len());
+        self.wait_for_nodes(self.hosts.len());
     }
 
-    /// Starts a machine's server, for the first time or again.
+    /// Starts or restarts the server of a host.
     pub(crate) fn start_server(&mut self, number: usize) {
         let mut flags = self.credentials.server_flags();
-        // Who is alone has nobody to wait for.
+        // A single server has no peers to join.
         if self.servers > 1 {
             let expected = self.servers.to_string();
             flags.extend(["--join", &self.addresses(), "--bootstrap-expect", &expected].map(str::to_owned));
         }
-        self.machines[number].start_server(&flags);
+        self.hosts[number].start_server(&flags);
     }
 
-    /// Starts a machine's agent, for the first time or again.
+    /// Starts or restarts the agent of a host.
     pub(crate) fn start_agent(&mut self, number: usize) {
-        let (servers, environment) = (self.addresses(), self.credentials.of_agents());
-        self.machines[number].start_agent(&servers, &environment);
+        let (servers, environment) = (self.addresses(), self.credentials.agent_env());
+        self.hosts[number].start_agent(&servers, &environment);
     }
 
-    /// Where all servers are.
+    /// Returns the addresses of all servers, separated by commas.
     pub(crate) fn addresses(&self) -> String {
-        let addresses: Vec<_> = self.machines[..self.servers].iter().map(Machine::server_address).collect();
+        let addresses: Vec<_> = self.hosts[..self.servers].iter().map(Host::server_address).collect();
         addresses.join(",")
     }
 
-    /// What people need in their environment.
+    /// Returns the environment variables that CLI commands need.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
-        self.credentials.of_people(&self.machines[0].server_dir())
+        self.credentials.cli_env(&self.hosts[0].server_dir())
     }
 
-    /// The servers as any of them sees them.
+    /// Returns the server list, as reported by any reachable server.
     pub(crate) fn members(&self) -> Result<Vec<Value>, String> {
         let answer = self.run(&["server", "members", "--json"]);
         if answer.code != 0 {
@@ -98,32 +97,33 @@ impl Cluster {
         answer.json()["items"].as_array().cloned().ok_or_else(|| format!("{answer:?}"))
     }
 
-    /// Waits until that many servers answer and vote, and one leads.
-    pub(crate) fn wait_for_servers(&self, wanted: usize) {
-        until(LONG, "the servers are one cluster", || {
+    /// Waits until the given number of servers are reachable voters and there is a leader.
+    pub(crate) fn wait_for_servers(&self, expected: usize) {
+        until(LONG_TIMEOUT, "the servers form a cluster", || {
             let members = self.members()?;
-            let there = members.iter().filter(|one| one["voter"] == true && one["reachable"] == true).count();
-            let is_led = members.iter().any(|one| one["leader"] == true);
-            if there == wanted && is_led { Ok(()) } else { Err(format!("{members:?}")) }
+            let voters =
+                members.iter().filter(|one| one["voter"] == true && one["reachable"] == true).count();
+            let has_leader = members.iter().any(|one| one["leader"] == true);
+            if voters == expected && has_leader { Ok(()) } else { Err(format!("{members:?}")) }
         });
     }
 
-    /// Waits until that many nodes are up.
-    pub(crate) fn wait_for_nodes(&self, wanted: usize) {
-        until(LONG, "agents have registered", || {
+    /// Waits until the given number of nodes are up.
+    pub(crate) fn wait_for_nodes(&self, expected: usize) {
+        until(LONG_TIMEOUT, "agents have registered", || {
             let answer = self.run(&["node", "--json"]);
             if answer.code != 0 {
                 return Err(format!("{answer:?}"));
             }
             let nodes = answer.json();
             let up = nodes["items"].as_array().into_iter().flatten().filter(|node| node["liveness"] == "up");
-            if up.count() == wanted { Ok(()) } else { Err(nodes.to_string()) }
+            if up.count() == expected { Ok(()) } else { Err(nodes.to_string()) }
         });
     }
 
-    /// The machine whose server leads; waits until one does.
+    /// Waits until there is a leader and returns the index of its host.
     pub(crate) fn leader(&self) -> usize {
-        until(LONG, "one leads", || {
+        until(LONG_TIMEOUT, "there is a leader", || {
             let members = self.members()?;
             let leader = members.iter().find(|one| one["leader"] == true && one["reachable"] == true);
             let name = leader.and_then(|one| one["name"].as_str()).ok_or_else(|| format!("{members:?}"))?;
@@ -131,17 +131,17 @@ impl Cluster {
         })
     }
 
-    /// All machines but one.
+    /// Returns the indexes of all hosts except `number`.
     pub(crate) fn others(&self, number: usize) -> Vec<usize> {
-        (0..self.machines.len()).filter(|other| *other != number).collect()
+        (0..self.hosts.len()).filter(|other| *other != number).collect()
     }
 
-    /// How often a server has stood for election so far.
+    /// Counts the elections that servers have started so far.
     pub(crate) fn elections(&self) -> usize {
-        self.said().matches("standing for election").count()
+        self.logs().matches("starting an election").count()
     }
 
-    /// How often a node has been taken for lost.
+    /// Counts the `node_lost` events so far.
     pub(crate) fn nodes_lost(&self) -> usize {
         let answer = self.run(&["events", "--json"]);
         assert_eq!(answer.code, 0, "{answer:?}");
@@ -150,16 +150,16 @@ impl Cluster {
         all.filter(|event| event["kind"] == "node_lost").count()
     }
 
-    /// What all daemons said.
-    pub(crate) fn said(&self) -> String {
-        self.machines.iter().map(Machine::said).collect()
+    /// Returns the logs of all daemons.
+    pub(crate) fn logs(&self) -> String {
+        self.hosts.iter().map(Host::logs).collect()
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.said());
+            eprintln!("{}", self.logs());
         }
     }
 }

@@ -1,14 +1,15 @@
-//! What members and people show each other. The one place that knows: members enrol with the key file, people have a token and the CA.
+//! Credentials of the test cluster. Servers and agents enroll with the key file. Users authenticate with a
+//! token and verify the servers against the CA.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use support::command::{Answer, bare};
+use support::command::{CommandOutput, clean_command};
 use support::wait::until;
 
-use crate::cluster::LONG;
+use crate::cluster::LONG_TIMEOUT;
 
-/// The key of one cluster, and what follows from it.
+/// The cluster key, and the token and CA that the servers create from it.
 pub(crate) struct Credentials {
     key: PathBuf,
     token: OnceLock<String>,
@@ -16,35 +17,37 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Makes a key in a directory.
-    pub(crate) fn make(dir: &Path) -> Self {
+    /// Creates a cluster key in `dir`.
+    pub(crate) fn create(dir: &Path) -> Self {
         let key = dir.join("key");
-        let made: Answer =
-            bare(&["operator", "key", &key.to_string_lossy()]).output().expect("it runs").into();
-        assert_eq!(made.code, 0, "{made:?}");
+        let output: CommandOutput =
+            clean_command(&["operator", "key", &key.to_string_lossy()]).output().expect("it runs").into();
+        assert_eq!(output.code, 0, "{output:?}");
         Self { key, token: OnceLock::new(), ca: OnceLock::new() }
     }
 
-    /// From now on people go by what new servers have: the key is the same, so is the token, and the CA is theirs.
-    pub(crate) fn look_again(&mut self) {
+    /// Discards the cached token and CA after the servers were replaced. The same key gives the same token,
+    /// but the new servers have a new CA.
+    pub(crate) fn clear_cache(&mut self) {
         (self.token, self.ca) = (OnceLock::new(), OnceLock::new());
     }
 
-    /// What a server is started with.
+    /// Returns the credential flags for a server.
     pub(crate) fn server_flags(&self) -> Vec<String> {
         vec!["--key-file".into(), self.key.display().to_string()]
     }
 
-    /// What an agent finds in its environment.
-    pub(crate) fn of_agents(&self) -> Vec<(&'static str, String)> {
+    /// Returns the credential environment variables for an agent.
+    pub(crate) fn agent_env(&self) -> Vec<(&'static str, String)> {
         vec![("MINIJOB_KEY_FILE", self.key.display().to_string())]
     }
 
-    /// What a person's command finds in its environment. `server` is the directory of any server; it is read once.
-    pub(crate) fn of_people(&self, server: &Path) -> Vec<(&'static str, String)> {
+    /// Returns the credential environment variables for the CLI. They are read once from `server`, the data
+    /// directory of any server.
+    pub(crate) fn cli_env(&self, server: &Path) -> Vec<(&'static str, String)> {
         let token = self.token.get_or_init(|| read(&server.join("token")).trim().to_owned());
         let ca = self.ca.get_or_init(|| {
-            // That server's disk may be lost later.
+            // Copy the file, because a test may delete that server's data later.
             let copy = self.key.with_file_name("ca.pem");
             std::fs::write(&copy, read(&server.join("ca.pem"))).expect("writable");
             copy
@@ -54,7 +57,7 @@ impl Credentials {
 }
 
 fn read(file: &Path) -> String {
-    until(LONG, &format!("the servers have written {}", file.display()), || {
+    until(LONG_TIMEOUT, &format!("the servers have written {}", file.display()), || {
         let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
         if text.trim().is_empty() { Err("it is empty".into()) } else { Ok(text) }
     })

@@ -3,16 +3,16 @@
 //!
 //! They need root; run them with `tests/run`. A run removes whatever an earlier, killed run left behind.
 
-mod booted;
 mod chaos;
 mod clients;
 mod cluster;
 mod credentials;
+mod host;
 mod inject;
-mod machine;
 mod measure;
 mod net;
-mod people;
 mod scenarios;
 mod slots;
+mod systemd_host;
+mod user;
 mod writer;

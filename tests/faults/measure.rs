@@ -1,5 +1,5 @@
-//! P7 and P8 of the promises about speed, as a distribution over rounds: `MJ_FAULTS_ROUNDS` says how many, 5 unless it does. What is
-//! asserted is the promise, of the median: single rounds belong to whoever else is on this machine.
+//! Measures failover times over `MJ_FAULTS_ROUNDS` rounds (default 5). The targets apply to the median,
+//! because other load on the host can distort a single round.
 
 use std::time::{Duration, Instant};
 
@@ -7,45 +7,46 @@ use nix::sys::signal::Signal;
 use support::rng::Rng;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
+use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::Writer;
 
-/// P7: a machine's power is cut, tasks and all; the time until the last of its work runs elsewhere. Promised within 5 s.
+/// Measures the time from a host's power loss until all its allocations run elsewhere. The target is 5 s.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p7_from_the_death_of_a_node_until_its_work_runs_elsewhere() {
-    let took = node_deaths(&[]);
-    let median = report("node dies, until the last replacement runs", took.clone());
-    assert!(median <= Duration::from_secs(5), "{took:?}");
+fn node_failure_reschedule_time() {
+    let durations = node_deaths(&[]);
+    let median = report("node dies, until the last replacement runs", durations.clone());
+    assert!(median <= Duration::from_secs(5), "{durations:?}");
 }
 
-/// The same where nodes may be silent for a second only. Promised within 1.5 s.
+/// Measures the rescheduling time with a node timeout of 1 s. The target is 1.5 s.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p7_the_same_with_a_node_timeout_of_a_second() {
-    let took = node_deaths(&[("MINIJOB_NODE_TIMEOUT", "1s"), ("MINIJOB_HEARTBEAT", "250ms")]);
-    let median = report("node dies, `node_timeout: 1s`, until the last replacement runs", took.clone());
-    assert!(median <= Duration::from_millis(1500), "{took:?}");
+fn node_failure_reschedule_time_with_short_timeout() {
+    let durations = node_deaths(&[("MINIJOB_NODE_TIMEOUT", "1s"), ("MINIJOB_HEARTBEAT", "250ms")]);
+    let median = report("node dies, `node_timeout: 1s`, until the last replacement runs", durations.clone());
+    assert!(median <= Duration::from_millis(1500), "{durations:?}");
 }
 
-/// P7, the other side: servers and agents stand still for 400 ms, again and again, while the machine has twice the work that it has cores
-/// for. Promised: no node is taken for lost. `MJ_FAULTS_SECONDS` says for how long, 60 unless it does; the promise speaks of 1800.
+/// Repeatedly suspends servers and agents for 400 ms under a load of two busy processes per core. No node may
+/// be marked as lost. `MJ_FAULTS_SECONDS` sets the duration: the default is 60, and the target is defined
+/// for 1800.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
-    let mut cluster = Cluster::bare(5, 3);
-    cluster.form();
+fn short_pauses_do_not_mark_nodes_as_lost() {
+    let mut cluster = Cluster::new(5, 3);
+    cluster.bootstrap();
     cluster.serve("web", tasks() as u32);
     let (lost, elections) = (cluster.nodes_lost(), cluster.elections());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut load = Load::start(2 * cores);
-    let (mut rng, begun) = (Rng::new(7, "pauses"), Instant::now());
+    let (mut rng, start) = (Rng::new(7, "pauses"), Instant::now());
     let mut pauses = 0;
-    while begun.elapsed() < seconds() {
-        let machine = &cluster.machines[rng.below(5) as usize];
-        let freeze = |is_frozen: bool| match &machine.server {
-            Some(_) if pauses % 2 == 0 => machine.freeze_server(is_frozen),
-            _ => machine.freeze_agent(is_frozen),
+    while start.elapsed() < seconds() {
+        let host = &cluster.hosts[rng.below(5) as usize];
+        let freeze = |is_frozen: bool| match &host.server {
+            Some(_) if pauses % 2 == 0 => host.freeze_server(is_frozen),
+            _ => host.freeze_agent(is_frozen),
         };
         freeze(true);
         std::thread::sleep(Duration::from_millis(400));
@@ -53,80 +54,86 @@ fn p7_pauses_are_not_taken_for_the_death_of_a_node() {
         pauses += 1;
         std::thread::sleep(Duration::from_millis(rng.below(1000)));
     }
-    load.end();
+    load.stop();
     let (lost, elections) = (cluster.nodes_lost() - lost, cluster.elections() - elections);
-    count(&format!("{pauses} pauses of 400 ms in {} s: nodes taken for lost", seconds().as_secs()), lost);
-    count(&format!("{pauses} pauses of 400 ms in {} s: elections", seconds().as_secs()), elections);
+    report_count(
+        &format!("{pauses} pauses of 400 ms in {} s: nodes marked as lost", seconds().as_secs()),
+        lost,
+    );
+    report_count(&format!("{pauses} pauses of 400 ms in {} s: elections", seconds().as_secs()), elections);
     assert_eq!(lost, 0, "of {pauses} pauses");
 }
 
-/// P8: the leader's server is killed; the longest time in which no write was acknowledged. Promised within 1.5 s.
+/// Measures the longest gap between acknowledged writes when the leader is killed. The target is 1.5 s.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p8_from_the_death_of_the_leader_until_writes_are_acknowledged() {
-    let took = leader_deaths(Signal::SIGKILL);
-    let median = report("leader killed, gap in writes", took.clone());
-    assert!(median <= Duration::from_millis(1500), "{took:?}");
+fn write_gap_after_leader_crash() {
+    let durations = leader_deaths(Signal::SIGKILL);
+    let median = report("leader killed, gap in writes", durations.clone());
+    assert!(median <= Duration::from_millis(1500), "{durations:?}");
 }
 
-/// P8 with a leader that is told to end, and hands over. Promised within 0.3 s.
+/// Measures the write gap when the leader shuts down gracefully and transfers leadership. The target is 0.3
+/// s.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p8_from_the_end_of_the_leader_until_writes_are_acknowledged() {
-    let took = leader_deaths(Signal::SIGTERM);
-    let median = report("leader ended by SIGTERM, gap in writes", took.clone());
-    assert!(median <= Duration::from_millis(300), "{took:?}");
+fn write_gap_after_leader_shutdown() {
+    let durations = leader_deaths(Signal::SIGTERM);
+    let median = report("leader stopped by SIGTERM, gap in writes", durations.clone());
+    assert!(median <= Duration::from_millis(300), "{durations:?}");
 }
 
-/// P8 with a leader that no machine reaches any more; people still do. Promised within 1.5 s, wherever they ask.
+/// Measures the write gap when the leader is partitioned from the other hosts but still reachable by clients.
+/// The target is 1.5 s, whichever server a client uses.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p8_from_the_partition_of_the_leader_until_writes_are_acknowledged() {
-    let mut cluster = Cluster::of_three();
-    let (mut near, mut far) = (Vec::new(), Vec::new());
+fn write_gap_after_leader_partition() {
+    let mut cluster = Cluster::start_three();
+    let (mut via_survivor, mut via_all) = (Vec::new(), Vec::new());
     for _ in 0..rounds() {
         let leader = cluster.leader();
-        let at_one = Writer::start(cluster.person_on(cluster.others(leader)[0]));
-        let at_all = Writer::start(cluster.person());
+        let survivor_writer = Writer::start(cluster.user_on(cluster.others(leader)[0]));
+        let any_writer = Writer::start(cluster.user());
         std::thread::sleep(Duration::from_secs(1));
         let cut = Instant::now();
         cluster.isolate(leader);
         std::thread::sleep(Duration::from_secs(8));
-        near.push(at_one.finish().longest_gap(cut));
-        far.push(at_all.finish().longest_gap(cut));
+        via_survivor.push(survivor_writer.finish().longest_gap(cut));
+        via_all.push(any_writer.finish().longest_gap(cut));
         cluster.heal();
         cluster.wait_for_servers(3);
         cluster.wait_for_nodes(3);
     }
-    for (whom, took) in [("any of three", far), ("a server that is left", near)] {
-        let median = report(&format!("leader cut off, gap in writes, asking {whom}"), took.clone());
-        assert!(median <= Duration::from_millis(1500), "{whom}: {took:?}");
+    for (target, durations) in [("any of the three servers", via_all), ("a surviving server", via_survivor)] {
+        let median = report(&format!("leader partitioned, gap in writes, via {target}"), durations.clone());
+        assert!(median <= Duration::from_millis(1500), "{target}: {durations:?}");
     }
 }
 
-/// P8 with the leader's machine: server, agent and tasks. Promised: everything runs elsewhere within 7 s.
+/// Kills the leader's whole host, including its agent and tasks. The target is that all allocations run
+/// elsewhere within 7 s.
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
-fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
-    let mut cluster = Cluster::of_three();
+fn leader_host_failure_reschedule_time() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", tasks() as u32);
-    let (mut near, mut far, mut ran) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut via_survivor, mut via_all, mut recovery_times) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds() {
         let leader = cluster.leader();
-        // One asks a server that is left; one knows all three, and has to find out that one does not answer.
-        let at_one = Writer::start(cluster.person_on(cluster.others(leader)[0]));
-        let at_all = Writer::start(cluster.person());
+        // One writer uses a surviving server. The other has all three addresses and must detect the dead one.
+        let survivor_writer = Writer::start(cluster.user_on(cluster.others(leader)[0]));
+        let any_writer = Writer::start(cluster.user());
         std::thread::sleep(Duration::from_secs(1));
-        cluster.kill_machine(leader);
+        cluster.kill_host(leader);
         let died = Instant::now();
-        until(LONG, "all of it runs again", || {
-            let running = cluster.sleepers().len();
+        until(LONG_TIMEOUT, "all tasks are running again", || {
+            let running = cluster.task_pids().len();
             if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
         });
-        ran.push(died.elapsed());
+        recovery_times.push(died.elapsed());
         std::thread::sleep(Duration::from_secs(10));
-        near.push(at_one.finish().longest_gap(died));
-        far.push(at_all.finish().longest_gap(died));
+        via_survivor.push(survivor_writer.finish().longest_gap(died));
+        via_all.push(any_writer.finish().longest_gap(died));
         cluster.power_on(leader);
         cluster.start_server(leader);
         cluster.start_agent(leader);
@@ -134,60 +141,62 @@ fn p8_from_the_death_of_the_leaders_machine_until_its_work_runs_elsewhere() {
         cluster.wait_for_nodes(3);
         cluster.wait_settled("web", &[0, 1, 2], tasks());
     }
-    report("leader's machine dies, gap in writes, asking a server that is left", near);
-    report("leader's machine dies, gap in writes, asking any of three", far);
-    let median = report("leader's machine dies, until all of its work runs elsewhere", ran.clone());
-    assert!(median <= Duration::from_secs(7), "{ran:?}");
+    report("leader's host dies, gap in writes, via a surviving server", via_survivor);
+    report("leader's host dies, gap in writes, via any of the three servers", via_all);
+    let median =
+        report("leader's host dies, until all its allocations run elsewhere", recovery_times.clone());
+    assert!(median <= Duration::from_secs(7), "{recovery_times:?}");
 }
 
-/// Kills machines that have no server, one after another, and returns how long it took each time until all work ran elsewhere.
+/// Kills one agent-only host per round, and returns the time until all tasks ran again in each round.
 fn node_deaths(environment: &[(&str, &str)]) -> Vec<Duration> {
-    let mut cluster = Cluster::bare(5, 3);
+    let mut cluster = Cluster::new(5, 3);
     let environment: Vec<_> =
         environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-    for machine in &mut cluster.machines {
-        machine.environment.clone_from(&environment);
+    for host in &mut cluster.hosts {
+        host.environment.clone_from(&environment);
     }
-    cluster.form();
+    cluster.bootstrap();
     cluster.serve("web", tasks() as u32);
-    let mut took = Vec::new();
-    // What has moved does not come back, so two that have no server take turns.
+    let mut durations = Vec::new();
+    // Rescheduled allocations do not move back, so alternate between the two agent-only hosts.
     for victim in [3, 4].into_iter().cycle().take(rounds()) {
-        let lost = cluster.machines[victim].of_these(&cluster.sleepers()).len();
-        assert!(lost > 0, "it has work");
-        cluster.kill_machine(victim);
+        let lost = cluster.hosts[victim].local_pids(&cluster.task_pids()).len();
+        assert!(lost > 0, "the host runs at least one task");
+        cluster.kill_host(victim);
         let died = Instant::now();
-        until(LONG, "all of it runs again", || {
-            let running = cluster.sleepers().len();
+        until(LONG_TIMEOUT, "all tasks are running again", || {
+            let running = cluster.task_pids().len();
             if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
         });
-        took.push(died.elapsed());
+        durations.push(died.elapsed());
         cluster.power_on(victim);
         cluster.start_agent(victim);
         cluster.wait_for_nodes(5);
         cluster.wait_settled("web", &[0, 1, 2, 3, 4], tasks());
     }
-    took
+    durations
 }
 
-/// Ends whoever leads, one after another, and returns for how long no write was acknowledged each time.
-fn leader_deaths(how: Signal) -> Vec<Duration> {
-    let mut cluster = Cluster::of_three();
-    let mut took = Vec::new();
+/// Stops the current leader once per round, and returns the longest gap between acknowledged writes in each
+/// round.
+fn leader_deaths(signal: Signal) -> Vec<Duration> {
+    let mut cluster = Cluster::start_three();
+    let mut durations = Vec::new();
     for _ in 0..rounds() {
-        let writer = Writer::start(cluster.person());
+        let writer = Writer::start(cluster.user());
         std::thread::sleep(Duration::from_secs(1));
         let leader = cluster.leader();
         let died = Instant::now();
-        cluster.end_server(leader, how);
+        cluster.stop_server(leader, signal);
         std::thread::sleep(Duration::from_secs(4));
         let written = writer.finish();
-        took.push(written.longest_gap(died));
-        written.is_kept_by(&cluster);
+        durations.push(written.longest_gap(died));
+        written.assert_durable(&cluster);
         cluster.start_server(leader);
         cluster.wait_for_servers(3);
     }
-    took
+    durations
 }
 
 /// Processes that keep cores busy.
@@ -199,7 +208,7 @@ impl Load {
         Self((0..count).map(|_| spin().expect("it starts")).collect())
     }
 
-    fn end(&mut self) {
+    fn stop(&mut self) {
         for mut child in self.0.drain(..) {
             child.kill().ok();
             child.wait().ok();
@@ -209,38 +218,38 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
-/// Allocations on all machines together. The promises speak of 50 on the one that dies, and of the program as it is shipped.
+/// The total number of allocations. The targets are defined for a release build with 50 allocations on the
+/// failed host.
 fn tasks() -> usize {
-    number("MJ_FAULTS_TASKS", 50)
+    env_number("MJ_FAULTS_TASKS", 50)
 }
 
 fn rounds() -> usize {
-    number("MJ_FAULTS_ROUNDS", 5)
+    env_number("MJ_FAULTS_ROUNDS", 5)
 }
 
 fn seconds() -> Duration {
-    Duration::from_secs(number("MJ_FAULTS_SECONDS", 60) as u64)
+    Duration::from_secs(env_number("MJ_FAULTS_SECONDS", 60) as u64)
 }
 
-fn number(variable: &str, otherwise: usize) -> usize {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
+fn env_number(variable: &str, default: usize) -> usize {
+    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Prints the seconds of all rounds and returns their median.
-#[allow(clippy::print_stdout, reason = "it is what the measurement is for")]
-fn report(what: &str, mut took: Vec<Duration>) -> Duration {
-    let all: Vec<_> = took.iter().map(|one| format!("{:.3}", one.as_secs_f64())).collect();
-    println!("\nfigure: {what} | s | {}", all.join(" "));
-    took.sort_unstable();
-    took[took.len() / 2]
+/// Prints the duration of each round in seconds and returns the median.
+#[allow(clippy::print_stdout, reason = "prints the measurement results")]
+fn report(description: &str, mut durations: Vec<Duration>) -> Duration {
+    let all: Vec<_> = durations.iter().map(|one| format!("{:.3}", one.as_secs_f64())).collect();
+    println!("\nfigure: {description} | s | {}", all.join(" "));
+    durations.sort_unstable();
+    durations[durations.len() / 2]
 }
 
-/// Prints a number.
-#[allow(clippy::print_stdout, reason = "it is what the measurement is for")]
-fn count(what: &str, number: usize) {
-    println!("\nfigure: {what} |  | {number}");
+#[allow(clippy::print_stdout, reason = "prints the measurement results")]
+fn report_count(description: &str, number: usize) {
+    println!("\nfigure: {description} |  | {number}");
 }

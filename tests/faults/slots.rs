@@ -1,56 +1,57 @@
-//! Slots with a fence, and the proof that none ran twice: a book and a lock per slot in files outside of the cluster.
+//! Verifies that a fenced slot never runs twice at the same time, using a journal and one lock file per slot
+//! outside the cluster.
 //!
-//! A task that is killed writes no end. So each holds a lock of the kernel's for as long as its process lives, and who starts while
-//! somebody holds it writes that down. The kernel gives the lock back when the process has ended, however it ended.
+//! A killed task cannot log its exit. Each task therefore holds a `flock` while it runs, and a task that
+//! finds the lock taken logs the overlap. The kernel releases the lock however the process exits.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The files of one job's slots.
 pub(crate) struct Slots {
     dir: PathBuf,
     name: String,
 }
 
-/// A line of the book.
+/// One entry of the journal.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Line {
-    what: String,
+    event: String,
     slot: String,
     node: String,
     pid: u32,
     token: u64,
-    /// Seconds since the boot of this machine, suspended ones too.
+    /// Seconds since the host booted, including time spent suspended.
     at: f64,
 }
 
 impl Slots {
-    /// Makes the files for a job of that many slots.
-    pub(crate) fn make(dir: &Path, name: &str, count: u32) -> Self {
+    /// Creates the journal and the lock files for a job with `count` slots.
+    pub(crate) fn create(dir: &Path, name: &str, count: u32) -> Self {
         let slots = Self { dir: dir.to_owned(), name: name.to_owned() };
         let mut files: Vec<_> = (0..count).map(|slot| slots.file(&slot.to_string())).collect();
         files.push(slots.file("book"));
         for file in files {
             std::fs::write(&file, "").expect("writable");
-            // Tasks of root run as nobody.
-            std::fs::set_permissions(&file, PermissionsExt::from_mode(0o666)).expect("ours");
+            // A root agent runs tasks as `nobody`.
+            std::fs::set_permissions(&file, PermissionsExt::from_mode(0o666)).expect("set permissions");
         }
         slots
     }
 
-    fn file(&self, what: &str) -> PathBuf {
-        self.dir.join(format!("{}.{what}", self.name))
+    fn file(&self, suffix: &str) -> PathBuf {
+        self.dir.join(format!("{}.{suffix}", self.name))
     }
 
-    /// What a task of it does. One that is obstinate ignores that it is to end, and writes no end.
-    pub(crate) fn script(&self, is_obstinate: bool) -> String {
-        let trap = if is_obstinate { "''" } else { "'say stop; exit 0'" };
-        let (book, lock) = (self.file("book"), self.file("$MINIJOB_ALLOC_INDEX"));
-        let (book, lock) = (book.display(), lock.display());
+    /// Returns the task's shell script. With `ignores_sigterm`, the task ignores SIGTERM and never logs its
+    /// exit.
+    pub(crate) fn script(&self, ignores_sigterm: bool) -> String {
+        let trap = if ignores_sigterm { "''" } else { "'say stop; exit 0'" };
+        let (journal, lock) = (self.file("book"), self.file("$MINIJOB_ALLOC_INDEX"));
+        let (journal, lock) = (journal.display(), lock.display());
         format!(
             "say() {{ read up rest < /proc/uptime; \
-             echo \"$1 $MINIJOB_ALLOC_INDEX $MINIJOB_NODE_NAME $$ 0$MINIJOB_FENCE_TOKEN $up\" >> {book}; }}\n\
+             echo \"$1 $MINIJOB_ALLOC_INDEX $MINIJOB_NODE_NAME $$ 0$MINIJOB_FENCE_TOKEN $up\" >> {journal}; }}\n\
              exec 9>>\"{lock}\"\n\
              flock --nonblock 9 || {{ say twice; flock 9; }}\n\
              trap {trap} TERM\n\
@@ -60,47 +61,47 @@ impl Slots {
         )
     }
 
-    /// What was written.
     pub(crate) fn lines(&self) -> Vec<Line> {
         let text = std::fs::read_to_string(self.file("book")).expect("readable");
-        let read = |line: &str| line_of(line).unwrap_or_else(|| panic!("no line of a task: {line:?}"));
+        let read = |line: &str| parse_line(line).unwrap_or_else(|| panic!("invalid journal line: {line:?}"));
         text.lines().map(read).collect()
     }
 
-    /// Nobody started while another ran, and each that started had a higher number than those before; returns how many started.
+    /// Checks that no task started while another ran in its slot, and that fence tokens never decreased.
+    /// Returns the number of starts.
     ///
     /// # Errors
-    /// What was found, with the whole book.
-    pub(crate) fn never_ran_twice(&self) -> Result<usize, String> {
+    /// Describes the violation, with the whole journal.
+    pub(crate) fn check_no_overlap(&self) -> Result<usize, String> {
         let lines = self.lines();
-        let fault = fault_of(&lines);
-        fault.map_or_else(
-            || Ok(lines.iter().filter(|line| line.what == "start").count()),
-            |fault| Err(format!("{}: {fault}\nin {lines:#?}", self.name)),
+        let violation = find_violation(&lines);
+        violation.map_or_else(
+            || Ok(lines.iter().filter(|line| line.event == "start").count()),
+            |violation| Err(format!("{}: {violation}\nin {lines:#?}", self.name)),
         )
     }
 
-    /// The nodes on which it has run.
+    /// Returns the nodes on which the job has run.
     pub(crate) fn nodes(&self) -> BTreeSet<String> {
         self.lines().into_iter().map(|line| line.node).collect()
     }
 }
 
-fn line_of(line: &str) -> Option<Line> {
-    let words: Vec<&str> = line.split(' ').collect();
-    let [what, slot, node, pid, token, at] = words[..] else { return None };
-    let (what, slot, node) = (what.to_owned(), slot.to_owned(), node.to_owned());
-    Some(Line { what, slot, node, pid: pid.parse().ok()?, token: token.parse().ok()?, at: at.parse().ok()? })
+fn parse_line(line: &str) -> Option<Line> {
+    let args: Vec<&str> = line.split(' ').collect();
+    let [event, slot, node, pid, token, at] = args[..] else { return None };
+    let (event, slot, node) = (event.to_owned(), slot.to_owned(), node.to_owned());
+    Some(Line { event, slot, node, pid: pid.parse().ok()?, token: token.parse().ok()?, at: at.parse().ok()? })
 }
 
-fn fault_of(lines: &[Line]) -> Option<String> {
+fn find_violation(lines: &[Line]) -> Option<String> {
     let slots: BTreeSet<&String> = lines.iter().map(|line| &line.slot).collect();
     slots.into_iter().find_map(|slot| {
         let mut of_slot = lines.iter().filter(|line| line.slot == *slot);
         let mut last: Option<&Line> = None;
         of_slot.find_map(|line| {
             let before = last.replace(line);
-            match (line.what.as_str(), before) {
+            match (line.event.as_str(), before) {
                 ("twice", before) => {
                     Some(format!("{line:?} started while another ran; before it {before:?}"))
                 }
@@ -121,32 +122,32 @@ mod tests {
     use std::process::{Child, Command};
 
     use ::support::process::signal;
-    use ::support::wait::{SOON, until};
+    use ::support::wait::{DEFAULT_TIMEOUT, until};
     use nix::sys::signal::Signal;
 
     use super::*;
 
-    /// A task as a node would start it.
-    fn task(slots: &Slots, token: u32, is_obstinate: bool) -> Child {
+    /// Starts a task with the environment that an agent would give it.
+    fn task(slots: &Slots, token: u32, ignores_sigterm: bool) -> Child {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &slots.script(is_obstinate)]).env("MINIJOB_ALLOC_INDEX", "0");
+        command.args(["-c", &slots.script(ignores_sigterm)]).env("MINIJOB_ALLOC_INDEX", "0");
         command.env("MINIJOB_NODE_NAME", format!("n{token}")).env("MINIJOB_FENCE_TOKEN", token.to_string());
         command.spawn().expect("there is a shell")
     }
 
-    fn written(slots: &Slots, wanted: usize) {
-        until(SOON, "they have written", || {
+    fn wait_for_lines(slots: &Slots, expected: usize) {
+        until(DEFAULT_TIMEOUT, "the journal has the expected lines", || {
             let lines = slots.lines();
-            if lines.len() == wanted { Ok(()) } else { Err(format!("{lines:?}")) }
+            if lines.len() == expected { Ok(()) } else { Err(format!("{lines:?}")) }
         });
     }
 
-    /// Ends a task, and the sleeper that it waits for.
-    fn end(mut task: Child, how: Signal) {
+    /// Signals a task and kills its `sleep` child.
+    fn kill_task(mut task: Child, sig: Signal) {
         let children = format!("/proc/{0}/task/{0}/children", task.id());
         let children = std::fs::read_to_string(children).unwrap_or_default();
-        signal(task.id(), how);
-        task.wait().expect("it is ours");
+        signal(task.id(), sig);
+        task.wait().expect("wait for the task");
         children
             .split_whitespace()
             .filter_map(|pid| pid.parse().ok())
@@ -154,46 +155,46 @@ mod tests {
     }
 
     #[test]
-    fn one_after_another_is_no_fault_however_they_end() {
+    fn sequential_tasks_pass_however_they_exit() {
         let dir = tempfile::tempdir().expect("a directory");
-        let slots = Slots::make(dir.path(), "once", 1);
-        for (token, is_obstinate, how, lines) in
+        let slots = Slots::create(dir.path(), "once", 1);
+        for (token, ignores_sigterm, sig, lines) in
             [(1, false, Signal::SIGTERM, 1), (2, true, Signal::SIGKILL, 3), (3, false, Signal::SIGKILL, 4)]
         {
-            let task = task(&slots, token, is_obstinate);
-            written(&slots, lines);
-            end(task, how);
+            let task = task(&slots, token, ignores_sigterm);
+            wait_for_lines(&slots, lines);
+            kill_task(task, sig);
         }
-        assert_eq!(slots.never_ran_twice(), Ok(3));
+        assert_eq!(slots.check_no_overlap(), Ok(3));
         assert_eq!(slots.nodes().len(), 3);
     }
 
     #[test]
-    fn two_at_a_time_are_found() {
+    fn detects_overlapping_tasks() {
         let dir = tempfile::tempdir().expect("a directory");
-        let slots = Slots::make(dir.path(), "once", 1);
+        let slots = Slots::create(dir.path(), "once", 1);
         let first = task(&slots, 1, true);
-        written(&slots, 1);
+        wait_for_lines(&slots, 1);
         let second = task(&slots, 2, true);
-        written(&slots, 2);
-        let found = slots.never_ran_twice().expect_err("two ran");
+        wait_for_lines(&slots, 2);
+        let found = slots.check_no_overlap().expect_err("two ran");
         assert!(found.contains("started while another ran"), "{found}");
-        end(first, Signal::SIGKILL);
-        end(second, Signal::SIGKILL);
+        kill_task(first, Signal::SIGKILL);
+        kill_task(second, Signal::SIGKILL);
     }
 
     #[test]
-    fn an_end_that_comes_late_and_a_number_that_falls_are_found() {
-        let line = |what: &str, pid, token| Line {
-            what: what.into(),
+    fn detects_late_exit_and_decreasing_token() {
+        let line = |event: &str, pid, token| Line {
+            event: event.into(),
             slot: "0".into(),
             node: "n0".into(),
             pid,
             token,
             at: 0.0,
         };
-        assert_eq!(fault_of(&[line("start", 1, 1), line("start", 2, 1), line("stop", 2, 1)]), None);
-        assert!(fault_of(&[line("start", 1, 1), line("start", 2, 2), line("stop", 1, 1)]).is_some());
-        assert!(fault_of(&[line("start", 1, 2), line("start", 2, 1)]).is_some());
+        assert_eq!(find_violation(&[line("start", 1, 1), line("start", 2, 1), line("stop", 2, 1)]), None);
+        assert!(find_violation(&[line("start", 1, 1), line("start", 2, 2), line("stop", 1, 1)]).is_some());
+        assert!(find_violation(&[line("start", 1, 2), line("start", 2, 1)]).is_some());
     }
 }

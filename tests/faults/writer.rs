@@ -1,5 +1,5 @@
-//! Somebody who writes all the time: job after job, each acknowledged before the next. What was acknowledged must be there in the end, and
-//! the longest time without an acknowledgement is what others wait.
+//! A client that submits jobs continuously, one at a time. Tests use it to check that acknowledged writes are
+//! durable, and to measure how long writes are unavailable.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,84 +9,87 @@ use std::time::{Duration, Instant};
 
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
-use crate::people::Person;
+use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::user::User;
 
-/// A writer at work.
+/// A running writer thread.
 pub(crate) struct Writer {
-    is_over: Arc<AtomicBool>,
-    thread: JoinHandle<Written>,
+    should_stop: Arc<AtomicBool>,
+    thread: JoinHandle<WriteLog>,
 }
 
-/// What a writer was told.
+/// The results of a writer's submissions.
 #[derive(Debug)]
-pub(crate) struct Written {
-    /// Names of jobs that were acknowledged, and when.
+pub(crate) struct WriteLog {
+    /// The name of each acknowledged job, and the time of the acknowledgment.
     pub(crate) acknowledged: Vec<(String, Instant)>,
-    /// What was said of those that were not.
+    /// The command output of each failed submission.
     pub(crate) refused: Vec<String>,
-    /// From before the first write until after the last.
+    /// The period from before the first write until after the last.
     during: Range<Instant>,
 }
 
 impl Writer {
-    /// Begins to write.
-    pub(crate) fn start(person: Person) -> Self {
-        // A job that is there already would be no write.
+    pub(crate) fn start(user: User) -> Self {
+        // Job names must be unique, because resubmitting an existing job is not a write.
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let writer = NEXT.fetch_add(1, Ordering::Relaxed);
-        let is_over = Arc::new(AtomicBool::new(false));
-        let over = is_over.clone();
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop = should_stop.clone();
         let thread = std::thread::spawn(move || {
-            let (begun, mut acknowledged, mut refused) = (Instant::now(), Vec::new(), Vec::new());
+            let (start, mut acknowledged, mut refused) = (Instant::now(), Vec::new(), Vec::new());
             for number in 0.. {
-                if over.load(Ordering::Relaxed) {
+                if stop.load(Ordering::Relaxed) {
                     break;
                 }
                 let name = format!("note{writer}-{number}");
-                let answer = person.submit(&note(&name));
-                if answer.code == 0 {
+                let output = user.submit(&empty_job(&name));
+                if output.code == 0 {
                     acknowledged.push((name, Instant::now()));
                 } else {
-                    refused.push(format!("{answer:?}"));
+                    refused.push(format!("{output:?}"));
                 }
             }
-            Written { acknowledged, refused, during: begun..Instant::now() }
+            WriteLog { acknowledged, refused, during: start..Instant::now() }
         });
-        Self { is_over, thread }
+        Self { should_stop, thread }
     }
 
-    /// Ends with the write that is under way.
-    pub(crate) fn finish(self) -> Written {
-        self.is_over.store(true, Ordering::Relaxed);
-        self.thread.join().expect("it writes")
+    /// Stops the writer after its current write.
+    pub(crate) fn finish(self) -> WriteLog {
+        self.should_stop.store(true, Ordering::Relaxed);
+        self.thread.join().expect("the writer thread does not panic")
     }
 }
 
-/// A job that nothing is started for.
-pub(crate) fn note(name: &str) -> String {
+/// Returns a job with a count of 0, which starts no tasks.
+pub(crate) fn empty_job(name: &str) -> String {
     format!("name: {name}\ncount: 0\ncommand: \"true\"\n")
 }
 
-impl Written {
-    /// The longest time without an acknowledgement that ended after `since`; that before the first and that after the last count too.
+impl WriteLog {
+    /// Returns the longest gap between acknowledgments that ended after `since`. The periods before the first
+    /// and after the last acknowledgment count as gaps too.
     pub(crate) fn longest_gap(&self, since: Instant) -> Duration {
         assert!(self.acknowledged.iter().any(|(_, at)| *at > since), "no write since: {:?}", self.refused);
         let mut times = vec![self.during.start];
         times.extend(self.acknowledged.iter().map(|(_, at)| *at));
         times.push(self.during.end);
         let gaps = times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);
-        gaps.max().expect("it wrote before and after")
+        gaps.max().expect("there is at least one gap")
     }
 
-    /// Everything that was acknowledged is there.
-    pub(crate) fn is_kept_by(&self, cluster: &Cluster) {
-        let known = until(LONG, "all jobs are listed", || {
-            let answer = cluster.run(&["status", "--json"]);
-            if answer.code == 0 { Ok(answer.stdout) } else { Err(format!("{answer:?}")) }
+    /// Asserts that every acknowledged job exists in the cluster.
+    pub(crate) fn assert_durable(&self, cluster: &Cluster) {
+        let listing = until(LONG_TIMEOUT, "all jobs are listed", || {
+            let output = cluster.run(&["status", "--json"]);
+            if output.code == 0 { Ok(output.stdout) } else { Err(format!("{output:?}")) }
         });
         for (name, _) in &self.acknowledged {
-            assert!(known.contains(&format!("\"{name}\"")), "{name} was acknowledged and is lost: {known}");
+            assert!(
+                listing.contains(&format!("\"{name}\"")),
+                "{name} was acknowledged and is lost: {listing}"
+            );
         }
     }
 }

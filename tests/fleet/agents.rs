@@ -1,42 +1,42 @@
-//! Agents and machines: they do what they are told, fail, go away and come back.
+//! Simulated agents and nodes: assignments, task failures, node loss and recovery.
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::{
-    AllocState, AllocStatus, Desired, Eligibility, EndReason, Liveness, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Desired, Eligibility, ExitReason, Liveness, TaskExit, TaskPhase, TaskStatus,
 };
 use server_core::state::{Alloc, Kind, LivenessChange};
 
-use crate::fleet::{DAY, Due, Fleet, HOUR, INCARNATION, MINUTE};
+use crate::fleet::{DAY, Fleet, FleetEvent, HOUR, INCARNATION, MINUTE};
 
-/// A service fails once in so long.
+/// The mean time to failure of a service allocation.
 const SERVICE_FAILS_MS: u64 = 40 * DAY;
-/// Of batch work so many in a thousand.
+/// The failure rate of batch allocations, in thousandths.
 const BATCH_FAILS_PERMILLE: u64 = 15;
-/// Of a thousand machines one is lost, and one cordoned, so often in a thousand minutes.
-const RARELY: u64 = 10;
-/// One machine in so many flaps, so often in a thousand minutes.
-const FLAPPING: u64 = 400;
-const OFTEN: u64 = 50;
+/// Node losses per thousand nodes and thousand minutes. Cordons have the same rate.
+const NODE_FAULT_RATE: u64 = 10;
+/// One node in this many flaps, `FLAP_RATE` times per thousand minutes.
+const NODES_PER_FLAPPER: u64 = 400;
+const FLAP_RATE: u64 = 50;
 
 impl Fleet {
-    /// Agents that were told something do it; returns whether there was anything.
-    pub fn agents_act(&mut self) -> bool {
-        let told = std::mem::take(&mut self.told);
+    /// Lets agents with new assignments apply them. Returns whether any allocation changed.
+    pub fn run_agents(&mut self) -> bool {
+        let pending = std::mem::take(&mut self.changed_nodes);
         let mut acted = false;
-        for node in told {
+        for node in pending {
             let Some(record) = self.state.nodes.get(&node).filter(|node| node.liveness == Liveness::Up)
             else {
                 continue;
             };
             let generation = record.generation;
             let allocs = record.allocs.iter().filter_map(|id| self.state.allocs.get(*id));
-            let open: Vec<Alloc> = allocs.filter(|alloc| !alloc.has_ended()).cloned().collect();
+            let open: Vec<Alloc> = allocs.filter(|alloc| !alloc.is_terminal()).cloned().collect();
             let mut statuses = Vec::new();
             for alloc in open {
                 match alloc.desired {
                     Desired::Run if alloc.state == AllocState::Pending => {
                         statuses.push(self.status(&alloc, AllocState::Running, None));
-                        self.will_end(&alloc);
+                        self.schedule_exit(&alloc);
                     }
                     Desired::Stop(_) => statuses.push(self.status(&alloc, AllocState::Stopped, None)),
                     Desired::Run => {}
@@ -50,66 +50,66 @@ impl Fleet {
         acted
     }
 
-    fn status(&mut self, alloc: &Alloc, state: AllocState, reason: Option<EndReason>) -> AllocStatus {
+    fn status(&mut self, alloc: &Alloc, state: AllocState, reason: Option<ExitReason>) -> AllocStatus {
         self.reports += 1;
         let at = self.state.now;
-        let last_end =
-            reason.map(|reason| TaskEnd { reason, at, ran: Default::default(), tail: String::new() });
-        let phase = if state.has_ended() { TaskPhase::Ended } else { TaskPhase::Running };
+        let last_exit =
+            reason.map(|reason| TaskExit { reason, at, ran: Default::default(), tail: String::new() });
+        let phase = if state.is_terminal() { TaskPhase::Ended } else { TaskPhase::Running };
         let task = TaskStatus {
             name: alloc.group.to_string(),
             phase,
             attempt: 1,
-            window_try: 1,
-            window_tries: Some(4),
+            restart_attempt: 1,
+            max_attempts: Some(4),
             pid: 1,
             started_at: None,
-            last_end,
-            checked: None,
+            last_exit,
+            health: None,
         };
         AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
     }
 
-    fn will_end(&mut self, alloc: &Alloc) {
+    fn schedule_exit(&mut self, alloc: &Alloc) {
         let has_an_end = self.state.jobs.get(alloc.job.as_ref()).is_some_and(|record| {
             let groups = &record.current().job.groups;
-            groups.get(alloc.group.as_ref()).is_some_and(|group| group.kind.has_an_end())
+            groups.get(alloc.group.as_ref()).is_some_and(|group| group.kind.is_batch())
         });
         if has_an_end {
             let fails = self.rng.chance(BATCH_FAILS_PERMILLE);
             let ms = self.rng.within(10 * MINUTE, 8 * HOUR);
-            self.later(ms, Due::End(alloc.id, !fails));
+            self.schedule_after(ms, FleetEvent::Exit(alloc.id, !fails));
         } else {
             let ms = self.rng.below(2 * SERVICE_FAILS_MS);
-            self.later(ms, Due::End(alloc.id, false));
+            self.schedule_after(ms, FleetEvent::Exit(alloc.id, false));
         }
     }
 
-    /// An allocation ends, if it still runs; one on a machine that is away does so when that is back.
-    pub fn end(&mut self, id: AllocId, well: bool) {
-        let Some(alloc) = self.state.allocs.get(id).filter(|alloc| !alloc.has_ended()).cloned() else {
+    /// Reports an allocation's exit if it is still running. The exit is postponed while its node is down.
+    pub fn report_exit(&mut self, id: AllocId, succeeded: bool) {
+        let Some(alloc) = self.state.allocs.get(id).filter(|alloc| !alloc.is_terminal()).cloned() else {
             return;
         };
         let node = self.state.nodes.get(&alloc.node).unwrap();
         if node.liveness == Liveness::Down {
-            self.later(10 * MINUTE, Due::End(id, well));
+            self.schedule_after(10 * MINUTE, FleetEvent::Exit(id, succeeded));
             return;
         }
         let generation = node.generation;
-        let (state, reason) = match well {
-            true => (AllocState::Complete, EndReason::Exit(0)),
-            false => (AllocState::Failed, EndReason::Exit(1)),
+        let (state, reason) = match succeeded {
+            true => (AllocState::Complete, ExitReason::Exit(0)),
+            false => (AllocState::Failed, ExitReason::Exit(1)),
         };
-        self.tally.failures += u64::from(!well);
-        self.tally.completions += u64::from(well);
+        self.stats.failures += u64::from(!succeeded);
+        self.stats.completions += u64::from(succeeded);
         let status = self.status(&alloc, state, Some(reason));
         self.apply(Kind::AllocStatus { node: alloc.node, generation, statuses: vec![status] });
     }
 
-    /// Machines are lost, flap and are cordoned.
-    pub fn nodes_suffer(&mut self) {
+    /// Randomly loses and cordons nodes.
+    pub fn inject_node_faults(&mut self) {
         let nodes = self.size.nodes as u64;
-        let permille = self.permille(RARELY);
+        let permille = self.permille(NODE_FAULT_RATE);
         for _ in 0..nodes.div_ceil(1000) {
             if self.rng.chance(permille) {
                 let node = self.some_node(nodes);
@@ -120,16 +120,16 @@ impl Fleet {
                 let node = self.some_node(nodes);
                 self.cordon(node, true);
                 let after = self.rng.within(HOUR, 6 * HOUR);
-                self.later(after, Due::Uncordon(node));
+                self.schedule_after(after, FleetEvent::Uncordon(node));
             }
         }
-        // Some of them come and go all the time.
-        let often = self.permille(OFTEN);
-        for number in 0..nodes.div_ceil(FLAPPING) {
-            if self.rng.chance(often) {
+        // A fixed set of nodes flaps.
+        let flap_chance = self.permille(FLAP_RATE);
+        for number in 0..nodes.div_ceil(NODES_PER_FLAPPER) {
+            if self.rng.chance(flap_chance) {
                 let node = NodeId(1_000_000 + number * 7);
                 let away = self.rng.within(MINUTE, 3 * MINUTE);
-                self.tally.flaps += 1;
+                self.stats.flaps += 1;
                 self.lose(node, away);
             }
         }
@@ -145,31 +145,32 @@ impl Fleet {
             return;
         }
         let generation = record.generation;
-        self.tally.losses += 1;
+        self.stats.losses += 1;
         self.apply(Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness: Liveness::Down }]));
         let with_all = self.rng.chance(600);
-        self.later(away_ms, Due::Back(node, with_all));
+        self.schedule_after(away_ms, FleetEvent::Recover(node, with_all));
     }
 
-    /// A machine is back: only its network was gone, or it has started anew.
-    pub fn come_back(&mut self, node: NodeId, with_all: bool) {
+    /// Registers a lost node again. It keeps its allocations after a partition, and loses them after a
+    /// reboot.
+    pub fn recover(&mut self, node: NodeId, with_all: bool) {
         let record = self.state.nodes.get(&node).unwrap().clone();
         let allocs = record.allocs.iter().filter_map(|id| self.state.allocs.get(*id));
         let had: Vec<Alloc> = allocs
-            .filter(|alloc| !alloc.has_ended() && alloc.state != AllocState::Pending)
+            .filter(|alloc| !alloc.is_terminal() && alloc.state != AllocState::Pending)
             .cloned()
             .collect();
         let kept = had.into_iter().filter(|_| with_all);
-        let held: Vec<_> = kept
+        let reported: Vec<_> = kept
             .map(|alloc| (INCARNATION, self.status(&alloc, alloc.state, None), alloc.resources))
             .collect();
-        self.tally.returns += 1;
+        self.stats.returns += 1;
         let identity = record.identity.as_ref().clone();
-        self.apply(Kind::RegisterNode { identity, held, seen: None });
+        self.apply(Kind::RegisterNode { identity, reported, seen: None });
     }
 
     pub fn cordon(&mut self, node: NodeId, is_cordoned: bool) {
-        self.tally.cordons += u64::from(is_cordoned);
+        self.stats.cordons += u64::from(is_cordoned);
         let eligibility = if is_cordoned { Eligibility::Cordoned } else { Eligibility::Eligible };
         self.apply(Kind::NodeEligibility { node, eligibility });
     }

@@ -1,8 +1,8 @@
-//! The clock of the fleet: some minutes at a time, and everybody has a turn.
+//! The simulation loop, which advances the clock in steps of minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::{AllocId, Incarnation, NodeId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, NodeId, ServerId};
 use proto::model::{NodeIdentity, Resources};
 use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller, GcController};
@@ -10,63 +10,63 @@ use server_core::state::{Applied, Changes, Command, Kind, State};
 use support::rng::Rng;
 
 use crate::leader::Leader;
-use crate::people::Person;
-use crate::tally::Tally;
+use crate::stats::Stats;
+use crate::workload::Workload;
 
 pub const MINUTE: u64 = 60_000;
 pub const HOUR: u64 = 60 * MINUTE;
 pub const DAY: u64 = 24 * HOUR;
-pub const INCARNATION: Incarnation = Incarnation(5);
-/// How often the leader and the agents have a turn in a step.
-const TURNS: usize = 6;
-/// Jobs that are there all the time have so many allocations each, on average.
+pub const INCARNATION: ClusterEpoch = ClusterEpoch(5);
+/// The most rounds of scheduling and agent work per step.
+const ROUNDS_PER_STEP: usize = 6;
+/// The average number of allocations of a service job.
 const PER_SERVICE: usize = 50;
 
-/// How large it is, and how long it lives.
+/// The size and duration of a simulation.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub nodes: usize,
-    /// At the same time, about.
+    /// The approximate number of concurrent allocations.
     pub allocs: usize,
     pub ms: u64,
-    /// Between two turns of everybody.
+    /// The length of one step.
     pub step_ms: u64,
-    /// Between two looks at every law.
-    pub look_ms: u64,
+    /// The interval between invariant checks.
+    pub check_interval_ms: u64,
 }
 
 impl Size {
     pub const SMALL: Self =
-        Self { nodes: 200, allocs: 2_000, ms: DAY, step_ms: 5 * MINUTE, look_ms: 2 * HOUR };
+        Self { nodes: 200, allocs: 2_000, ms: DAY, step_ms: 5 * MINUTE, check_interval_ms: 2 * HOUR };
     pub const FULL: Self =
-        Self { nodes: 10_000, allocs: 100_000, ms: 7 * DAY, step_ms: MINUTE, look_ms: 4 * HOUR };
+        Self { nodes: 10_000, allocs: 100_000, ms: 7 * DAY, step_ms: MINUTE, check_interval_ms: 4 * HOUR };
 }
 
-/// What is going to happen.
+/// A scheduled event.
 #[derive(Clone, Debug)]
-pub enum Due {
-    /// An allocation ends by itself, well or not.
-    End(AllocId, bool),
-    /// A node is back, with what it had or without.
-    Back(NodeId, bool),
+pub enum FleetEvent {
+    /// An allocation exits, successfully (`true`) or not.
+    Exit(AllocId, bool),
+    /// A node returns, with (`true`) or without its allocations.
+    Recover(NodeId, bool),
     Uncordon(NodeId),
-    /// A person clears away a batch job that is done.
+    /// A finished batch job is purged.
     Purge(proto::ids::JobKey),
 }
 
-/// Everything.
+/// The simulated cluster.
 pub struct Fleet {
     pub state: State,
     pub size: Size,
     pub now: u64,
     pub leader: Leader,
-    pub tally: Tally,
-    pub people: Person,
+    pub stats: Stats,
+    pub workload: Workload,
     pub rng: Rng,
-    /// Nodes whose agent has been told something.
-    pub told: BTreeSet<NodeId>,
+    /// Nodes whose agents have new assignments.
+    pub changed_nodes: BTreeSet<NodeId>,
     pub reports: u64,
-    due: BTreeMap<(u64, u64), Due>,
+    due: BTreeMap<(u64, u64), FleetEvent>,
     number: u64,
 }
 
@@ -77,78 +77,83 @@ impl Fleet {
             size,
             now: DAY,
             leader: Leader::default(),
-            tally: Tally::default(),
-            people: Person::new(size.allocs * 6 / 10 / PER_SERVICE, Rng::new(seed, "people")),
+            stats: Stats::default(),
+            workload: Workload::new(size.allocs * 6 / 10 / PER_SERVICE, Rng::new(seed, "people")),
             rng: Rng::new(seed, "agents"),
-            told: BTreeSet::new(),
+            changed_nodes: BTreeSet::new(),
             reports: 0,
             due: BTreeMap::new(),
             number: 0,
         };
-        fleet.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION });
+        fleet.apply(Kind::EstablishLeadership {
+            server: ServerId(1),
+            boot_nonce: 1,
+            cluster_epoch: INCARNATION,
+        });
         for number in 0..size.nodes {
-            fleet.apply(Kind::RegisterNode { identity: machine(number), held: vec![], seen: None });
+            fleet.apply(Kind::RegisterNode { identity: machine(number), reported: vec![], seen: None });
         }
         fleet
     }
 
-    /// Lives to the end.
+    /// Runs the simulation for its full duration.
     #[allow(
         clippy::print_stdout,
-        reason = "a week takes most of an hour, and whoever waits sees how far it is"
+        reason = "the full simulation takes almost an hour, so it prints its progress"
     )]
-    pub fn live(&mut self) {
-        let (begin, mut look_at) = (self.now, self.now);
+    pub fn run(&mut self) {
+        let (begin, mut check_at) = (self.now, self.now);
         while self.now < begin + self.size.ms {
-            self.people_act();
-            self.happen();
-            self.nodes_suffer();
+            self.run_workload();
+            self.process_due_events();
+            self.inject_node_faults();
             self.settle();
-            if self.now >= look_at {
-                self.look_at_laws();
+            if self.now >= check_at {
+                self.check_invariants();
                 println!(
                     "{} h of {}: {}",
                     (self.now - begin) / HOUR,
                     self.size.ms / HOUR,
-                    self.tally.brief()
+                    self.stats.brief()
                 );
-                look_at = self.now + self.size.look_ms;
+                check_at = self.now + self.size.check_interval_ms;
             }
             self.now = (self.now / self.size.step_ms + 1) * self.size.step_ms;
         }
-        self.look_at_laws();
+        self.check_invariants();
     }
 
     pub fn apply(&mut self, kind: Kind) -> Applied {
-        let applied = self.state.apply(Command::own(Timestamp(self.now), kind));
-        self.tally.commands += 1;
-        let Changes { jobs, nodes, gained, .. } = applied.changes.clone();
+        let applied = self.state.apply(Command::internal(Timestamp(self.now), kind));
+        self.stats.commands += 1;
+        let Changes { jobs, nodes, freed_nodes, .. } = applied.changes.clone();
         self.leader.dirty.extend(jobs);
-        self.leader.gained.extend(gained);
-        self.told.extend(nodes.into_iter().map(|(node, _)| node));
+        self.leader.gained.extend(freed_nodes);
+        self.changed_nodes.extend(nodes.into_iter().map(|(node, _)| node));
         applied
     }
 
-    /// Returns how likely something is within a step that happens so often in a thousand minutes.
+    /// Converts a rate per thousand minutes to a probability per step, in thousandths.
     pub const fn permille(&self, per_thousand_minutes: u64) -> u64 {
         per_thousand_minutes * self.size.step_ms / MINUTE
     }
 
-    pub fn later(&mut self, after_ms: u64, due: Due) {
+    pub fn schedule_after(&mut self, after_ms: u64, due: FleetEvent) {
         self.number += 1;
         self.due.insert((self.now + after_ms, self.number), due);
     }
 
-    /// The leader and the agents go on until none of them has anything to do, or they have had their share of this step: a change that goes
-    /// on from node to node does so in the next. The leader has the last word.
+    /// Alternates between the leader and the agents until both are idle or the round limit is reached.
+    /// Unfinished rolling updates continue in the next step. The leader always runs last.
     fn settle(&mut self) {
-        for _ in 0..TURNS {
+        for _ in 0..ROUNDS_PER_STEP {
             let decided = self.decide();
-            let acted = self.agents_act();
+            let acted = self.run_agents();
             if !decided && !acted && self.leader.is_idle(Timestamp(self.now)) {
                 break;
             }
-            // Long enough for room that was gained to be looked at, and for what runs to be healthy.
+            // Advance far enough for blocked jobs to be retried and for running allocations to become
+            // healthy.
             self.now += 1_100;
             for kind in AllocHealthController.decide(&self.state, Timestamp(self.now)).proposals {
                 self.apply(kind);
@@ -160,22 +165,22 @@ impl Fleet {
         self.decide();
     }
 
-    /// What has come due happens.
-    fn happen(&mut self) {
+    /// Processes the events that are due.
+    fn process_due_events(&mut self) {
         while let Some(entry) = self.due.first_entry()
             && entry.key().0 <= self.now
         {
             match entry.remove() {
-                Due::End(id, well) => self.end(id, well),
-                Due::Back(node, with_all) => self.come_back(node, with_all),
-                Due::Uncordon(node) => self.cordon(node, false),
-                Due::Purge(key) => drop(self.apply(Kind::StopJob { key, purge: true })),
+                FleetEvent::Exit(id, succeeded) => self.report_exit(id, succeeded),
+                FleetEvent::Recover(node, with_all) => self.recover(node, with_all),
+                FleetEvent::Uncordon(node) => self.cordon(node, false),
+                FleetEvent::Purge(key) => drop(self.apply(Kind::StopJob { key, purge: true })),
             }
         }
     }
 }
 
-/// The machine with that number: a mixed fleet in 40 racks of 3 zones.
+/// Returns the node with the given number. The fleet has mixed sizes, 40 racks and 3 zones.
 pub fn machine(number: usize) -> NodeIdentity {
     const SIZES: [(u64, u64); 4] = [(16_000, 32), (16_000, 64), (32_000, 64), (64_000, 256)];
     let (cpu_millis, gib) = SIZES[number % SIZES.len()];

@@ -1,4 +1,4 @@
-//! The leader's scheduler: its desk, one plan after the other.
+//! The leader's scheduling loop, which applies one plan at a time.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use proto::ids::{JobKey, NodeId};
 use proto::time::Timestamp;
 use server::leader::JOBS_PER_DECISION;
-use server_core::scheduler::{Memory, SchedulingQueue, schedule_with};
+use server_core::scheduler::{SchedulerState, SchedulingQueue, schedule_with};
 use server_core::state::{Kind, Outcome, Plan};
 
 use crate::fleet::Fleet;
@@ -16,12 +16,12 @@ pub struct Leader {
     pub dirty: BTreeSet<JobKey>,
     pub gained: BTreeSet<NodeId>,
     queue: SchedulingQueue,
-    pub memory: Memory,
+    pub memory: SchedulerState,
     seq: u64,
 }
 
 impl Leader {
-    /// Returns whether nothing is to be looked at before something changes or a minute is over.
+    /// Returns whether no job is changed or due for scheduling.
     pub fn is_idle(&self, now: Timestamp) -> bool {
         let due = self.queue.next_due().is_some_and(|due| due <= now);
         self.dirty.is_empty() && self.gained.is_empty() && !due
@@ -29,7 +29,7 @@ impl Leader {
 }
 
 impl Fleet {
-    /// Decides until nothing is left on the desk; returns whether anything was planned.
+    /// Schedules until the queue is empty. Returns whether any plan was applied.
     pub fn decide(&mut self) -> bool {
         let mut planned = false;
         loop {
@@ -41,27 +41,27 @@ impl Fleet {
             leader.queue.enqueue_due(&self.state, now, &mut leader.memory);
             let jobs = leader.queue.take(JOBS_PER_DECISION);
             if jobs.is_empty() {
-                self.tally.deciding += began.elapsed();
+                self.stats.deciding += began.elapsed();
                 return planned;
             }
             let decision = schedule_with(&self.state, &jobs, now, &mut leader.memory);
-            leader.queue.settle(&jobs, &decision);
-            self.tally.deciding += began.elapsed();
-            self.tally.decisions += 1;
-            self.tally.jobs_looked_at += jobs.len() as u64;
-            self.tally.placements += decision.placed.len() as u64;
-            self.tally.stops += decision.plan.stops.len() as u64;
+            leader.queue.record_decision(&jobs, &decision);
+            self.stats.deciding += began.elapsed();
+            self.stats.decisions += 1;
+            self.stats.jobs_evaluated += jobs.len() as u64;
+            self.stats.placements += decision.placements.len() as u64;
+            self.stats.stops += decision.plan.stops.len() as u64;
             if decision.plan.is_empty() {
-                self.leader.queue.note_refusals(&jobs, &BTreeSet::new());
+                self.leader.queue.record_rejections(&jobs, &BTreeSet::new());
                 continue;
             }
             planned = true;
             self.leader.seq += 1;
-            let (reign, seq) = (self.state.reign.unwrap().reign, self.leader.seq);
-            let applied = self.apply(Kind::ApplyPlan(Plan { reign, seq, ..decision.plan }));
-            // Nobody writes between the decision and its plan.
-            assert_eq!(applied.outcome, Outcome::Planned { refused: vec![] });
-            self.leader.queue.note_refusals(&jobs, &BTreeSet::new());
+            let (epoch, seq) = (self.state.leader_epoch.unwrap().epoch, self.leader.seq);
+            let applied = self.apply(Kind::ApplyPlan(Plan { leader_epoch: epoch, seq, ..decision.plan }));
+            // No write happens between a decision and its plan, so nothing may be rejected.
+            assert_eq!(applied.outcome, Outcome::Planned { rejected: vec![] });
+            self.leader.queue.record_rejections(&jobs, &BTreeSet::new());
         }
     }
 }

@@ -1,33 +1,35 @@
-//! A fleet for a long time: the shipped state, decisions, desk and rules, with agents that are played in a few lines. Jobs arrive and
-//! end, are changed and scaled; tasks fail; nodes are lost, return, flap and are cordoned. The laws are looked at in sampled moments.
+//! A long-running simulation of a large cluster, with the production state machine, scheduler and controllers
+//! and minimal agents. Jobs are submitted, updated and scaled, tasks fail, and nodes are lost, flap and are
+//! cordoned. The invariants are checked periodically.
 //!
-//! Here 200 machines and 2,000 allocations for a day; with `MJ_FLEET=full` 10,000 machines and 100,000 allocations for a week, which
-//! wants optimisation: `MJ_FLEET=full cargo test --release -p tests --test fleet -- --nocapture`.
+//! The default is 200 nodes and 2,000 allocations for one day. `MJ_FLEET=full` simulates 10,000 nodes and
+//! 100,000 allocations for a week, and needs a release build: `MJ_FLEET=full cargo test --release -p tests
+//! --test fleet -- --nocapture`.
 
-// A test that unwraps fails with the place and the reason, which is what it is for.
+// In tests, a panic from `unwrap` is a useful failure report.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod agents;
 mod fleet;
-mod laws;
+mod invariants;
 mod leader;
-mod people;
-mod tally;
+mod stats;
+mod workload;
 
 use fleet::{Fleet, Size};
 
 #[test]
-fn a_fleet_lives_for_long_and_every_law_holds() {
+fn invariants_hold_in_a_long_running_fleet() {
     let size = match std::env::var("MJ_FLEET").as_deref() {
         Ok("full") => Size::FULL,
         _ => Size::SMALL,
     };
     let mut fleet = Fleet::new(size, 1);
-    fleet.live();
-    println!("{}", fleet.tally.told(&fleet.state, size));
-    // A life in which nothing happened would prove nothing.
-    let tally = &fleet.tally;
-    for (what, count) in tally.must_have_happened() {
-        assert!(count > 0, "no {what}");
+    fleet.run();
+    println!("{}", fleet.stats.summary(&fleet.state, size));
+    // The run proves nothing unless every kind of event occurred.
+    let stats = &fleet.stats;
+    for (name, count) in stats.required_counters() {
+        assert!(count > 0, "no {name}");
     }
 }

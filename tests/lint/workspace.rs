@@ -8,9 +8,9 @@ use serde_json::Value;
 /// A member of the workspace.
 pub(crate) struct Crate {
     pub(crate) name: String,
-    /// Its directory, relative to the root of the workspace.
+    /// The crate's directory, relative to the workspace root.
     pub(crate) dir: PathBuf,
-    /// Its entry in the output of `cargo metadata`.
+    /// The crate's entry in the output of `cargo metadata`.
     pub(crate) package: Value,
 }
 

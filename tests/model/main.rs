@@ -1,16 +1,16 @@
-//! Placement, proved from outside: the shipped decisions beside a reference that is written from the documentation, laws over many
-//! rounds of random histories, and plans that a person can read.
+//! Black-box tests of placement: a comparison with a reference model written from the documentation,
+//! invariants over random histories, and human-readable golden plans.
 //!
-//! `PROPTEST_CASES=5000` plays more histories.
+//! Set `PROPTEST_CASES=5000` to run more histories.
 
-// A test that unwraps fails with the place and the reason, which is what it is for.
+// In tests, a panic from `unwrap` is a useful failure report.
 #![allow(clippy::unwrap_used, missing_docs)]
 
-mod agrees;
+mod equivalence;
+mod fairness;
+mod generators;
 mod history;
-mod laws;
+mod invariants;
 mod plans;
-mod plots;
 mod reference;
-mod turns;
 mod world;

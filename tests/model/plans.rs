@@ -1,74 +1,80 @@
-//! Plans that a person can read: small worlds, and in words what becomes of them.
+//! Golden tests of scheduling plans: small scenarios with their decisions in human-readable form.
 //!
-//! A case is a text in `plans/`. Its lines are done one after the other; after `decide` and `list` stand their words, each line
-//! behind a `>`, and they must be what is found. `MJ_GOLDEN=write` writes them anew; read the difference before you keep it.
+//! Each file in `plans/` is a script that runs line by line. The expected output of `decide` and `list`
+//! follows on lines that start with `>`. `MJ_GOLDEN=write` regenerates the output; review the diff before
+//! committing it.
 //!
-//! | line | what happens |
-//! |---|---|
-//! | `# ...` | nothing: it is for the reader |
-//! | `node NAME cpu=4 memory=8GiB domain=a allow=/srv rack=r1` | a machine registers; other words are its `meta` |
-//! | `run`, then a job file, indented | its jobs are submitted |
-//! | `stop JOB` | a person stops it |
-//! | `decide` | the scheduler decides for whom room is kept, looks at all jobs, those of higher priority first, and its plan is applied |
-//! | `list` | what has not ended is told |
-//! | `act` | agents begin and end what they were told to, and it runs long enough to be healthy |
-//! | `rest` | both again and again, in silence, until nothing changes |
-//! | `fail ALLOCATION`, `complete ALLOCATION` | it ends |
-//! | `lose NODE`, `back NODE`, `cordon NODE`, `uncordon NODE`, `drain NODE` | of a node |
-//! | `pass 5s` | so much time goes by |
-//! | `preemption on`, `preemption off` | a person switches the setting |
+//! Script commands:
+//!
+//! - `# ...`: a comment.
+//! - `node NAME cpu=4 memory=8GiB domain=a allow=/srv rack=r1`: register a node. Other keys become `meta`
+//!   attributes.
+//! - `run`, followed by an indented job file: submit its jobs.
+//! - `stop JOB`: stop a job.
+//! - `decide`: update reservations, schedule all jobs in priority order and apply the plan.
+//! - `list`: print the non-terminal allocations.
+//! - `act`: let agents apply their assignments, and wait until the started allocations are healthy.
+//! - `settle`: repeat `decide` and `act` without output until nothing changes.
+//! - `fail ALLOCATION`, `complete ALLOCATION`: make an allocation exit.
+//! - `lose NODE`, `recover NODE`, `cordon NODE`, `uncordon NODE`, `drain NODE`: change a node's state.
+//! - `advance 5s`: advance the clock.
+//! - `preemption on`, `preemption off`: change the setting.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Desired, EndReason, NodeIdentity, Resources, StopReason};
+use proto::model::{Desired, ExitReason, NodeIdentity, Resources, StopReason};
 use proto::units::{parse_duration, parse_size};
 use server_core::scheduler::Decision;
-use server_core::state::{DecidingScore, Kind, stop_word};
+use server_core::state::{DecidingScore, Kind, stop_reason_code};
 
 use crate::world::World;
 
-/// How long agents need to do what they are told, and what runs to be healthy.
+/// Milliseconds that `act` waits for started allocations to become healthy.
 const ACT_MS: u64 = 2000;
 
-fn folder() -> PathBuf {
+fn plans_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("model/plans")
 }
 
 #[test]
-fn the_plans_are_those_that_were_read_and_found_right() {
-    let writes = std::env::var("MJ_GOLDEN").is_ok_and(|what| what == "write");
+fn plans_match_golden_files() {
+    let writes = std::env::var("MJ_GOLDEN").is_ok_and(|mode| mode == "write");
     let mut files: Vec<PathBuf> =
-        std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(plans_dir()).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() >= 12, "the cases are gone");
+    assert!(files.len() >= 12, "plan files are missing");
     let mut differ = Vec::new();
     for file in files {
-        let kept = std::fs::read_to_string(&file).unwrap();
-        let found = play(&kept, &file.display().to_string());
+        let expected = std::fs::read_to_string(&file).unwrap();
+        let actual = play(&expected, &file.display().to_string());
         if writes {
-            std::fs::write(&file, &found).unwrap();
-        } else if kept != found {
-            differ.push(format!("{}:\n{found}", file.display()));
+            std::fs::write(&file, &actual).unwrap();
+        } else if expected != actual {
+            differ.push(format!("{}:\n{actual}", file.display()));
         }
     }
-    assert!(differ.is_empty(), "other plans (MJ_GOLDEN=write keeps them):\n\n{}", differ.join("\n\n"));
+    assert!(
+        differ.is_empty(),
+        "plans differ (run with MJ_GOLDEN=write to update them):\n\n{}",
+        differ.join("\n\n")
+    );
 }
 
-/// Plays a case and returns it with the words of its decisions as they are now.
+/// Runs a script and returns it with the current output of its commands.
 fn play(text: &str, file: &str) -> String {
     let mut world = World::new();
-    let mut told = String::new();
+    let mut output = String::new();
     let mut lines = text.lines().filter(|line| !line.starts_with('>')).peekable();
     while let Some(line) = lines.next() {
-        told.push_str(line);
-        told.push('\n');
+        output.push_str(line);
+        output.push('\n');
         if line == "run" {
             let mut jobs = String::new();
             while let Some(line) = lines.next_if(|line| line.starts_with("    ")) {
-                told.push_str(line);
-                told.push('\n');
+                output.push_str(line);
+                output.push('\n');
                 jobs.push_str(&line[4..]);
                 jobs.push('\n');
             }
@@ -76,64 +82,69 @@ fn play(text: &str, file: &str) -> String {
             jobs.into_iter().for_each(|job| world.put(job));
         } else if line == "decide" {
             let before = world.clone();
-            world.keep_room();
-            let decision = world.decide_and_do();
-            tell(&before, &decision, &world).iter().for_each(|line| told.push_str(&format!("> {line}\n")));
+            world.update_reservations();
+            let decision = world.decide_and_apply();
+            describe(&before, &decision, &world)
+                .iter()
+                .for_each(|line| output.push_str(&format!("> {line}\n")));
             assert_eq!(world.state.check(), vec![], "{file}");
         } else if line == "list" {
-            list(&world).iter().for_each(|line| told.push_str(&format!("> {line}\n")));
+            list(&world).iter().for_each(|line| output.push_str(&format!("> {line}\n")));
         } else if !line.is_empty() && !line.starts_with('#') {
-            happen(&mut world, line).unwrap_or_else(|| panic!("{file}: `{line}` is not understood"));
+            run_command(&mut world, line).unwrap_or_else(|| panic!("{file}: invalid command `{line}`"));
         }
     }
-    told
+    output
 }
 
-/// What has not ended, and where it is.
+/// Lists the non-terminal allocations with their nodes.
 fn list(world: &World) -> Vec<String> {
-    let one = |alloc: &server_core::state::Alloc| {
+    let format_alloc = |alloc: &server_core::state::Alloc| {
         let node = &world.state.nodes.get(&alloc.node).unwrap().identity.name;
-        let ends = if let Desired::Stop(reason) = alloc.desired { stop_word(reason) } else { "" };
+        let stop_reason =
+            if let Desired::Stop(reason) = alloc.desired { stop_reason_code(reason) } else { "" };
         let is_lost = if alloc.lost { ", lost" } else { "" };
-        let is_told = if ends.is_empty() { String::new() } else { format!(", told to stop: {ends}") };
-        format!("{} on {node}{is_lost}{is_told}", alloc.name())
+        let stop_suffix =
+            if stop_reason.is_empty() { String::new() } else { format!(", stopping: {stop_reason}") };
+        format!("{} on {node}{is_lost}{stop_suffix}", alloc.name())
     };
-    world.live().iter().map(one).collect()
+    world.live().iter().map(format_alloc).collect()
 }
 
-fn happen(world: &mut World, line: &str) -> Option<()> {
+fn run_command(world: &mut World, line: &str) -> Option<()> {
     let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
     match word {
-        "node" => world.register(machine(world, rest)?, vec![]),
+        "node" => world.register(parse_node(world, rest)?, vec![]),
         "stop" => drop(world.apply(Kind::StopJob { key: JobKey::new("default", rest), purge: false })),
         "act" => {
-            world.agents_act(|_| true);
-            world.pass(ACT_MS);
+            world.run_agents(|_| true);
+            world.advance(ACT_MS);
         }
-        "rest" => world.settle_healthy(),
-        "fail" => world.end(alloc(world, rest)?, EndReason::Exit(1)),
-        "complete" => world.end(alloc(world, rest)?, EndReason::Exit(0)),
+        "settle" => world.settle_healthy(),
+        "fail" => world.report_exit(alloc(world, rest)?, ExitReason::Exit(1)),
+        "complete" => world.report_exit(alloc(world, rest)?, ExitReason::Exit(0)),
         "lose" => world.lose(node(world, rest)?),
-        "back" => world.come_back(node(world, rest)?, true),
+        "recover" => world.recover(node(world, rest)?, true),
         "cordon" => world.cordon(node(world, rest)?, true),
         "uncordon" => world.cordon(node(world, rest)?, false),
         "drain" => world.drain(node(world, rest)?, None),
         "preemption" => world.allow_preemption(rest == "on"),
-        "pass" => world.pass(parse_duration(rest).ok()?.as_millis() as u64),
+        "advance" => world.advance(parse_duration(rest).ok()?.as_millis() as u64),
         _ => return None,
     }
     Some(())
 }
 
-fn machine(world: &World, line: &str) -> Option<NodeIdentity> {
+fn parse_node(world: &World, line: &str) -> Option<NodeIdentity> {
     let mut words = line.split_whitespace();
     let name = words.next()?.to_owned();
-    let mut facts: BTreeMap<&str, &str> = words.map(|word| word.split_once('=')).collect::<Option<_>>()?;
-    let cpu_millis = 1000 * facts.remove("cpu")?.parse::<u64>().ok()?;
-    let memory_bytes = parse_size(facts.remove("memory")?).ok()?;
-    let failure_domain = facts.remove("domain").map(str::to_owned);
-    let allowed = facts.remove("allow").map(|path| (format!("volume.{path}"), "1".to_owned()));
-    let meta = facts.into_iter().map(|(key, value)| (format!("meta.{key}"), value.to_owned()));
+    let mut attributes: BTreeMap<&str, &str> =
+        words.map(|word| word.split_once('=')).collect::<Option<_>>()?;
+    let cpu_millis = 1000 * attributes.remove("cpu")?.parse::<u64>().ok()?;
+    let memory_bytes = parse_size(attributes.remove("memory")?).ok()?;
+    let failure_domain = attributes.remove("domain").map(str::to_owned);
+    let allowed = attributes.remove("allow").map(|path| (format!("volume.{path}"), "1".to_owned()));
+    let meta = attributes.into_iter().map(|(key, value)| (format!("meta.{key}"), value.to_owned()));
     let attributes = meta.chain(allowed).collect();
     Some(NodeIdentity {
         id: NodeId(100 + world.state.nodes.len() as u64),
@@ -157,50 +168,52 @@ fn alloc(world: &World, name: &str) -> Option<AllocId> {
     world.live().into_iter().find(|alloc| alloc.name() == name).map(|alloc| alloc.id)
 }
 
-/// For whom nodes are kept.
-fn kept(world: &World) -> BTreeMap<NodeId, String> {
-    world.memory.kept().map(|(node, job, group)| (node, format!("{job}.{group}"))).collect()
+/// Returns the `job.group` that each node is reserved for.
+fn reservations(world: &World) -> BTreeMap<NodeId, String> {
+    world.memory.reservations().map(|(node, job, group)| (node, format!("{job}.{group}"))).collect()
 }
 
-/// A decision in words, a line for each thing that it does.
-fn tell(world: &World, decision: &Decision, after: &World) -> Vec<String> {
+/// Formats a decision with one line per action.
+fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
     let mut lines = Vec::new();
     let name = |id| world.state.allocs.get(id).map(|alloc| alloc.name()).unwrap_or_default();
-    let (kept_before, kept) = (kept(world), kept(after));
+    let (reserved_before, reserved) = (reservations(world), reservations(after));
     for stop in &decision.plan.stops {
-        let mut line = format!("stop {}: {}", name(stop.alloc), stop_word(stop.reason));
+        let mut line = format!("stop {}: {}", name(stop.alloc), stop_reason_code(stop.reason));
         if stop.reason == StopReason::Preempted {
             let node = world.state.allocs.get(stop.alloc).unwrap().node;
-            line.push_str(&format!(", on {node} for {}", kept[&node]));
+            line.push_str(&format!(", on {node} for {}", reserved[&node]));
         }
         lines.push(line);
     }
-    let is_new = |(node, who): &(&NodeId, &String)| kept_before.get(node) != Some(who);
-    lines.extend(kept.iter().filter(is_new).map(|(node, who)| format!("{node} is kept for {who}")));
-    let no_more = kept_before.keys().filter(|node| !kept.contains_key(node));
-    lines.extend(no_more.map(|node| format!("{node} is kept no more")));
+    let is_new = |(node, owner): &(&NodeId, &String)| reserved_before.get(node) != Some(owner);
+    lines.extend(
+        reserved.iter().filter(is_new).map(|(node, owner)| format!("{node} is reserved for {owner}")),
+    );
+    let released = reserved_before.keys().filter(|node| !reserved.contains_key(node));
+    lines.extend(released.map(|node| format!("{node} is no longer reserved")));
     for update in &decision.plan.updates {
-        lines.push(format!("{} takes over version {}", name(update.alloc), update.version));
+        lines.push(format!("update {} to version {}", name(update.alloc), update.version));
     }
-    for placed in &decision.placed {
-        let beside = placed.runner_up.map_or(String::new(), |next| {
-            format!("; before {} because of {}", next.node, edge_word(next.edge))
+    for placed in &decision.placements {
+        let suffix = placed.runner_up.map_or(String::new(), |next| {
+            format!("; preferred over {} because of {}", next.node, score_name(next.deciding_score))
         });
-        lines.push(format!("{placed}{beside}"));
+        lines.push(format!("{placed}{suffix}"));
     }
     for wait in &decision.plan.waits {
-        lines.push(match wait.why.as_str() {
-            "" => format!("{}.{} waits no more", wait.job, wait.group),
-            why => format!("{} of {}.{} wait: {why}", wait.count, wait.job, wait.group),
+        lines.push(match wait.message.as_str() {
+            "" => format!("{}.{} is no longer waiting", wait.job, wait.group),
+            reason => format!("{} of {}.{} wait: {reason}", wait.count, wait.job, wait.group),
         });
     }
     for (job, at) in &decision.wake_at {
-        lines.push(format!("look at {job} again in {} ms", at.0 - world.state.now.0));
+        lines.push(format!("reevaluate {job} in {} ms", at.0 - world.state.now.0));
     }
     if lines.is_empty() {
-        lines.push("nothing".to_owned());
+        lines.push("no changes".to_owned());
     }
-    // Ids mean nothing to people.
+    // Replace node IDs with names.
     let named = |line: &String| {
         let nodes = world.state.nodes.iter();
         nodes.fold(line.clone(), |line, (id, node)| line.replace(&id.to_string(), &node.identity.name))
@@ -208,13 +221,13 @@ fn tell(world: &World, decision: &Decision, after: &World) -> Vec<String> {
     lines.iter().map(named).collect()
 }
 
-const fn edge_word(edge: DecidingScore) -> &'static str {
-    match edge {
-        DecidingScore::Affinity => "what the job likes",
-        DecidingScore::Spread => "its spread",
-        DecidingScore::Domain => "its failure domain",
-        DecidingScore::AntiAffinity => "how many of the group it has",
-        DecidingScore::BinPack => "how well it is filled",
-        DecidingScore::Id => "its lower id",
+const fn score_name(score: DecidingScore) -> &'static str {
+    match score {
+        DecidingScore::Affinity => "affinity",
+        DecidingScore::Spread => "spread",
+        DecidingScore::Domain => "failure domain",
+        DecidingScore::AntiAffinity => "anti-affinity",
+        DecidingScore::BinPack => "bin packing",
+        DecidingScore::Id => "its lower ID",
     }
 }

@@ -1,36 +1,36 @@
-//! A state that is changed by commands alone, with agents that are played in a few lines.
+//! A cluster state that is changed only through commands, with minimal simulated agents.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::ids::{AllocId, Incarnation, JobKey, NodeId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, JobKey, NodeId, ServerId};
 use proto::model::{
-    AllocState, AllocStatus, Desired, Eligibility, EndReason, Job, Liveness, NodeIdentity, TaskEnd,
+    AllocState, AllocStatus, Desired, Eligibility, ExitReason, Job, Liveness, NodeIdentity, TaskExit,
     TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller, DrainController};
-use server_core::scheduler::{Decision, Memory, schedule_with};
+use server_core::scheduler::{Decision, SchedulerState, schedule_with};
 use server_core::state::{
     Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, Settings, State,
 };
 
-const INCARNATION: Incarnation = Incarnation(5);
-/// Rounds in which a world must come to rest.
+const INCARNATION: ClusterEpoch = ClusterEpoch(5);
+/// The number of rounds within which the world must converge.
 const ROUNDS: usize = 50;
-/// Between two decisions about for whom room is kept, as a leader makes them.
-const KEEP_PAUSE_MS: u64 = 2000;
+/// The interval between reservation updates, as on a real leader.
+const RESERVATION_INTERVAL_MS: u64 = 2000;
 
-/// A state in its first reign.
+/// A cluster in its first leader epoch.
 #[derive(Clone)]
 pub struct World {
     pub state: State,
-    /// What its leader remembers.
-    pub memory: Memory,
-    /// Jobs of which something found no place when they were last looked at.
+    /// The leader's in-memory scheduler state.
+    pub memory: SchedulerState,
+    /// Jobs that had unplaced allocations in the last decision.
     pub waiting: BTreeSet<JobKey>,
-    kept_looked_at: Timestamp,
-    pub has_just_kept_room: bool,
+    reservations_updated_at: Timestamp,
+    pub reservations_are_fresh: bool,
     seq: u64,
     reports: u64,
 }
@@ -39,21 +39,25 @@ impl World {
     pub fn new() -> Self {
         let mut world = Self {
             state: State::default(),
-            memory: Memory::default(),
+            memory: SchedulerState::default(),
             waiting: BTreeSet::new(),
-            kept_looked_at: Timestamp(0),
-            has_just_kept_room: false,
+            reservations_updated_at: Timestamp(0),
+            reservations_are_fresh: false,
             seq: 0,
             reports: 0,
         };
-        // In stored records 0 is no time at all, and no clock shows it.
+        // Stored records treat a timestamp of 0 as unset.
         world.state.now = Timestamp(1000);
-        world.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION });
+        world.apply(Kind::EstablishLeadership {
+            server: ServerId(1),
+            boot_nonce: 1,
+            cluster_epoch: INCARNATION,
+        });
         world
     }
 
     pub fn apply(&mut self, kind: Kind) -> Applied {
-        self.state.apply(Command::own(self.state.now, kind))
+        self.state.apply(Command::internal(self.state.now, kind))
     }
 
     pub fn put(&mut self, job: Job) {
@@ -63,12 +67,12 @@ impl World {
     }
 
     pub fn register(&mut self, identity: NodeIdentity, held: Vec<AllocStatus>) {
-        let with_room = |status: AllocStatus| {
-            let takes = self.state.allocs.get(status.id).map(|alloc| alloc.resources).unwrap_or_default();
-            (INCARNATION, status, takes)
+        let with_resources = |status: AllocStatus| {
+            let resources = self.state.allocs.get(status.id).map(|alloc| alloc.resources).unwrap_or_default();
+            (INCARNATION, status, resources)
         };
-        let held = held.into_iter().map(with_room).collect();
-        let outcome = self.apply(Kind::RegisterNode { identity, held, seen: None }).outcome;
+        let reported = held.into_iter().map(with_resources).collect();
+        let outcome = self.apply(Kind::RegisterNode { identity, reported, seen: None }).outcome;
         assert!(matches!(outcome, Outcome::Registered { .. }), "{outcome:?}");
     }
 
@@ -77,15 +81,15 @@ impl World {
         self.apply(Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness: Liveness::Down }]));
     }
 
-    /// A node that was away is back, with all that it had or with nothing.
-    pub fn come_back(&mut self, node: NodeId, with_all: bool) {
+    /// Registers a lost node again, with all of its allocations or with none.
+    pub fn recover(&mut self, node: NodeId, with_all: bool) {
         let identity = self.state.nodes.get(&node).unwrap().identity.as_ref().clone();
-        let held = if with_all { self.held_by(node) } else { Vec::new() };
+        let held = if with_all { self.reported_allocs(node) } else { Vec::new() };
         self.register(identity, held);
     }
 
-    /// What the agent of a node would say that it has.
-    pub fn held_by(&mut self, node: NodeId) -> Vec<AllocStatus> {
+    /// Returns the allocations that the node's agent would report at registration.
+    pub fn reported_allocs(&mut self, node: NodeId) -> Vec<AllocStatus> {
         let held =
             self.live().into_iter().filter(|alloc| alloc.node == node && alloc.state != AllocState::Pending);
         let held: Vec<Alloc> = held.collect();
@@ -97,20 +101,20 @@ impl World {
         self.apply(Kind::NodeEligibility { node, eligibility });
     }
 
-    /// A node is to be emptied; what is due of that at once is done.
+    /// Starts a drain and runs the controllers once.
     pub fn drain(&mut self, node: NodeId, deadline: Option<Duration>) {
         self.apply(Kind::DrainNode { node, step: DrainStep::Begin { deadline, message: String::new() } });
-        self.pass(0);
+        self.advance(0);
     }
 
     pub fn jobs(&self) -> Vec<JobKey> {
         self.state.jobs.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    /// Allocations that have not ended.
+    /// Returns the non-terminal allocations.
     pub fn live(&self) -> Vec<Alloc> {
         let all = self.state.allocs.iter().map(|(_, alloc)| alloc.clone());
-        all.filter(|alloc| !alloc.has_ended()).collect()
+        all.filter(|alloc| !alloc.is_terminal()).collect()
     }
 
     pub fn allow_preemption(&mut self, preemption: bool) {
@@ -118,30 +122,31 @@ impl World {
         self.apply(Kind::PutSettings(settings));
     }
 
-    /// What would be decided on every job, those of higher priority first and then the older. Nothing remembers it.
+    /// Schedules all jobs in queue order without applying or remembering the decision.
     pub fn decide(&self) -> Decision {
-        schedule_with(&self.state, &self.in_turn(), self.state.now, &mut self.memory.clone())
+        schedule_with(&self.state, &self.queue_order(), self.state.now, &mut self.memory.clone())
     }
 
-    /// Decides so, and does what is decided.
-    pub fn decide_and_do(&mut self) -> Decision {
-        let decision = schedule_with(&self.state, &self.in_turn(), self.state.now, &mut self.memory);
-        self.waiting.clone_from(&decision.waiting);
+    /// Schedules all jobs and applies the plan.
+    pub fn decide_and_apply(&mut self) -> Decision {
+        let decision = schedule_with(&self.state, &self.queue_order(), self.state.now, &mut self.memory);
+        self.waiting.clone_from(&decision.blocked);
         self.plan(decision.plan.clone());
         decision
     }
 
-    /// Decides anew for whom room is kept, if it is time for that.
-    pub fn keep_room(&mut self) {
-        self.has_just_kept_room = self.state.now.0 >= self.kept_looked_at.0 + KEEP_PAUSE_MS;
-        if self.has_just_kept_room {
-            self.kept_looked_at = self.state.now;
-            self.memory.keep_room(&self.state, &self.waiting, self.state.now);
+    /// Updates the reservations if the interval has passed.
+    pub fn update_reservations(&mut self) {
+        self.reservations_are_fresh =
+            self.state.now.0 >= self.reservations_updated_at.0 + RESERVATION_INTERVAL_MS;
+        if self.reservations_are_fresh {
+            self.reservations_updated_at = self.state.now;
+            self.memory.update_reservations(&self.state, &self.waiting, self.state.now);
         }
     }
 
-    /// All jobs in the order in which the leader looks at them.
-    pub fn in_turn(&self) -> Vec<JobKey> {
+    /// Returns all jobs by descending priority, then by age.
+    pub fn queue_order(&self) -> Vec<JobKey> {
         let mut jobs = self.jobs();
         jobs.sort_by_key(|key| {
             let record = self.state.jobs.get(key).unwrap();
@@ -152,29 +157,30 @@ impl World {
 
     pub fn plan(&mut self, plan: Plan) -> Outcome {
         self.seq += 1;
-        let plan = Plan { reign: self.state.reign.unwrap().reign, seq: self.seq, ..plan };
+        let plan = Plan { leader_epoch: self.state.leader_epoch.unwrap().epoch, seq: self.seq, ..plan };
         self.apply(Kind::ApplyPlan(plan)).outcome
     }
 
-    /// Decides, applies and lets agents do what they are told, until nothing changes.
+    /// Schedules and runs the agents until nothing changes.
     pub fn settle_healthy(&mut self) {
         for _ in 0..ROUNDS {
-            self.keep_room();
-            let is_at_rest = self.decide_and_do().plan.is_empty();
-            let acted = self.agents_act(|_| true);
-            self.pass(2000);
-            if is_at_rest && !acted {
+            self.update_reservations();
+            let is_idle = self.decide_and_apply().plan.is_empty();
+            let acted = self.run_agents(|_| true);
+            self.advance(2000);
+            if is_idle && !acted {
                 return;
             }
         }
-        panic!("the world does not come to rest: {:?}", self.decide().plan);
+        panic!("the world does not converge: {:?}", self.decide().plan);
     }
 
-    /// Agents that answer begin what they were given and end what they were told to; returns whether there was anything.
-    pub fn agents_act(&mut self, which: impl Fn(&Alloc) -> bool) -> bool {
+    /// Lets the agents of live nodes start and stop the selected allocations. Returns whether any allocation
+    /// changed.
+    pub fn run_agents(&mut self, which: impl Fn(&Alloc) -> bool) -> bool {
         let mut acted = false;
         for alloc in self.live().iter().filter(|alloc| which(alloc)) {
-            if !self.answers(alloc.node) {
+            if !self.is_up(alloc.node) {
                 continue;
             }
             let (state, phase) = match alloc.desired {
@@ -189,10 +195,10 @@ impl World {
         acted
     }
 
-    /// An allocation ends by itself; nothing happens where nobody could tell.
-    pub fn end(&mut self, id: AllocId, reason: EndReason) {
+    /// Reports an allocation's exit, unless its node is down or it is already terminal.
+    pub fn report_exit(&mut self, id: AllocId, reason: ExitReason) {
         let alloc = self.state.allocs.get(id).unwrap().clone();
-        if !self.answers(alloc.node) || alloc.has_ended() {
+        if !self.is_up(alloc.node) || alloc.is_terminal() {
             return;
         }
         let state = if reason.is_success() { AllocState::Complete } else { AllocState::Failed };
@@ -200,8 +206,8 @@ impl World {
         self.report(alloc.node, status);
     }
 
-    /// Time passes: what has run long enough is believed healthy, and drains do what is due.
-    pub fn pass(&mut self, ms: u64) {
+    /// Advances the clock and runs the health and drain controllers.
+    pub fn advance(&mut self, ms: u64) {
         self.state.now = Timestamp(self.state.now.0 + ms);
         for rule in [&AllocHealthController as &dyn Controller, &DrainController] {
             for kind in rule.decide(&self.state, self.state.now).proposals {
@@ -210,7 +216,7 @@ impl World {
         }
     }
 
-    fn answers(&self, node: NodeId) -> bool {
+    fn is_up(&self, node: NodeId) -> bool {
         self.state.nodes.get(&node).is_some_and(|node| node.liveness == Liveness::Up)
     }
 
@@ -224,7 +230,7 @@ impl World {
         alloc: &Alloc,
         state: AllocState,
         phase: TaskPhase,
-        end: Option<EndReason>,
+        end: Option<ExitReason>,
     ) -> AllocStatus {
         self.reports += 1;
         let at = self.state.now;
@@ -232,12 +238,17 @@ impl World {
             name: alloc.group.to_string(),
             phase,
             attempt: 1,
-            window_try: 1,
-            window_tries: Some(4),
+            restart_attempt: 1,
+            max_attempts: Some(4),
             pid: 1,
             started_at: None,
-            last_end: end.map(|reason| TaskEnd { reason, at, ran: Default::default(), tail: String::new() }),
-            checked: None,
+            last_exit: end.map(|reason| TaskExit {
+                reason,
+                at,
+                ran: Default::default(),
+                tail: String::new(),
+            }),
+            health: None,
         };
         AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
     }

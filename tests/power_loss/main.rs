@@ -1,8 +1,8 @@
-//! A power cut never costs an acknowledged entry, whatever the disk did with what was not synced.
+//! A power loss never loses an acknowledged entry, regardless of what happens to unsynced data.
 //!
-//! Method: a workload writes through the real writer thread under a recorder; at random points of its trace the
-//! directory is rebuilt as a power cut may have left it; the store must open on it and hold what a prefix of the ops
-//! gives, with every acknowledged op in the prefix, and take more entries.
+//! A workload writes through the real writer thread while a recorder traces its file operations. At random
+//! points of the trace, the test rebuilds the directory as a power loss could have left it. The store must
+//! open, contain a prefix of the ops that includes every acknowledged op, and accept new entries.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -26,11 +26,11 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// Events of the first start.
-const BEGINNING: usize = 40;
+/// The number of trace events that cover the store's first start.
+const STARTUP_EVENTS: usize = 40;
 
-/// Ops that may be written but not acknowledged: the workload's window, and `committed`, which nobody waits for.
-const AHEAD: usize = 40;
+/// The most ops that may be written but not acknowledged: the workload's window plus the `Committed` ops.
+const MAX_UNACKNOWLEDGED: usize = 40;
 
 struct Recording {
     ops: Vec<Op>,
@@ -41,7 +41,7 @@ fn run(dir: &Path, seed: u64, count: usize, mode: &str) -> Recording {
     let recorder = trace::compile(dir);
     let root = dir.join("root");
     std::fs::create_dir(&root).unwrap();
-    // Descriptors are traced by the names that the system gives them.
+    // The recorder sees canonical paths.
     let root = root.canonicalize().unwrap();
     let mut workload = Command::new(env!("CARGO_BIN_EXE_store_workload"));
     workload.arg(root.join("data")).args([seed.to_string(), count.to_string()]).arg(mode);
@@ -50,25 +50,25 @@ fn run(dir: &Path, seed: u64, count: usize, mode: &str) -> Recording {
     Recording { ops: script(seed, count, load), events }
 }
 
-/// Where images are built: in memory where there is some, because each is synced while it is opened.
+/// Creates a directory for a disk image, in memory if possible, because opening the store syncs it.
 fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { tempfile::tempdir_in(memory).unwrap() } else { tempfile::tempdir().unwrap() }
 }
 
 impl Recording {
-    /// Cuts the power at random points; answers with what was wrong with the images that were.
+    /// Simulates power loss at random points. Returns a description of each invalid image.
     fn cut(&self, mode: Mode, images: usize, seed: u64, fdatasync_is_ignored: bool) -> Vec<String> {
         let mut random = Random(seed);
         let mut points: Vec<usize> =
             (0..images).map(|_| random.below(self.events.len() as u64) as usize).collect();
-        // The first start is where names are new: no point of it is left out.
-        points.extend(0..BEGINNING);
+        // The first start creates the files, so test every point of it.
+        points.extend(0..STARTUP_EVENTS);
         points.sort_unstable();
         let mut disk = Disk::default();
         disk.fdatasync_is_ignored = fdatasync_is_ignored;
         let mut applied = 0;
-        let mut wrong = Vec::new();
+        let mut failures = Vec::new();
         let mut opened_with_entries = 0;
         for point in points {
             self.events[applied..=point].iter().for_each(|event| disk.apply(event));
@@ -77,13 +77,13 @@ impl Recording {
             disk.cut(mode, &mut random, image.path());
             match self.check(&image.path().join("data"), disk.acknowledged) {
                 Ok(entries) => opened_with_entries += usize::from(entries > 0),
-                Err(what) => wrong.push(format!("{mode:?} at event {point}: {what}")),
+                Err(error) => failures.push(format!("{mode:?} at event {point}: {error}")),
             }
         }
-        if wrong.is_empty() {
+        if failures.is_empty() {
             assert!(opened_with_entries > images / 2, "only {opened_with_entries} images held anything");
         }
-        wrong
+        failures
     }
 
     fn check(&self, dir: &Path, acknowledged: Option<u64>) -> Result<usize, String> {
@@ -94,13 +94,13 @@ impl Recording {
         let durable = acknowledged.map_or(0, |op| op as usize + 1);
         let mut model = Model::default();
         self.ops[..durable].iter().enumerate().for_each(|(number, op)| model.apply(number, op));
-        let mut fits = self.fits(&model, durable, &*store, &records);
-        for (number, op) in self.ops.iter().enumerate().skip(durable).take(AHEAD) {
+        let mut fits = self.matches_model(&model, durable, &*store, &records);
+        for (number, op) in self.ops.iter().enumerate().skip(durable).take(MAX_UNACKNOWLEDGED) {
             if fits {
                 break;
             }
             model.apply(number, op);
-            fits = self.fits(&model, number + 1, &*store, &records);
+            fits = self.matches_model(&model, number + 1, &*store, &records);
         }
         if !fits {
             return Err(format!(
@@ -115,13 +115,19 @@ impl Recording {
         Ok(records.len())
     }
 
-    /// Whether a store holds what the first `done` ops give, or a part of the next one on top of it.
-    fn fits<B: AsRef<[u8]>>(&self, model: &Model, done: usize, store: &dyn LogStore, records: &[B]) -> bool {
+    /// Returns whether the store holds the result of the first `done` ops, plus possibly part of the next op.
+    fn matches_model<B: AsRef<[u8]>>(
+        &self,
+        model: &Model,
+        done: usize,
+        store: &dyn LogStore,
+        records: &[B],
+    ) -> bool {
         let state = store.state();
         let same = |bytes: &Option<_>, expected: &Option<Vec<u8>>| {
             bytes.as_ref().map(AsRef::<[u8]>::as_ref) == expected.as_deref()
         };
-        if !same(&state.vote, &model.vote) || !self.may_be_committed(state.committed.as_deref(), done) {
+        if !same(&state.vote, &model.vote) || !self.is_valid_commit_index(state.committed.as_deref(), done) {
             return false;
         }
         let purged = state.purged.as_ref().map(|(index, note)| (*index, note.to_vec()));
@@ -130,7 +136,7 @@ impl Recording {
         }
         let mut expected = model.entries.clone();
         match self.ops.get(done) {
-            // Entries of a group, and removals from the end, take effect one by one.
+            // Appends and truncations take effect one entry at a time.
             Some(Op::Append { first, lengths }) => {
                 let some = (*first..).zip(lengths).filter(|(index, _)| Some(*index) <= state.last);
                 expected.extend(some.map(|(index, len)| (index, (done, *len))));
@@ -148,13 +154,13 @@ impl Recording {
             })
     }
 
-    /// Whether a store that holds what the first `done` ops give may say this of how far the log is committed: never more than it holds,
-    /// and little less, because the next round takes it along.
-    fn may_be_committed(&self, found: Option<&[u8]>, done: usize) -> bool {
+    /// Returns whether `found` is a valid commit index after the first `done` ops. It is written with a later
+    /// op, so it may lag slightly but never lead.
+    fn is_valid_commit_index(&self, found: Option<&[u8]>, done: usize) -> bool {
         let marks = |ops: Range<usize>| {
             ops.filter(|op| matches!(self.ops[*op], Op::Committed)).map(note).collect::<Vec<_>>()
         };
-        let settled = done.saturating_sub(AHEAD);
+        let settled = done.saturating_sub(MAX_UNACKNOWLEDGED);
         match found {
             Some(found) => {
                 marks(0..settled).last().into_iter().chain(&marks(settled..done)).any(|mark| mark == found)
@@ -164,7 +170,7 @@ impl Recording {
     }
 }
 
-fn survives(mode: Mode, seed: u64, load: &str) {
+fn assert_survives(mode: Mode, seed: u64, load: &str) {
     let seed = seed + 100 * setting("MJ_POWER_LOSS_SEED", 0);
     let images = setting("MJ_POWER_LOSS_IMAGES", IMAGES) as usize / if load == "heavy" { 5 } else { 1 };
     let dir = tempfile::tempdir().unwrap();
@@ -176,38 +182,38 @@ fn survives(mode: Mode, seed: u64, load: &str) {
 }
 
 #[test]
-fn sled_survives_a_power_cut_that_drops_what_was_not_synced() {
-    survives(Mode::Dropped, 11, "light");
+fn sled_survives_dropped_unsynced_writes() {
+    assert_survives(Mode::Dropped, 11, "light");
 }
 
 #[test]
-fn sled_survives_a_power_cut_that_tears_what_was_not_synced() {
-    survives(Mode::Torn, 12, "light");
+fn sled_survives_torn_unsynced_writes() {
+    assert_survives(Mode::Torn, 12, "light");
 }
 
 #[test]
 fn sled_survives_dropped_writes_while_it_reuses_space_and_restarts() {
-    survives(Mode::Dropped, 21, "heavy");
+    assert_survives(Mode::Dropped, 21, "heavy");
 }
 
 #[test]
 fn sled_survives_torn_writes_while_it_reuses_space_and_restarts() {
-    survives(Mode::Torn, 22, "heavy");
+    assert_survives(Mode::Torn, 22, "heavy");
 }
 
-/// The test can fail: a store that acknowledges before it has synced is caught.
+/// Checks the test itself: it must detect a store that acknowledges before syncing.
 #[test]
 fn acknowledging_before_the_sync_is_caught() {
     let dir = tempfile::tempdir().unwrap();
     let recording = run(dir.path(), 15, 200, "early");
     let wrong = recording.cut(Mode::Dropped, 40, 16, false);
     assert!(wrong.len() > 4, "{} of 40 images were caught", wrong.len());
-    assert!(wrong.iter().all(|what| what.contains("no prefix of the ops")), "{}", wrong.join("\n"));
+    assert!(wrong.iter().all(|failure| failure.contains("no prefix of the ops")), "{}", wrong.join("\n"));
 }
 
-/// The test can fail: where `fdatasync` does nothing, as `sync_file_range` here, everything acknowledged is lost.
+/// Checks the test itself: it must detect the data loss when `fdatasync` does nothing.
 #[test]
-fn a_sync_that_does_nothing_is_caught() {
+fn ineffective_sync_is_caught() {
     let dir = tempfile::tempdir().unwrap();
     let recording = run(dir.path(), 17, 200, "light");
     let wrong = recording.cut(Mode::Dropped, 40, 18, true);

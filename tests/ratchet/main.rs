@@ -1,7 +1,7 @@
-//! A small piece of the scheduler's work, always the same, whose instructions `tests/ratchet/run` counts. `ratchet a`: case a.
+//! A fixed scheduler workload whose instructions `tests/ratchet/run` counts. `ratchet a` runs case `a`.
 //!
-//! Nothing here reads a clock for a decision, draws a random number or iterates in the order of addresses: two runs of one build
-//! execute the same instructions, but for a few of the C library's.
+//! No decision depends on a clock, random numbers or memory addresses, so two runs of one build execute the
+//! same instructions, apart from a few in the C library.
 
 use std::hint::black_box;
 use std::process::ExitCode;
@@ -10,24 +10,23 @@ use proto::ids::JobKey;
 use proto::model::{Affinity, Job, Resources, Spread};
 use tests::kernel::{Kernel, machine, service};
 
-/// Machines.
 const MACHINES: usize = 200;
-/// Placements of a case.
+/// The number of placements in each case.
 const PLACEMENTS: usize = 500;
 
-/// What one case asks: how many jobs with how many allocations each, and what of nodes.
+/// A workload: the number of jobs that share the placements, and their placement rules.
 struct Case {
     name: &'static str,
     jobs: usize,
-    ask: fn(&mut Job),
+    configure: fn(&mut Job),
 }
 
 const CASES: &[Case] = &[
-    Case { name: "a", jobs: 2, ask: |_| {} },
-    Case { name: "b", jobs: 2, ask: constrain },
-    Case { name: "c", jobs: 5, ask: constrain_and_spread },
-    Case { name: "d", jobs: PLACEMENTS, ask: |_| {} },
-    Case { name: "e", jobs: PLACEMENTS, ask: prefer },
+    Case { name: "a", jobs: 2, configure: |_| {} },
+    Case { name: "b", jobs: 2, configure: constrain },
+    Case { name: "c", jobs: 5, configure: constrain_and_spread },
+    Case { name: "d", jobs: PLACEMENTS, configure: |_| {} },
+    Case { name: "e", jobs: PLACEMENTS, configure: prefer },
 ];
 
 fn main() -> ExitCode {
@@ -50,7 +49,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// What is counted: decisions and the plans applied. Its name is how the counter finds it.
+/// The measured section: scheduling and plan application. The instruction counter finds it by this symbol
+/// name.
 #[inline(never)]
 #[unsafe(no_mangle)]
 fn ratchet_counted(kernel: &mut Kernel, keys: &[JobKey]) -> Result<usize, String> {
@@ -68,7 +68,7 @@ fn prepared(case: &Case) -> (Kernel, Vec<JobKey>) {
         let shape = (number % 103) as u64;
         let resources = Resources { cpu_millis: 50 + shape * 7, memory_bytes: (30 + shape * 11) << 20 };
         let mut job = service(&format!("job-{number}"), count, resources);
-        (case.ask)(&mut job);
+        (case.configure)(&mut job);
         kernel.submit(job)
     };
     let keys = (0..case.jobs).map(submit).collect();
@@ -77,7 +77,7 @@ fn prepared(case: &Case) -> (Kernel, Vec<JobKey>) {
 
 fn fleet() -> Kernel {
     let sizes = [(16_000, 32), (16_000, 64), (32_000, 64), (64_000, 256)];
-    Kernel::with((0..MACHINES).map(|number| {
+    Kernel::with_nodes((0..MACHINES).map(|number| {
         let (cpu_millis, gigabytes) = sizes[number % sizes.len()];
         let mut node = machine(number, Resources { cpu_millis, memory_bytes: gigabytes << 30 });
         node.attributes.insert("meta.rack".to_owned(), format!("rack-{}", number % 10));

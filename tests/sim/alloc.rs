@@ -1,5 +1,5 @@
-//! One allocation on its agent: the shipped record and machines, driven as `client::runner::allocs::alloc` does. The agent may be
-//! killed before any effect.
+//! Runs an allocation with the production record and state machines, like the agent's allocation runner. The
+//! agent may crash before any effect.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,123 +7,125 @@ use client::store::record::Record;
 use client_core::alloc_status::alloc_state;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
-use client_core::task_machine::{self, AttemptEnd, Effect, Phase, Rules, TaskEvent};
+use client_core::task_machine::{self, AttemptExit, Effect, Phase, TaskEvent, TaskPolicy};
 use proto::ids::AllocId;
 use proto::model::{AllocStatus, Lifecycle, TaskPhase};
 use proto::time::BootTime;
 
-use crate::event::{Agent, Attempt, DriverNews, Event};
-use crate::fences::{self, Start};
-use crate::sim::{Sim, say};
+use crate::event::{AgentId, Attempt, DriverEvent, Event};
+use crate::fences::{self, StartPermission};
+use crate::sim::{Sim, trace_line};
 
-/// An allocation in an agent's memory.
+/// The agent's in-memory state for an allocation.
 pub struct Alloc {
     pub record: Record,
     seq: u64,
     pub reported: Option<AllocStatus>,
     timers: BTreeMap<String, BootTime>,
-    /// When to look again whose turn it is.
-    look_at: Option<BootTime>,
-    /// Starts that the driver was asked for and has not answered.
+    /// The time of the next lifecycle evaluation.
+    wake_at: Option<BootTime>,
+    /// Start requests that the driver has not answered yet.
     starting: BTreeMap<String, u32>,
-    /// Those of them that the driver has not even read, each with its deadline.
+    /// Start requests that the driver has not read yet, with their fence deadlines.
     pub unread: BTreeMap<String, (u32, Option<BootTime>)>,
-    /// Told to end after its fence may have run out.
+    /// The allocation is stopping and its fence may have expired, so a replacement may be running.
     pub may_be_replaced: bool,
-    /// Starts that wait for a heartbeat that counts.
-    pub unfenced: BTreeMap<String, u32>,
-    /// Starts that wait until anything may start.
-    held_back: BTreeMap<String, u32>,
+    /// Starts that wait for a confirmed heartbeat.
+    pub awaiting_heartbeat: BTreeMap<String, u32>,
+    /// Starts that wait for the first complete set after a reboot.
+    awaiting_sync: BTreeMap<String, u32>,
 }
 
 impl Sim {
-    /// Begins an allocation with what has happened to it. Returns false when the agent was killed meanwhile.
-    pub fn begin_alloc(&mut self, agent: Agent, record: Record, events: Vec<(String, TaskEvent)>) -> bool {
+    /// Adds an allocation and processes its initial events. Returns false if the agent crashed while doing
+    /// so.
+    pub fn begin_alloc(&mut self, agent: AgentId, record: Record, events: Vec<(String, TaskEvent)>) -> bool {
         let id = record.id;
         let mut alloc = Alloc {
             record,
             seq: 0,
             reported: None,
             timers: BTreeMap::new(),
-            look_at: None,
+            wake_at: None,
             starting: BTreeMap::new(),
             unread: BTreeMap::new(),
             may_be_replaced: false,
-            unfenced: BTreeMap::new(),
-            held_back: BTreeMap::new(),
+            awaiting_heartbeat: BTreeMap::new(),
+            awaiting_sync: BTreeMap::new(),
         };
         self.report(agent, &mut alloc);
-        if let Some(one) = self.agent(agent) {
-            one.allocs.insert(id, alloc);
+        if let Some(proc) = self.agent(agent) {
+            proc.allocs.insert(id, alloc);
         }
-        self.happen(agent, id, events)
+        self.process_events(agent, id, events)
     }
 
-    pub fn update_alloc(&mut self, agent: Agent, id: AllocId, spec: &Spec) -> bool {
-        let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&id)) else { return true };
+    pub fn update_alloc(&mut self, agent: AgentId, id: AllocId, spec: &Spec) -> bool {
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };
         alloc.record.spec.update_in_place(spec);
         let record = alloc.record.clone();
         self.machines[agent.machine].disk.records.insert(id, record);
-        self.happen(agent, id, Vec::new())
+        self.process_events(agent, id, Vec::new())
     }
 
-    pub fn stop_alloc(&mut self, agent: Agent, id: AllocId) -> bool {
-        let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&id)) else { return true };
-        alloc.record.course.stop_ordered = true;
-        self.happen(agent, id, Vec::new())
+    pub fn stop_alloc(&mut self, agent: AgentId, id: AllocId) -> bool {
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };
+        alloc.record.flags.stop_requested = true;
+        self.process_events(agent, id, Vec::new())
     }
 
-    /// Servers know its end. Its record goes at once here: what the agent keeps are logs.
-    pub fn release_alloc(&mut self, agent: Agent, id: AllocId) {
-        let keep = self.dice.work.chance(300);
+    /// Releases an allocation whose terminal state the servers have recorded. The record is randomly kept, as
+    /// the real agent does for logs, or removed.
+    pub fn release_alloc(&mut self, agent: AgentId, id: AllocId) {
+        let keep = self.rng.work.chance(300);
         let wall = self.machine_time(agent.machine).wall;
-        let Some(one) = self.agent(agent) else { return };
-        one.outbox.remove(id);
-        if keep && let Some(alloc) = one.allocs.get_mut(&id) {
+        let Some(proc) = self.agent(agent) else { return };
+        proc.outbox.remove(id);
+        if keep && let Some(alloc) = proc.allocs.get_mut(&id) {
             alloc.record.released_at = Some(wall);
             let record = alloc.record.clone();
             self.machines[agent.machine].disk.records.insert(id, record);
         } else {
-            one.allocs.remove(&id);
+            proc.allocs.remove(&id);
             self.machines[agent.machine].disk.records.remove(&id);
         }
     }
 
-    /// Timers whose time has come.
-    pub fn ring_timers(&mut self, agent: Agent, now: BootTime) {
-        let Some(one) = self.agent(agent) else { return };
+    /// Fires the timers that are due.
+    pub fn fire_timers(&mut self, agent: AgentId, now: BootTime) {
+        let Some(proc) = self.agent(agent) else { return };
         let mut due = Vec::new();
-        let mut looks = Vec::new();
-        for (id, alloc) in &mut one.allocs {
-            if alloc.look_at.is_some_and(|at| now >= at) {
-                looks.push(*id);
+        let mut wakeups = Vec::new();
+        for (id, alloc) in &mut proc.allocs {
+            if alloc.wake_at.is_some_and(|at| now >= at) {
+                wakeups.push(*id);
             }
-            let rung: Vec<String> =
+            let expired: Vec<String> =
                 alloc.timers.iter().filter(|(_, at)| now >= **at).map(|(task, _)| task.clone()).collect();
-            for task in rung {
+            for task in expired {
                 alloc.timers.remove(&task);
                 due.push((*id, task));
             }
         }
-        for id in looks {
-            if !self.happen(agent, id, Vec::new()) {
+        for id in wakeups {
+            if !self.process_events(agent, id, Vec::new()) {
                 return;
             }
         }
         for (id, task) in due {
-            if !self.happen(agent, id, vec![(task, TaskEvent::Timer)]) {
+            if !self.process_events(agent, id, vec![(task, TaskEvent::Timer)]) {
                 return;
             }
         }
     }
 
-    /// The servers' complete set has arrived: anything may start.
-    pub fn open_gate(&mut self, agent: Agent) {
-        let Some(one) = self.agent(agent) else { return };
-        one.gate = true;
+    /// Allows task starts after a complete set has arrived, and resumes the deferred starts.
+    pub fn allow_starts(&mut self, agent: AgentId) {
+        let Some(proc) = self.agent(agent) else { return };
+        proc.may_start = true;
         let mut waiting = Vec::new();
-        for (id, alloc) in &mut one.allocs {
-            let held = std::mem::take(&mut alloc.held_back);
+        for (id, alloc) in &mut proc.allocs {
+            let held = std::mem::take(&mut alloc.awaiting_sync);
             waiting.extend(held.into_iter().map(|(task, number)| Attempt { alloc: *id, task, number }));
         }
         for attempt in waiting {
@@ -131,41 +133,41 @@ impl Sim {
         }
     }
 
-    /// News of the driver reach the agent.
-    pub fn driver_news(&mut self, agent: Agent, news: DriverNews) {
+    /// Handles an event from the driver.
+    pub fn handle_driver_event(&mut self, agent: AgentId, driver_event: DriverEvent) {
         let wall = self.machine_time(agent.machine).wall;
-        let (DriverNews::Started(attempt)
-        | DriverNews::Failed { attempt, .. }
-        | DriverNews::Unknown(attempt)
-        | DriverNews::Fenced(attempt)
-        | DriverNews::Ended(attempt)) = news.clone();
+        let (DriverEvent::Started(attempt)
+        | DriverEvent::Failed { attempt, .. }
+        | DriverEvent::Unknown(attempt)
+        | DriverEvent::Fenced(attempt)
+        | DriverEvent::Exited(attempt)) = driver_event.clone();
         let number = attempt.number;
         let process = self.machines[agent.machine].processes.get(&attempt).cloned();
-        let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&attempt.alloc)) else {
-            // No record says what it was.
-            if self.agent(agent).is_some() && matches!(news, DriverNews::Ended(_)) {
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&attempt.alloc)) else {
+            // The attempt belongs to no known allocation.
+            if self.agent(agent).is_some() && matches!(driver_event, DriverEvent::Exited(_)) {
                 self.machines[agent.machine].processes.remove(&attempt);
             }
             return;
         };
-        let event = match news {
-            DriverNews::Unknown(_) if alloc.starting.contains_key(&attempt.task) => return,
-            DriverNews::Unknown(_) => TaskEvent::Unknown { attempt: number },
-            DriverNews::Fenced(_) => fences::fenced(number),
-            DriverNews::Started(_) => {
+        let event = match driver_event {
+            DriverEvent::Unknown(_) if alloc.starting.contains_key(&attempt.task) => return,
+            DriverEvent::Unknown(_) => TaskEvent::Unknown { attempt: number },
+            DriverEvent::Fenced(_) => fences::fenced(number),
+            DriverEvent::Started(_) => {
                 alloc.starting.remove(&attempt.task);
                 TaskEvent::Started { attempt: number, pid: 7, at: wall }
             }
-            DriverNews::Failed { hopeless, .. } => {
+            DriverEvent::Failed { permanent, .. } => {
                 alloc.starting.remove(&attempt.task);
                 let step = "exec".to_owned();
                 let message = "no such file".to_owned();
-                let reason = proto::model::EndReason::StartFailed { step, errno: 2, message };
-                TaskEvent::StartFailed { attempt: number, reason, hopeless }
+                let reason = proto::model::ExitReason::StartFailed { step, errno: 2, message };
+                TaskEvent::StartFailed { attempt: number, reason, permanent }
             }
-            DriverNews::Ended(_) => {
+            DriverEvent::Exited(_) => {
                 let Some(end) = process.and_then(|process| process.ended) else { return };
-                TaskEvent::Ended(AttemptEnd {
+                TaskEvent::Exited(AttemptExit {
                     attempt: number,
                     reason: end.reason,
                     at: wall,
@@ -174,25 +176,28 @@ impl Sim {
                 })
             }
         };
-        if self.happen(agent, attempt.alloc, vec![(attempt.task, event)]) {
+        if self.process_events(agent, attempt.alloc, vec![(attempt.task, event)]) {
             self.send_reports(agent);
         }
     }
 
-    /// Steps tasks through events and does what follows. Returns false when the agent was killed meanwhile.
-    fn happen(&mut self, agent: Agent, id: AllocId, events: Vec<(String, TaskEvent)>) -> bool {
+    /// Feeds events to the task state machines and performs the effects. Returns false if the agent crashed
+    /// while doing so.
+    fn process_events(&mut self, agent: AgentId, id: AllocId, events: Vec<(String, TaskEvent)>) -> bool {
         let mut events = VecDeque::from(events);
-        let mut course_is_new = false;
+        let mut lifecycle_changed = false;
         loop {
             let now = self.machine_time(agent.machine);
-            let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&id)) else { return true };
+            let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else {
+                return true;
+            };
             let record = &mut alloc.record;
             let mut due = Vec::new();
             if !events.front().is_some_and(|(_, event)| lifecycle::comes_first(event)) {
-                let decision = lifecycle::decide(&record.spec.group, &record.tasks, record.course, now);
-                course_is_new |= decision.course != record.course;
-                (record.course, alloc.look_at) = (decision.course, decision.wake_at);
-                due = decision.turns;
+                let decision = lifecycle::decide(&record.spec.group, &record.tasks, record.flags, now);
+                lifecycle_changed |= decision.flags != record.flags;
+                (record.flags, alloc.wake_at) = (decision.flags, decision.wake_at);
+                due = decision.commands;
             }
             if due.is_empty() {
                 let Some(next) = events.pop_front() else { break };
@@ -204,34 +209,34 @@ impl Sim {
                 }
             }
         }
-        if course_is_new {
+        if lifecycle_changed {
             self.perform(agent, id, "", Effect::Save);
         }
-        let taken = self.agent(agent).and_then(|one| one.allocs.remove(&id));
+        let taken = self.agent(agent).and_then(|proc| proc.allocs.remove(&id));
         if let Some(mut alloc) = taken {
             self.report(agent, &mut alloc);
-            if let Some(one) = self.agent(agent) {
-                one.allocs.insert(id, alloc);
+            if let Some(proc) = self.agent(agent) {
+                proc.allocs.insert(id, alloc);
             }
         }
         true
     }
 
-    /// Steps one task. Returns false when the agent was killed before one of the effects.
-    fn step(&mut self, agent: Agent, id: AllocId, name: &str, event: &TaskEvent) -> bool {
+    /// Steps one task. Returns false if the agent crashed before one of the effects.
+    fn step(&mut self, agent: AgentId, id: AllocId, name: &str, event: &TaskEvent) -> bool {
         let now = self.machine_time(agent.machine);
         let bug = self.bug;
-        let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&id)) else { return true };
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };
         let record = &mut alloc.record;
         let spec = record.spec.clone();
-        let rules = Rules::of(id, name, spec.kind, &spec.group, record.course.timed_out);
+        let rules = TaskPolicy::for_task(id, name, spec.kind, &spec.group, record.flags.timed_out);
         let (Some(rules), Some(task)) = (rules, record.tasks.get_mut(name)) else { return true };
         let (next, effects) = task_machine::step(std::mem::take(task), event.clone(), rules, now);
         let (next, effects) = bug.after_step(next, effects);
         *task = next;
-        say!(self, "n{} alloc {} {name}: {event:?} -> {effects:?}", agent.machine, id.0);
+        trace_line!(self, "n{} alloc {} {name}: {event:?} -> {effects:?}", agent.machine, id.0);
         for effect in effects {
-            if !self.calm && self.dice.faults.chance(2) {
+            if !self.faults_ended && self.rng.faults.chance(2) {
                 self.crash_agent(agent.machine);
                 return false;
             }
@@ -240,11 +245,11 @@ impl Sim {
         true
     }
 
-    fn perform(&mut self, agent: Agent, id: AllocId, task: &str, effect: Effect) {
+    fn perform(&mut self, agent: AgentId, id: AllocId, task: &str, effect: Effect) {
         let attempt = |number| Attempt { alloc: id, task: task.to_owned(), number };
         match effect {
             Effect::Save => {
-                let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get(&id)) else { return };
+                let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get(&id)) else { return };
                 let record = alloc.record.clone();
                 self.machines[agent.machine].disk.records.insert(id, record);
             }
@@ -257,7 +262,7 @@ impl Sim {
             }
             Effect::Stop(number) => self.begin_stop(agent, &attempt(number)),
             Effect::Timer(at) => {
-                if let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&id)) {
+                if let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) {
                     alloc.timers.insert(task.to_owned(), at);
                 }
             }
@@ -265,57 +270,57 @@ impl Sim {
         }
     }
 
-    pub fn begin_start(&mut self, agent: Agent, attempt: Attempt) {
-        let after = self.dice.work.within(1, 40);
+    pub fn begin_start(&mut self, agent: AgentId, attempt: Attempt) {
+        let after = self.rng.work.within(1, 40);
         let now = self.machine_time(agent.machine).boot;
-        let Some(one) = self.agent(agent) else { return };
-        let (gate, confirmed) = (one.gate, one.confirmed);
-        let Some(alloc) = one.allocs.get_mut(&attempt.alloc) else { return };
+        let Some(proc) = self.agent(agent) else { return };
+        let (may_start, confirmed) = (proc.may_start, proc.confirmed);
+        let Some(alloc) = proc.allocs.get_mut(&attempt.alloc) else { return };
         let task = alloc.record.tasks.get(&attempt.task);
-        let wanted = |task: &client_core::task_machine::TaskState| {
+        let desired = |task: &client_core::task_machine::TaskState| {
             task.phase == Phase::Starting && task.attempt == attempt.number
         };
-        if !task.is_some_and(wanted) {
+        if !task.is_some_and(desired) {
             return;
         }
         let hook = alloc.record.spec.group.tasks.get(&attempt.task).map(|task| task.lifecycle);
-        if alloc.record.course.stop_ordered && hook != Some(Lifecycle::Poststop) {
-            let what = format!("{attempt:?} is started on n{} after the order to stop it", agent.machine);
-            self.break_law("i3_forward", what);
+        if alloc.record.flags.stop_requested && hook != Some(Lifecycle::Poststop) {
+            let message = format!("{attempt:?} started on n{} after a stop was requested", agent.machine);
+            self.record_violation("monotonicity", message);
             return;
         }
-        if !gate {
-            alloc.held_back.insert(attempt.task, attempt.number);
+        if !may_start {
+            alloc.awaiting_sync.insert(attempt.task, attempt.number);
             return;
         }
         match fences::may_start(alloc, confirmed, now) {
-            Start::Now(deadline) => {
+            StartPermission::Now(deadline) => {
                 alloc.starting.insert(attempt.task.clone(), attempt.number);
                 alloc.unread.insert(attempt.task.clone(), (attempt.number, deadline));
                 self.queue.at(self.now + after, Event::DriverStart(agent, attempt));
             }
-            Start::Later => drop(alloc.unfenced.insert(attempt.task, attempt.number)),
-            Start::Never => self.refuse_start(agent, attempt),
+            StartPermission::Later => drop(alloc.awaiting_heartbeat.insert(attempt.task, attempt.number)),
+            StartPermission::Never => self.refuse_start(agent, attempt),
         }
     }
 
-    fn begin_stop(&mut self, agent: Agent, attempt: &Attempt) {
-        let Some(alloc) = self.agent(agent).and_then(|one| one.allocs.get_mut(&attempt.alloc)) else {
+    fn begin_stop(&mut self, agent: AgentId, attempt: &Attempt) {
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&attempt.alloc)) else {
             return;
         };
-        let waits = alloc.held_back.remove(&attempt.task).is_some();
-        if waits | alloc.unfenced.remove(&attempt.task).is_some() {
-            self.queue.at(self.now + 1, Event::Driver(agent, DriverNews::Unknown(attempt.clone())));
+        let waits = alloc.awaiting_sync.remove(&attempt.task).is_some();
+        if waits | alloc.awaiting_heartbeat.remove(&attempt.task).is_some() {
+            self.queue.at(self.now + 1, Event::Driver(agent, DriverEvent::Unknown(attempt.clone())));
         } else if !alloc.starting.contains_key(&attempt.task) {
             self.driver_stop(agent, attempt);
         }
     }
 
-    /// Tells servers when what they would see has changed.
-    fn report(&mut self, agent: Agent, alloc: &mut Alloc) {
+    /// Queues a status report if the allocation's status has changed.
+    fn report(&mut self, agent: AgentId, alloc: &mut Alloc) {
         let now = self.machine_time(agent.machine);
         let record = &mut alloc.record;
-        record.state = alloc_state(record.state, &record.spec.group, &record.tasks, record.course);
+        record.state = alloc_state(record.state, &record.spec.group, &record.tasks, record.flags);
         let restart = &record.spec.group.restart;
         let tasks = record.tasks.iter();
         let tasks: Vec<_> =
@@ -326,20 +331,20 @@ impl Sim {
             let status = AllocStatus { seq: alloc.seq, ..status };
             alloc.reported = Some(status.clone());
             if record.released_at.is_none()
-                && let Some(one) = self.machines[agent.machine].agent.as_mut()
+                && let Some(proc) = self.machines[agent.machine].agent.as_mut()
             {
-                one.outbox.put(status);
+                proc.outbox.put(status);
             }
         }
         if has_ended(&record.tasks) {
             alloc.timers.clear();
-            alloc.look_at = None;
+            alloc.wake_at = None;
         }
     }
 }
 
 fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
-    let plain = |status: &AllocStatus| {
+    let normalized = |status: &AllocStatus| {
         let mut status = AllocStatus { seq: 0, ..status.clone() };
         for task in &mut status.tasks {
             if let TaskPhase::Backoff(until) = &mut task.phase {
@@ -348,5 +353,5 @@ fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
         }
         status
     };
-    plain(before) != plain(after)
+    normalized(before) != normalized(after)
 }

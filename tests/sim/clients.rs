@@ -1,4 +1,5 @@
-//! People: they submit, change, scale, restart, revert, stop, start and purge jobs, and send again what was not answered.
+//! Simulated clients. They submit, update, scale, restart, revert, stop, start and purge jobs, and retry
+//! unanswered requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,62 +13,64 @@ use server_core::state::{Alloc, Command, DrainStep, Kind, Outcome, Settings};
 use support::rng::Rng;
 
 use crate::event::Event;
-use crate::log::Asker;
-use crate::sim::{Sim, TROUBLE, say};
+use crate::log::Proposer;
+use crate::sim::{FAULT_PERIOD, Sim, trace_line};
 
-/// What all people want.
+/// All client requests of a run.
 #[derive(Default)]
 pub struct Clients {
     pub requests: Vec<Request>,
 }
 
-/// One write.
+/// One write request.
 pub struct Request {
     pub id: RequestId,
-    kind: Wish,
+    kind: Operation,
     pub acked: Option<Outcome>,
 }
 
-/// What is asked for.
 #[derive(Clone)]
-enum Wish {
+enum Operation {
     Job(Kind),
-    /// The machine with that number, which may have no node yet.
+    /// Sets the eligibility of the machine with this index, which may not be registered yet.
     Node(usize, Eligibility),
-    /// The same.
+    /// Changes the drain of the machine with this index.
     Drain(usize, DrainStep),
-    /// One of the job's allocations, as they are when it is sent first.
+    /// Restarts one of the job's allocations, chosen when the request is first sent.
     Alloc(JobKey, usize),
 }
 
 impl Sim {
-    /// Thinks of everything that people will do.
-    pub fn plan_people(&mut self) {
-        let dice = &mut self.dice.people;
-        let names: Vec<String> = (0..dice.within(1, 4)).map(|n| format!("job{n}")).collect();
+    /// Generates and schedules all client requests of the run.
+    pub fn schedule_requests(&mut self) {
+        let rng = &mut self.rng.clients;
+        let names: Vec<String> = (0..rng.within(1, 4)).map(|n| format!("job{n}")).collect();
         let mut jobs: BTreeMap<String, Job> = BTreeMap::new();
         let machines = self.machines.len();
-        for number in 0..dice.within(4, 16) {
-            let name = dice.pick(&names).clone();
-            let kind = wish(dice, &name, &mut jobs, machines);
+        for number in 0..rng.within(4, 16) {
+            let name = rng.pick(&names).clone();
+            let kind = random_operation(rng, &name, &mut jobs, machines);
             let id = RequestId(u128::from(self.seed) << 64 | u128::from(number + 1));
             self.clients.requests.push(Request { id, kind, acked: None });
-            // Some come early, so that there is something to break.
-            let at = if number < 3 { dice.within(500, 4000) } else { dice.within(3000, TROUBLE) };
+            // Send the first requests early, so that faults hit running jobs.
+            let at = if number < 3 { rng.within(500, 4000) } else { rng.within(3000, FAULT_PERIOD) };
             self.queue.at(at, Event::Client(number as usize));
         }
     }
 
-    /// A person sends a write, again and again until it is answered.
-    pub fn client(&mut self, at: usize) {
+    /// Sends a request and schedules retries until it is answered.
+    pub fn send_request(&mut self, at: usize) {
         if self.clients.requests[at].acked.is_some() {
             return;
         }
-        let server = self.dice.people.below(self.servers.len() as u64) as usize;
-        // A server that does not lead passes it on to who does, as far as it knows.
-        let asked = &self.servers[server];
-        let server = asked.heard.filter(|_| asked.takes_part(self.now)).map_or(server, |lead| lead.server);
-        let leader = self.servers[server].leader.as_ref().filter(|leader| leader.reign.is_some());
+        let server = self.rng.clients.below(self.servers.len() as u64) as usize;
+        // A follower forwards the request to the last leader it knows.
+        let contacted = &self.servers[server];
+        let server = contacted
+            .known_leader
+            .filter(|_| contacted.is_reachable(self.now))
+            .map_or(server, |lead| lead.server);
+        let leader = self.servers[server].leader.as_ref().filter(|leader| leader.epoch.is_some());
         let Some(lead) =
             leader.filter(|_| self.servers[server].frozen_until <= self.now).map(|leader| leader.lead)
         else {
@@ -77,144 +80,152 @@ impl Sim {
         let request = &mut self.clients.requests[at];
         let id = request.id;
         let kind = match request.kind.clone() {
-            Wish::Job(kind) => kind,
-            Wish::Node(machine, eligibility) => {
+            Operation::Job(kind) => kind,
+            Operation::Node(machine, eligibility) => {
                 Kind::NodeEligibility { node: self.machines[machine].disk.node, eligibility }
             }
-            Wish::Drain(machine, step) => Kind::DrainNode { node: self.machines[machine].disk.node, step },
-            Wish::Alloc(key, number) => {
+            Operation::Drain(machine, step) => {
+                Kind::DrainNode { node: self.machines[machine].disk.node, step }
+            }
+            Operation::Alloc(key, number) => {
                 let is_of_job = |(id, alloc): (AllocId, &Alloc)| (*alloc.job == key).then_some(id);
                 let of_job: Vec<AllocId> = self.state.allocs.iter().filter_map(is_of_job).collect();
                 let alloc = of_job.get(number % of_job.len().max(1));
                 Kind::RestartAlloc { alloc: alloc.copied().unwrap_or(AllocId(1)) }
             }
         };
-        // What is sent again is the same, whatever became of the machine or the job.
-        request.kind = Wish::Job(kind.clone());
+        // Retries must send the same command, even if the machine or the job has changed.
+        request.kind = Operation::Job(kind.clone());
         if self.bug.acknowledges_before_commit() {
             let now = self.server_time(server);
             let mut view =
-                self.servers[server].leader.as_ref().map(|one| one.view.clone()).unwrap_or_default();
+                self.servers[server].leader.as_ref().map(|proc| proc.view.clone()).unwrap_or_default();
             let command = Command { now, request: id, actor: "somebody".into(), kind: kind.clone() };
             self.clients.requests[at].acked = Some(view.apply(command).outcome);
         }
-        self.propose(lead, Asker::Client(at), kind, id);
+        self.propose(lead, Proposer::Client(at), kind, id);
         self.queue.at(self.now + 2500, Event::Client(at));
     }
 
-    /// A write was answered, if the answer arrives.
+    /// Records the response to a request, unless the response is lost.
     pub fn client_answered(&mut self, at: usize, outcome: Option<Outcome>) {
-        let lost = !self.calm && self.dice.people.chance(100);
+        let lost = !self.faults_ended && self.rng.clients.chance(100);
         let Some(outcome) = outcome.filter(|_| !lost) else { return };
         let request = &mut self.clients.requests[at];
         if request.acked.is_none() {
             request.acked = Some(outcome);
-            say!(self, "request {at} is acknowledged: {:?}", self.clients.requests[at].acked);
+            trace_line!(self, "request {at} is acknowledged: {:?}", self.clients.requests[at].acked);
         }
     }
 }
 
-fn wish(dice: &mut Rng, name: &str, jobs: &mut BTreeMap<String, Job>, machines: usize) -> Wish {
+fn random_operation(
+    rng: &mut Rng,
+    name: &str,
+    jobs: &mut BTreeMap<String, Job>,
+    machines: usize,
+) -> Operation {
     let key = JobKey::new("default", name);
     let put = |job: &Job, expected| {
-        Wish::Job(Kind::PutJob { job: Box::new(job.clone()), expected, message: String::new() })
+        Operation::Job(Kind::PutJob { job: Box::new(job.clone()), expected, message: String::new() })
     };
     let Some(job) = jobs.get_mut(name) else {
-        let job = job(dice, key, machines);
+        let job = job(rng, key, machines);
         jobs.insert(name.to_owned(), job.clone());
         return put(&job, None);
     };
-    match dice.below(100) {
+    match rng.below(100) {
         0..=19 => {
             for group in job.groups.values_mut().filter(|group| !group.kind.is_per_node()) {
-                group.count = dice.within(0, 5) as u32;
+                group.count = rng.within(0, 5) as u32;
             }
             put(job, None)
         }
         20..=35 => {
-            let value = dice.below(1000).to_string();
+            let value = rng.below(1000).to_string();
             for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
                 task.env.insert("release".into(), value.clone());
             }
             put(job, None)
         }
-        36..=41 => put(job, Some(JobVersion(dice.within(0, 3)))),
+        36..=41 => put(job, Some(JobVersion(rng.within(0, 3)))),
         42..=45 => put(job, None),
         46..=51 => {
-            let group = dice.pick(&["a", "a", ""]).to_string();
-            Wish::Job(Kind::ScaleJob { key, group, count: dice.within(0, 5) as u32 })
+            let group = rng.pick(&["a", "a", ""]).to_string();
+            Operation::Job(Kind::ScaleJob { key, group, count: rng.within(0, 5) as u32 })
         }
-        52..=57 => Wish::Job(Kind::RestartJob { key, at_once: dice.chance(400) }),
-        58..=63 => Wish::Alloc(key, dice.below(10) as usize),
-        64..=67 => Wish::Job(Kind::RevertJob { key, to: JobVersion(dice.within(1, 4)) }),
-        68..=76 => Wish::Job(Kind::StopJob { key, purge: false }),
-        77..=81 => Wish::Job(Kind::StartJob { key }),
+        52..=57 => Operation::Job(Kind::RestartJob { key, at_once: rng.chance(400) }),
+        58..=63 => Operation::Alloc(key, rng.below(10) as usize),
+        64..=67 => Operation::Job(Kind::RevertJob { key, to: JobVersion(rng.within(1, 4)) }),
+        68..=76 => Operation::Job(Kind::StopJob { key, purge: false }),
+        77..=81 => Operation::Job(Kind::StartJob { key }),
         82..=87 => {
             jobs.remove(name);
-            Wish::Job(Kind::StopJob { key, purge: true })
+            Operation::Job(Kind::StopJob { key, purge: true })
         }
-        88 => Wish::Job(Kind::PutSettings(some_settings(dice))),
-        89..=93 => Wish::Drain(dice.below(machines as u64) as usize, drain(dice)),
-        94..=96 => Wish::Node(dice.below(machines as u64) as usize, Eligibility::Cordoned),
-        _ => Wish::Node(dice.below(machines as u64) as usize, Eligibility::Eligible),
+        88 => Operation::Job(Kind::PutSettings(random_settings(rng))),
+        89..=93 => Operation::Drain(rng.below(machines as u64) as usize, drain(rng)),
+        94..=96 => Operation::Node(rng.below(machines as u64) as usize, Eligibility::Cordoned),
+        _ => Operation::Node(rng.below(machines as u64) as usize, Eligibility::Eligible),
     }
 }
 
-/// Half of the drains are cancelled some day, some are in a hurry.
-fn drain(dice: &mut Rng) -> DrainStep {
-    if dice.chance(400) {
+/// Returns a cancellation or a drain with a random deadline.
+fn drain(rng: &mut Rng) -> DrainStep {
+    if rng.chance(400) {
         return DrainStep::Cancel;
     }
-    let deadline = *dice.pick(&[None, Some(0), Some(3), Some(15), Some(60)]);
+    let deadline = *rng.pick(&[None, Some(0), Some(3), Some(15), Some(60)]);
     DrainStep::Begin { deadline: deadline.map(Duration::from_secs), message: String::new() }
 }
 
-/// Settings under which much is forgotten.
-pub fn some_settings(dice: &mut Rng) -> Settings {
+/// Returns random settings with short retention, so that garbage collection runs often.
+pub fn random_settings(rng: &mut Rng) -> Settings {
     Settings {
-        events_per_subject: dice.within(3, 30) as usize,
-        ended_allocs: dice.within(1, 10) as usize,
-        ended_allocs_for: Duration::from_secs(dice.within(5, 60)),
-        versions: dice.within(1, 4) as usize,
-        preemption: dice.chance(500),
-        brake_pause: Duration::from_secs(dice.within(1, 30)),
+        events_per_subject: rng.within(3, 30) as usize,
+        alloc_history_limit: rng.within(1, 10) as usize,
+        alloc_gc_threshold: Duration::from_secs(rng.within(5, 60)),
+        job_history_limit: rng.within(1, 4) as usize,
+        preemption: rng.chance(500),
+        reschedule_pause: Duration::from_secs(rng.within(1, 30)),
         ..Settings::default()
     }
 }
 
-fn job(dice: &mut Rng, key: JobKey, machines: usize) -> Job {
-    let kind = kind(dice);
+fn job(rng: &mut Rng, key: JobKey, machines: usize) -> Job {
+    let kind = kind(rng);
     let mut groups = BTreeMap::new();
-    for name in ["a", "b"].iter().take(if dice.chance(250) { 2 } else { 1 }) {
-        let own = if dice.chance(100) { self::kind(dice) } else { kind };
-        groups.insert((*name).to_owned(), Box::new(group(dice, own, machines)));
+    for name in ["a", "b"].iter().take(if rng.chance(250) { 2 } else { 1 }) {
+        let own = if rng.chance(100) { self::kind(rng) } else { kind };
+        groups.insert((*name).to_owned(), Box::new(group(rng, own, machines)));
     }
-    depend(dice, &key, &mut groups);
-    Job { priority: dice.within(1, 100) as u8, groups, ..Job::new(key, kind, []) }
+    add_dependencies(rng, &key, &mut groups);
+    Job { priority: rng.within(1, 100) as u8, groups, ..Job::new(key, kind, []) }
 }
 
-/// Some groups wait for others: `b` for `a` of the same job, and any for another job, which may wait for this one.
-fn depend(dice: &mut Rng, key: &JobKey, groups: &mut BTreeMap<String, Box<Group>>) {
-    let other = format!("job{}", dice.within(0, 4));
-    let first = *dice.pick(&[Condition::Started, Condition::Healthy, Condition::Completed]);
-    let batch = groups.get("a").is_some_and(|group| group.kind.has_an_end());
-    let mine = if batch || first != Condition::Completed { first } else { Condition::Healthy };
-    if dice.chance(400)
+/// Randomly makes group `b` depend on group `a`, and group `a` on another job. Cycles between jobs are
+/// possible.
+fn add_dependencies(rng: &mut Rng, key: &JobKey, groups: &mut BTreeMap<String, Box<Group>>) {
+    let other = format!("job{}", rng.within(0, 4));
+    let first = *rng.pick(&[Condition::Started, Condition::Healthy, Condition::Completed]);
+    let batch = groups.get("a").is_some_and(|group| group.kind.is_batch());
+    let condition = if batch || first != Condition::Completed { first } else { Condition::Healthy };
+    if rng.chance(400)
         && let Some(group) = groups.get_mut("b")
     {
-        group.depends_on.push(Dependency { job: None, group: Some("a".to_owned()), condition: mine });
+        group.depends_on.push(Dependency { job: None, group: Some("a".to_owned()), condition });
     }
-    if dice.chance(150)
+    if rng.chance(150)
         && other != key.name
         && let Some(group) = groups.get_mut("a")
     {
-        let whose = dice.chance(500).then(|| "a".to_owned());
-        group.depends_on.push(Dependency { job: Some(other), group: whose, condition: first });
+        let target_group = rng.chance(500).then(|| "a".to_owned());
+        group.depends_on.push(Dependency { job: Some(other), group: target_group, condition: first });
     }
 }
 
-fn kind(dice: &mut Rng) -> JobType {
-    match dice.below(100) {
+fn kind(rng: &mut Rng) -> JobType {
+    match rng.below(100) {
         0..=57 => JobType::Service,
         58..=79 => JobType::Batch,
         80..=92 => JobType::System,
@@ -222,57 +233,57 @@ fn kind(dice: &mut Rng) -> JobType {
     }
 }
 
-fn group(dice: &mut Rng, kind: JobType, machines: usize) -> Group {
-    let batch = kind.has_an_end();
+fn group(rng: &mut Rng, kind: JobType, machines: usize) -> Group {
+    let batch = kind.is_batch();
     let mut tasks = BTreeMap::new();
-    for name in ["main", "side"].iter().take(if dice.chance(300) { 2 } else { 1 }) {
-        let critical = dice.chance(150);
-        tasks.insert((*name).to_owned(), Task { critical, ..task(dice, machines) });
+    for name in ["main", "side"].iter().take(if rng.chance(300) { 2 } else { 1 }) {
+        let critical = rng.chance(150);
+        tasks.insert((*name).to_owned(), Task { critical, ..task(rng, machines) });
     }
-    for (name, lifecycle) in hooks(dice) {
-        tasks.insert(name.to_owned(), Task { lifecycle, ..task(dice, machines) });
+    for (name, lifecycle) in hooks(rng) {
+        tasks.insert(name.to_owned(), Task { lifecycle, ..task(rng, machines) });
     }
-    let max_run = (batch && dice.chance(200)).then(|| Duration::from_millis(dice.within(500, 20_000)));
+    let max_run = (batch && rng.chance(200)).then(|| Duration::from_millis(rng.within(500, 20_000)));
     let mut ports = BTreeMap::new();
-    if dice.chance(200) {
-        ports.insert("web".to_owned(), Port::fixed(8080 + dice.below(2) as u16));
+    if rng.chance(200) {
+        ports.insert("web".to_owned(), Port::fixed(8080 + rng.below(2) as u16));
     }
-    if dice.chance(300) {
+    if rng.chance(300) {
         ports.insert("any".to_owned(), Port::DYNAMIC);
     }
     let on_exhausted =
-        *dice.pick(&[OnExhausted::Move, OnExhausted::Move, OnExhausted::Stay, OnExhausted::Fail]);
+        *rng.pick(&[OnExhausted::Move, OnExhausted::Move, OnExhausted::Stay, OnExhausted::Fail]);
     let restart = Restart {
-        attempts: *dice.pick(&[None, Some(0), Some(1), Some(3)]),
-        interval: *dice.pick(&[Interval::Forever, Interval::Window(Duration::from_secs(20))]),
-        delay: Duration::from_millis(dice.within(100, 1500)),
+        attempts: *rng.pick(&[None, Some(0), Some(1), Some(3)]),
+        interval: *rng.pick(&[Interval::Forever, Interval::Window(Duration::from_secs(20))]),
+        delay: Duration::from_millis(rng.within(100, 1500)),
         backoff: Backoff::Exponential,
         max_delay: Duration::from_secs(5),
         jitter_percent: 10,
         on_exhausted,
-        on: *dice.pick(&[RestartOn::Any, RestartOn::Any, RestartOn::Failure, RestartOn::Never]),
+        on: *rng.pick(&[RestartOn::Any, RestartOn::Any, RestartOn::Failure, RestartOn::Never]),
     };
     let base = if batch { Reschedule::BATCH } else { Reschedule::SERVICE };
     let reschedule = Reschedule {
-        delay: Duration::from_millis(dice.within(200, 4000)),
-        max_delay: Duration::from_secs(dice.within(4, 20)),
-        attempts: *dice.pick(&[None, None, Some(1), Some(3)]),
+        delay: Duration::from_millis(rng.within(200, 4000)),
+        max_delay: Duration::from_secs(rng.within(4, 20)),
+        attempts: *rng.pick(&[None, None, Some(1), Some(3)]),
         ..base
     };
-    let count = if kind.is_per_node() { 1 } else { dice.within(1, 5) as u32 };
-    let least = dice.within(0, 4000);
+    let count = if kind.is_per_node() { 1 } else { rng.within(1, 5) as u32 };
+    let min_healthy_ms = rng.within(0, 4000);
     let migrate = Migrate {
-        max_parallel: dice.within(1, 3) as u32,
-        min_healthy_time: Duration::from_millis(least),
-        healthy_deadline: Duration::from_millis(least + dice.within(1000, 20_000)),
+        max_parallel: rng.within(1, 3) as u32,
+        min_healthy_time: Duration::from_millis(min_healthy_ms),
+        healthy_deadline: Duration::from_millis(min_healthy_ms + rng.within(1000, 20_000)),
     };
-    let is_fenced = !kind.is_per_node() && dice.chance(400);
-    let stop_after = is_fenced.then(|| Duration::from_millis(dice.within(1500, 8000)));
+    let is_fenced = !kind.is_per_node() && rng.chance(400);
+    let stop_after = is_fenced.then(|| Duration::from_millis(rng.within(1500, 8000)));
     Group { migrate, count, ports, max_run, restart, reschedule, stop_after, ..Group::new(kind, tasks) }
 }
 
-/// Some groups have tasks that come before, beside and after the others.
-fn hooks(dice: &mut Rng) -> Vec<(&'static str, Lifecycle)> {
+/// Returns a random selection of lifecycle hooks and sidecars.
+fn hooks(rng: &mut Rng) -> Vec<(&'static str, Lifecycle)> {
     let all = [
         ("before", Lifecycle::Prestart { sidecar: false }),
         ("proxy", Lifecycle::Prestart { sidecar: true }),
@@ -280,20 +291,20 @@ fn hooks(dice: &mut Rng) -> Vec<(&'static str, Lifecycle)> {
         ("shipper", Lifecycle::Poststart { sidecar: true }),
         ("sweep", Lifecycle::Poststop),
     ];
-    let some = dice.chance(350);
-    all.into_iter().filter(|_| some && dice.chance(400)).collect()
+    let some = rng.chance(350);
+    all.into_iter().filter(|_| some && rng.chance(400)).collect()
 }
 
-fn task(dice: &mut Rng, machines: usize) -> Task {
-    let mode = *dice.pick(&["steady", "steady", "crashy"]);
+fn task(rng: &mut Rng, machines: usize) -> Task {
+    let mode = *rng.pick(&["steady", "steady", "crashy"]);
     let mut env = BTreeMap::from([("mode".to_owned(), mode.to_owned())]);
-    if dice.chance(150) {
-        let on: Vec<String> = (0..machines).filter(|_| dice.chance(500)).map(|at| at.to_string()).collect();
+    if rng.chance(150) {
+        let on: Vec<String> = (0..machines).filter(|_| rng.chance(500)).map(|at| at.to_string()).collect();
         env.insert("cannot".into(), on.join(","));
     }
     Task {
         env,
-        resources: Resources { cpu_millis: dice.within(50, 500), memory_bytes: dice.within(16, 600) << 20 },
+        resources: Resources { cpu_millis: rng.within(50, 500), memory_bytes: rng.within(16, 600) << 20 },
         ..Task::new("/bin/true")
     }
 }

@@ -1,85 +1,83 @@
-//! What is going to happen, in the order of its time.
+//! Simulation events and the time-ordered event queue.
 
 use std::collections::BTreeMap;
 
 use proto::ids::AllocId;
 
-use crate::fences::Beat;
+use crate::fences::FenceHeartbeat;
 
-/// Something that happens at a point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The oldest proposal of a leader has its turn.
-    Commit(Lead),
-    /// Who proposed stops waiting for an answer.
-    Unanswered(u64),
-    /// A leader's clock ticks.
-    Tick(Lead),
-    /// A leader looks at what has changed.
-    Wake(Lead),
-    /// Some server that the others reach begins to lead.
+    /// The leader's oldest proposal is due for commit.
+    Commit(Leadership),
+    /// A proposal times out.
+    ProposalTimeout(u64),
+    /// The leader's periodic timer fires.
+    Tick(Leadership),
+    /// The leader processes state changes.
+    Wake(Leadership),
+    /// A reachable server is elected leader.
     Elect,
-    /// A server hears who leads.
-    Hear(usize, Lead),
-    /// A server of that boot applies what is committed.
+    /// A server learns of the current leader.
+    LearnLeader(usize, Leadership),
+    /// A server applies committed entries, unless it has restarted since the given boot.
     CatchUp(usize, u64),
-    /// A server reaches the others again.
+    /// A server's network partition heals.
     Rejoin(usize),
-    /// A server comes up again.
+    /// A server restarts.
     ServerUp(usize),
-    /// The oldest message of a connection arrives at the server (true) or the agent.
+    /// The oldest message of a connection arrives at the server (`true`) or the agent (`false`).
     Deliver(u64, bool),
-    /// An agent looks for a server.
-    Dial(Agent),
+    /// An agent selects a server to connect to.
+    Dial(AgentId),
     /// An agent opens a stream to a server.
-    Knock(Agent, usize),
-    /// An agent asks for its lease, reports what is new, looks at its timers.
-    AgentTick(Agent),
-    /// An agent's process begins.
+    Connect(AgentId, usize),
+    /// An agent's periodic timer fires.
+    AgentTick(AgentId),
+    /// An agent process starts.
     AgentUp(usize),
-    /// A machine has power again.
+    /// A machine boots.
     PowerOn(usize),
-    /// The network of a machine works again.
+    /// A machine's network partition heals.
     Heal(usize),
-    /// Nobody ever saw this machine before.
+    /// A new machine joins the cluster.
     Join,
-    /// The driver begins an attempt that it was asked for.
-    DriverStart(Agent, Attempt),
-    /// A process ends.
+    /// The driver receives a start request.
+    DriverStart(AgentId, Attempt),
+    /// A process exits.
     Exit(usize, Attempt, u64),
-    /// The deadline of a process may have passed.
+    /// The fence deadline of a process may have passed.
     Deadline(usize, Attempt),
-    /// A leader asks the others whether it still led when a heartbeat came.
-    Confirm(Lead, u64, Beat),
-    /// They have answered.
-    Acknowledge(Lead, u64, Beat),
-    /// Something of the driver reaches the agent.
-    Driver(Agent, DriverNews),
-    /// A person does something.
+    /// The leader asks a quorum to confirm its leadership for a heartbeat.
+    Confirm(Leadership, u64, FenceHeartbeat),
+    /// The quorum has confirmed the heartbeat.
+    Acknowledge(Leadership, u64, FenceHeartbeat),
+    /// A driver event reaches the agent.
+    Driver(AgentId, DriverEvent),
+    /// A client sends the request with this index.
     Client(usize),
-    /// Something breaks.
+    /// A random fault is injected.
     Fault,
-    /// Nothing breaks any more.
-    Calm,
-    /// Somebody looks whether all is well.
-    Look,
+    /// Fault injection ends.
+    EndFaults,
+    /// The simulation checks whether the cluster has converged.
+    CheckConverged,
 }
 
-/// A server's time as leader.
+/// Identifies one term of leadership of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lead {
+pub struct Leadership {
     pub server: usize,
     pub term: u64,
 }
 
-/// An agent's process on a machine.
+/// Identifies one agent process on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Agent {
+pub struct AgentId {
     pub machine: usize,
-    pub life: u64,
+    pub run: u64,
 }
 
-/// One start of a task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt {
     pub alloc: AllocId,
@@ -87,22 +85,22 @@ pub struct Attempt {
     pub number: u32,
 }
 
-/// What the driver says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DriverNews {
-    /// The answer to a start.
+pub enum DriverEvent {
+    /// A start request succeeded.
     Started(Attempt),
-    /// The other answer to a start.
-    Failed { attempt: Attempt, hopeless: bool },
-    /// The answer to a stop of something it does not have.
+    /// A start request failed.
+    Failed {
+        attempt: Attempt,
+        permanent: bool,
+    },
+    /// A stop request named an attempt that the driver does not have.
     Unknown(Attempt),
-    /// Something ended.
-    Ended(Attempt),
-    /// It is not started: its fence has ended its allocation.
+    Exited(Attempt),
+    /// The attempt was not started because the allocation's fence has expired.
     Fenced(Attempt),
 }
 
-/// The future.
 #[derive(Debug, Default)]
 pub struct Queue {
     events: BTreeMap<(u64, u64), Event>,
@@ -110,13 +108,12 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Adds an event; of two at the same time the one added first comes first.
+    /// Schedules an event. Events with the same time run in insertion order.
     pub fn at(&mut self, time: u64, event: Event) {
         self.count += 1;
         self.events.insert((time, self.count), event);
     }
 
-    /// Takes the next event.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         self.events.pop_first().map(|((time, _), event)| (time, event))
     }

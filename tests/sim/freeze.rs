@@ -1,56 +1,56 @@
-//! Processes that stand still: stopped, swapped out, or on a machine that was paused. What happens to them waits, and when they go on
-//! they find all of it at once, and believe what they believed before.
+//! Frozen processes, as after SIGSTOP, swapping or a VM pause. Their events are deferred. When they resume,
+//! they receive all of those events at once and still act on their old state.
 
-use crate::event::{Agent, Event};
-use crate::sim::{Sim, say};
+use crate::event::{AgentId, Event};
+use crate::sim::{Sim, trace_line};
 
 impl Sim {
-    /// Returns whether this happens to who stands still; it happens later then.
-    pub fn puts_off(&mut self, event: &Event) -> bool {
+    /// Reschedules the event if its recipient is frozen. Returns whether it did.
+    pub fn defer_if_frozen(&mut self, event: &Event) -> bool {
         let until = match event {
             Event::Tick(lead)
             | Event::Wake(lead)
             | Event::Confirm(lead, ..)
             | Event::Acknowledge(lead, ..) => self.servers[lead.server].frozen_until,
-            Event::Hear(server, _) | Event::CatchUp(server, _) => self.servers[*server].frozen_until,
-            Event::Unanswered(id) => {
-                self.log.waits_for(*id).map_or(0, |lead| self.servers[lead.server].frozen_until)
+            Event::LearnLeader(server, _) | Event::CatchUp(server, _) => self.servers[*server].frozen_until,
+            Event::ProposalTimeout(id) => {
+                self.log.waiter_of(*id).map_or(0, |lead| self.servers[lead.server].frozen_until)
             }
             Event::Deliver(conn, up) => self.conns.get(conn).map_or(0, |conn| match up {
                 true => self.servers[conn.server].frozen_until,
-                false => self.frozen(conn.agent),
+                false => self.agent_frozen_until(conn.agent),
             }),
             Event::Dial(agent)
-            | Event::Knock(agent, _)
+            | Event::Connect(agent, _)
             | Event::AgentTick(agent)
-            | Event::Driver(agent, _) => self.frozen(*agent),
+            | Event::Driver(agent, _) => self.agent_frozen_until(*agent),
             _ => 0,
         };
         if until <= self.now {
             return false;
         }
-        // Clocks are looked at before or after what has waited is read.
-        let is_clock = matches!(event, Event::Tick(_) | Event::AgentTick(_) | Event::Hear(..));
-        let after = if is_clock { self.dice.faults.below(300) } else { 0 };
+        // Timers may fire before or after the deferred messages are read.
+        let is_clock = matches!(event, Event::Tick(_) | Event::AgentTick(_) | Event::LearnLeader(..));
+        let after = if is_clock { self.rng.faults.below(300) } else { 0 };
         self.queue.at(until + after, event.clone());
         true
     }
 
-    fn frozen(&self, agent: Agent) -> u64 {
-        let one = self.machines[agent.machine].agent.as_ref();
-        one.filter(|one| one.life == agent.life).map_or(0, |one| one.frozen_until)
+    fn agent_frozen_until(&self, agent: AgentId) -> u64 {
+        let process = self.machines[agent.machine].agent.as_ref();
+        process.filter(|one| one.run == agent.run).map_or(0, |one| one.frozen_until)
     }
 
-    /// An agent's process stands still, often for longer than its lease; its tasks go on.
+    /// Freezes an agent process, often for longer than its lease. Its tasks keep running.
     pub fn freeze_agent(&mut self, machine: usize) {
-        let until = self.now + self.dice.faults.within(500, 15_000);
-        if let Some(one) = self.machines[machine].agent.as_mut() {
-            one.frozen_until = until;
-            say!(self, "the agent of n{machine} stands still until {until}");
+        let until = self.now + self.rng.faults.within(500, 15_000);
+        if let Some(process) = self.machines[machine].agent.as_mut() {
+            process.frozen_until = until;
+            trace_line!(self, "the agent of n{machine} is frozen until {until}");
         }
     }
 
-    /// All go on.
+    /// Resumes all frozen processes.
     pub fn thaw(&mut self) {
         self.servers.iter_mut().for_each(|server| server.frozen_until = 0);
         let agents = self.machines.iter_mut().filter_map(|machine| machine.agent.as_mut());

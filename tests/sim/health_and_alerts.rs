@@ -1,6 +1,6 @@
-//! Runs the shipped job health, alert conditions and alert routing after every committed command.
+//! Runs the production job health, alert conditions and alert routing after every committed command.
 //!
-//! The alerts go into a separate state and not into the log, so they do not change the course of a seed.
+//! The alerts go into a separate state and not into the log, so they do not change the run of a seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -11,21 +11,21 @@ use proto::model::{AlertKind, Health, Liveness};
 use server_core::alerts::conditions::subject_of_job;
 use server_core::alerts::{Observed, routing};
 use server_core::health::health_interval;
-use server_core::scheduler::wanted;
+use server_core::scheduler::desired_slots;
 use server_core::state::{AlertChange, Command, JobRecord, Kind, State};
 
-use crate::laws::{Step, must};
-use crate::planted::Bug;
-use crate::sim::{Broken, Sim};
+use crate::injected_bugs::Bug;
+use crate::invariants::{Step, ensure};
+use crate::sim::{Sim, Violation};
 
-const LAW: &str = "health_and_alerts";
+const INVARIANT: &str = "health_and_alerts";
 const CONFIG_TEXT: &str = "channels: {ops: {command: [/bin/true]}}";
 static CONFIG: LazyLock<Alerting> = LazyLock::new(|| alertfile::read("alerts.yml", CONFIG_TEXT).unwrap());
 
 /// The alerting of one simulated cluster.
 pub struct HealthAndAlerts {
     observed: Observed,
-    /// Only its alerts are used.
+    /// A separate state that holds only the alerts.
     alerting: State,
     seen_health: BTreeSet<Health>,
     seen_alerts: BTreeSet<AlertKind>,
@@ -37,7 +37,7 @@ impl Default for HealthAndAlerts {
         let channels = CONFIG.channels.keys().cloned().collect();
         let put =
             AlertChange::Put { text: CONFIG_TEXT.into(), secrets: BTreeMap::new(), channels, expected: None };
-        alerting.apply(Command::own(alerting.now, Kind::ChangeAlerts(Box::new(put))));
+        alerting.apply(Command::internal(alerting.now, Kind::ChangeAlerts(Box::new(put))));
         Self {
             observed: Observed::default(),
             alerting,
@@ -49,14 +49,14 @@ impl Default for HealthAndAlerts {
 
 impl HealthAndAlerts {
     /// Evaluates the jobs that a command has changed.
-    pub fn step(&mut self, step: &Step<'_>) -> Result<(), Broken> {
+    pub fn step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         let changes = &step.applied.changes;
         let with_events = changes.events.iter().filter_map(|event| event.subject.job_key());
         self.evaluate(step.after, &with_events.chain(changes.jobs.iter().cloned()).collect())
     }
 
     /// Checks that the open alerts cover every job and every node that is down at the end of a run.
-    pub fn finish(&mut self, state: &State) -> Result<(), Broken> {
+    pub fn finish(&mut self, state: &State) -> Result<(), Violation> {
         let jobs = state.jobs.iter().map(|(key, _)| key.clone());
         self.evaluate(state, &jobs.chain(self.observed.jobs_to_recheck()).collect())?;
         // Let the waiting times of the default rules pass.
@@ -65,7 +65,8 @@ impl HealthAndAlerts {
         let open: BTreeSet<&str> = self.alerting.alerts.open.values().map(|alert| &*alert.subject).collect();
         for (key, record) in state.jobs.iter() {
             let (subject, health) = (subject_of_job(key), health_interval(state, record, state.now).health);
-            let cause = self.observed.firing.get(&subject).and_then(|condition| condition.follows.as_deref());
+            let cause =
+                self.observed.firing.get(&subject).and_then(|condition| condition.caused_by.as_deref());
             let holds = match health {
                 Health::Failing | Health::Waiting => {
                     open.contains(&*subject) || cause.is_some_and(|it| open.contains(it))
@@ -73,7 +74,7 @@ impl HealthAndAlerts {
                 Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&*subject),
                 Health::Pending => true,
             };
-            must(LAW, holds, || format!("{key} is {health:?}, and the open alerts are {open:?}"))?;
+            ensure(INVARIANT, holds, || format!("{key} is {health:?}, and the open alerts are {open:?}"))?;
         }
         for (_, node) in state.nodes.iter() {
             let (name, liveness) = (&node.identity.name, node.liveness);
@@ -84,12 +85,12 @@ impl HealthAndAlerts {
             let has_alert = open.contains(&*format!("node {name}"));
             let holds =
                 has_alert == (liveness == Liveness::Down) || (!has_alert && open.contains("cluster nodes"));
-            must(LAW, holds, || format!("{name} is {liveness:?}, and the open alerts are {open:?}"))?;
+            ensure(INVARIANT, holds, || format!("{name} is {liveness:?}, and the open alerts are {open:?}"))?;
         }
         Ok(())
     }
 
-    fn evaluate(&mut self, state: &State, jobs: &BTreeSet<JobKey>) -> Result<(), Broken> {
+    fn evaluate(&mut self, state: &State, jobs: &BTreeSet<JobKey>) -> Result<(), Violation> {
         for key in jobs {
             if let Some(record) = state.jobs.get(key) {
                 self.seen_health.insert(check_health(state, record)?);
@@ -100,7 +101,7 @@ impl HealthAndAlerts {
     }
 
     /// Applies one routing decision, and checks that a second one has nothing to add.
-    fn route(&mut self, state: &State) -> Result<(), Broken> {
+    fn route(&mut self, state: &State) -> Result<(), Violation> {
         let now = self.alerting.now.max(state.now);
         let mut state = state.clone();
         state.alerts = self.alerting.alerts.clone();
@@ -108,23 +109,23 @@ impl HealthAndAlerts {
         let decide =
             |alerting: &State| routing::decide(&CONFIG, &alerting.alerts, &self.observed, "sim", now).change;
         let Some(change) = decide(&self.alerting) else { return Ok(()) };
-        self.alerting.apply(Command::own(now, Kind::ChangeAlerts(Box::new(change))));
+        self.alerting.apply(Command::internal(now, Kind::ChangeAlerts(Box::new(change))));
         let again = decide(&self.alerting);
-        must(LAW, again.is_none(), || format!("a second decision proposes {again:?}"))?;
+        ensure(INVARIANT, again.is_none(), || format!("a second decision proposes {again:?}"))?;
         let open = &self.alerting.alerts.open;
         self.seen_alerts.extend(open.values().map(|alert| alert.kind));
         let subjects: BTreeSet<&String> = open.values().map(|alert| &alert.subject).collect();
-        must(LAW, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
+        ensure(INVARIANT, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
     }
 }
 
 /// Compares a job's health with its allocations.
-fn check_health(state: &State, record: &JobRecord) -> Result<Health, Broken> {
+fn check_health(state: &State, record: &JobRecord) -> Result<Health, Violation> {
     let interval = health_interval(state, record, state.now);
     let is_served = |name: &String| {
         let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
         let healthy = live.filter(|alloc| *alloc.group == **name && alloc.healthy && !alloc.lost);
-        let desired = wanted(state, record, name);
+        let desired = desired_slots(state, record, name);
         healthy.count() as u32 + desired.done >= desired.slots
     };
     let holds = match interval.health {
@@ -132,9 +133,11 @@ fn check_health(state: &State, record: &JobRecord) -> Result<Health, Broken> {
         Health::Healthy | Health::Complete => {
             !record.stopped && record.current().job.groups.keys().all(is_served)
         }
-        Health::Failing | Health::Waiting | Health::Pending => !record.stopped && !interval.why.is_empty(),
+        Health::Failing | Health::Waiting | Health::Pending => {
+            !record.stopped && !interval.message.is_empty()
+        }
     };
-    must(LAW, holds, || format!("the allocations of {} contradict {interval:?}", record.key))?;
+    ensure(INVARIANT, holds, || format!("the allocations of {} contradict {interval:?}", record.key))?;
     Ok(interval.health)
 }
 
@@ -144,14 +147,14 @@ fn simulation_reaches_every_health_status_and_the_main_alert_kinds() {
         AlertKind::NodeLost,
         AlertKind::Unplaceable,
         AlertKind::TaskFailed,
-        AlertKind::GaveUp,
+        AlertKind::RetriesExhausted,
     ]);
     let (mut seen_health, mut seen_alerts) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..200 {
         let mut sim = Sim::new(seed, Bug::None, false);
         assert_eq!(sim.run(), None, "seed {seed}");
-        seen_health.append(&mut sim.laws.health_and_alerts.seen_health);
-        seen_alerts.append(&mut sim.laws.health_and_alerts.seen_alerts);
+        seen_health.append(&mut sim.invariants.health_and_alerts.seen_health);
+        seen_alerts.append(&mut sim.invariants.health_and_alerts.seen_alerts);
         if seen_health.len() == 6 && seen_alerts.is_superset(&alerts) {
             return;
         }

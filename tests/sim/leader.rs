@@ -1,110 +1,114 @@
-//! A server that leads: its loops, which drive the shipped decisions as `server::leader` does.
+//! The simulated leader. Its loops drive the production decision logic in the same way as `server::leader`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::{Incarnation, JobKey, NodeId, Reign, RequestId, ServerId};
+use proto::ids::{ClusterEpoch, JobKey, LeaderEpoch, NodeId, RequestId, ServerId};
 use server_core::controllers::liveness::Leases;
 use server_core::controllers::mass_loss::mass_loss;
 use server_core::controllers::{
     AllocHealthController, Controller, DrainController, GcController, MassLossController, Step,
 };
 use server_core::fence::Fences;
-use server_core::scheduler::{Memory, SchedulingQueue, schedule_with};
+use server_core::scheduler::{SchedulerState, SchedulingQueue, schedule_with};
 use server_core::state::{Changes, Kind, Outcome, Plan, Settings, State};
 
-use crate::clients::some_settings;
-use crate::event::{Event, Lead};
-use crate::log::Asker;
+use crate::clients::random_settings;
+use crate::event::{Event, Leadership};
+use crate::log::Proposer;
 use crate::sessions::Session;
-use crate::sim::{Sim, say};
+use crate::sim::{Sim, trace_line};
 
-/// The rules that a leader drives, beside leases and the scheduler.
-const RULES: [&dyn Controller; 4] =
+/// The controllers that the leader runs in addition to leases and the scheduler.
+const CONTROLLERS: [&dyn Controller; 4] =
     [&AllocHealthController, &GcController, &DrainController, &MassLossController];
-const OWN: RequestId = RequestId(0);
+const NO_REQUEST_ID: RequestId = RequestId(0);
 const JOBS_PER_DECISION: usize = 4;
 
-/// A server that leads, or believes so.
+/// A server that acts as leader. It may already have been deposed.
 pub struct Leader {
-    pub lead: Lead,
-    /// What its server has applied.
+    pub lead: Leadership,
+    /// The state that this server has applied.
     pub view: State,
     changes: Changes,
     waking: bool,
-    pub reign: Option<Reign>,
+    pub epoch: Option<LeaderEpoch>,
     pub leases: Option<Leases>,
-    /// What it has acknowledged for fences.
+    /// The fence heartbeats that this leader has acknowledged.
     pub fences: Fences,
-    losing: bool,
+    liveness_in_flight: bool,
     pub queue: SchedulingQueue,
-    pub memory: Memory,
+    pub memory: SchedulerState,
     pub dirty: BTreeSet<JobKey>,
     gained: BTreeSet<NodeId>,
-    /// The plan in flight, and the jobs it is about.
+    /// The sequence number and jobs of the plan in flight.
     pub plan: Option<(u64, Vec<JobKey>)>,
     seq: u64,
-    rules: [Duty; RULES.len()],
+    controllers: [ControllerState; CONTROLLERS.len()],
     pub sessions: BTreeMap<u64, Session>,
 }
 
-/// A rule between two decisions.
+/// The state of a controller between two decisions.
 #[derive(Clone, Copy, Default)]
-struct Duty {
+struct ControllerState {
     in_flight: bool,
     wake_at: Option<proto::time::Timestamp>,
-    look: bool,
+    dirty: bool,
 }
 
 impl Leader {
-    pub fn new(lead: Lead, view: State) -> Self {
+    pub fn new(lead: Leadership, view: State) -> Self {
         Self {
             lead,
             view,
             changes: Changes::default(),
             waking: false,
-            reign: None,
+            epoch: None,
             leases: None,
             fences: Fences::default(),
-            losing: false,
+            liveness_in_flight: false,
             queue: SchedulingQueue::default(),
-            memory: Memory::default(),
+            memory: SchedulerState::default(),
             dirty: BTreeSet::new(),
             gained: BTreeSet::new(),
             plan: None,
             seq: 0,
-            rules: Default::default(),
+            controllers: Default::default(),
             sessions: BTreeMap::new(),
         }
     }
 
-    /// Returns whether its reign has begun, and no other since, as far as its server has applied.
-    pub fn reigns(&self) -> bool {
-        self.reign.is_some() && self.view.reign.map(|record| record.reign) == self.reign
+    /// Returns whether this leader's epoch is the current one in its own view of the state.
+    pub fn has_current_epoch(&self) -> bool {
+        self.epoch.is_some() && self.view.leader_epoch.map(|record| record.epoch) == self.epoch
     }
 
-    /// Returns the reign that the view shows, if it is this leader's.
-    fn own_reign(&self) -> Option<Reign> {
-        let record = self.view.reign?;
+    /// Returns the current leader epoch if it belongs to this leader.
+    fn own_epoch(&self) -> Option<LeaderEpoch> {
+        let record = self.view.leader_epoch?;
         let own = record.server == server_id(self.lead.server) && record.boot_nonce == self.lead.term;
-        own.then_some(record.reign)
+        own.then_some(record.epoch)
     }
 }
 
-/// The number of a server, as commands have it.
+/// Converts a server index to the ID used in commands.
 pub fn server_id(server: usize) -> ServerId {
     ServerId(server as u64 + 1)
 }
 
 impl Sim {
-    /// Proposes the beginning of a reign.
-    pub fn begin_reign(&mut self, lead: Lead) {
-        let incarnation = Incarnation(0xabc0_0000 + self.seed);
-        let kind = Kind::BeginReign { server: server_id(lead.server), boot_nonce: lead.term, incarnation };
-        self.propose(lead, Asker::Reign, kind, OWN);
+    /// Proposes a new leader epoch.
+    pub fn establish_leadership(&mut self, lead: Leadership) {
+        let cluster_epoch = ClusterEpoch(0xabc0_0000 + self.seed);
+        let kind = Kind::EstablishLeadership {
+            server: server_id(lead.server),
+            boot_nonce: lead.term,
+            cluster_epoch,
+        };
+        self.propose(lead, Proposer::Epoch, kind, NO_REQUEST_ID);
     }
 
-    /// Ends all sessions of a server.
-    pub fn close_sessions(&mut self, lead: Lead) {
+    /// Closes all agent sessions of a leader.
+    pub fn close_sessions(&mut self, lead: Leadership) {
         let Some(leader) = self.leader(lead) else { return };
         let sessions = std::mem::take(&mut leader.sessions);
         for conn in sessions.into_keys() {
@@ -112,144 +116,144 @@ impl Sim {
         }
     }
 
-    /// A server that leads sees what it has applied.
+    /// Publishes newly applied changes to the server's leader loops, if it has any.
     pub fn publish(&mut self, server: usize, changes: Changes) {
-        let one = &mut self.servers[server];
-        let Some(leader) = &mut one.leader else { return };
-        leader.view = one.replica.state.clone();
-        leader.changes.absorb(changes);
+        let host = &mut self.servers[server];
+        let Some(leader) = &mut host.leader else { return };
+        leader.view = host.replica.state.clone();
+        leader.changes.merge(changes);
         let lead = leader.lead;
         if !std::mem::replace(&mut leader.waking, true) {
             self.queue.at(self.now + 1, Event::Wake(lead));
         }
     }
 
-    /// The answer to a proposal; none: nobody knows.
-    pub fn answer(&mut self, lead: Lead, asker: Asker, outcome: Option<Outcome>) {
-        match asker {
-            Asker::Reign => self.reign_answered(lead),
-            Asker::Client(request) => self.client_answered(request, outcome),
-            Asker::Plan(seq) => self.plan_answered(lead, seq, outcome),
-            Asker::Rule(at) => {
+    /// Delivers the outcome of a proposal. `None` means that the outcome is unknown.
+    pub fn deliver_outcome(&mut self, lead: Leadership, proposer: Proposer, outcome: Option<Outcome>) {
+        match proposer {
+            Proposer::Epoch => self.epoch_answered(lead),
+            Proposer::Client(request) => self.client_answered(request, outcome),
+            Proposer::Plan(seq) => self.plan_answered(lead, seq, outcome),
+            Proposer::Controller(at) => {
                 if let Some(leader) = self.leader(lead) {
-                    leader.rules[at] = Duty { in_flight: false, wake_at: None, look: true };
+                    leader.controllers[at] = ControllerState { in_flight: false, wake_at: None, dirty: true };
                 }
             }
-            Asker::Liveness => {
+            Proposer::Liveness => {
                 if let Some(leader) = self.leader(lead) {
-                    leader.losing = false;
+                    leader.liveness_in_flight = false;
                 }
             }
-            // What it is for follows in the log.
-            Asker::Aside => {}
-            Asker::Register(conn) => self.register_answered(lead, conn, outcome),
-            Asker::Status(conn) => self.status_answered(lead, conn, outcome),
+            // The related command follows in the log and has its own response.
+            Proposer::Ignored => {}
+            Proposer::Register(conn) => self.register_answered(lead, conn, outcome),
+            Proposer::Status(conn) => self.status_answered(lead, conn, outcome),
         }
     }
 
-    fn reign_answered(&mut self, lead: Lead) {
+    fn epoch_answered(&mut self, lead: Leadership) {
         let now = self.server_boottime(lead.server);
         let Some(leader) = self.leader(lead) else { return };
-        let Some(reign) = leader.own_reign() else {
-            self.begin_reign(lead);
+        let Some(epoch) = leader.own_epoch() else {
+            self.establish_leadership(lead);
             return;
         };
-        leader.reign = Some(reign);
+        leader.epoch = Some(epoch);
         leader.leases = Some(Leases::begin(&leader.view, now));
-        leader.fences = Fences { begun: now, ..Fences::default() };
+        leader.fences = Fences { epoch_start: now, ..Fences::default() };
         leader.seq = leader.view.last_plan_seq;
         leader.dirty.extend(leader.view.jobs.iter().map(|(key, _)| key.clone()));
-        leader.rules.iter_mut().for_each(|duty| duty.look = true);
-        say!(self, "reign {reign} of server {} begins", lead.server);
+        leader.controllers.iter_mut().for_each(|slot| slot.dirty = true);
+        trace_line!(self, "leader epoch {epoch} begins on server {}", lead.server);
         if self.state.settings == Settings::default() {
-            let settings = some_settings(&mut self.dice.people);
-            self.propose(lead, Asker::Rule(0), Kind::PutSettings(settings), OWN);
+            let settings = random_settings(&mut self.rng.clients);
+            self.propose(lead, Proposer::Controller(0), Kind::PutSettings(settings), NO_REQUEST_ID);
         }
         self.wake(lead);
     }
 
-    /// A leader looks at what has changed.
-    pub fn wake(&mut self, lead: Lead) {
-        let outlives = self.bug.sessions_outlive_reigns();
+    /// Processes the state changes since the last wakeup.
+    pub fn wake(&mut self, lead: Leadership) {
+        let outlives = self.bug.sessions_outlive_epoch();
         let Some(leader) = self.leader(lead) else { return };
         leader.waking = false;
-        if leader.reign.is_none() {
+        if leader.epoch.is_none() {
             return;
         }
-        if !leader.reigns() && !outlives {
-            say!(self, "server {} sees another reign", lead.server);
+        if !leader.has_current_epoch() && !outlives {
+            trace_line!(self, "server {} sees another leader epoch", lead.server);
             self.close_sessions(lead);
             if let Some(leader) = self.leader(lead) {
                 *leader = Leader::new(lead, leader.view.clone());
             }
-            self.begin_reign(lead);
+            self.establish_leadership(lead);
             return;
         }
         let changes = std::mem::take(&mut leader.changes);
         leader.dirty.extend(changes.jobs);
-        leader.gained.extend(changes.gained);
-        for (duty, rule) in leader.rules.iter_mut().zip(RULES) {
-            duty.look |= rule.on_change();
+        leader.gained.extend(changes.freed_nodes);
+        for (slot, controller) in leader.controllers.iter_mut().zip(CONTROLLERS) {
+            slot.dirty |= controller.on_change();
         }
         if let Some((seq, jobs)) = leader.plan.take_if(|(seq, _)| *seq <= leader.view.last_plan_seq) {
-            // Its answer was lost, and here it is.
+            // The plan was applied, but its response was lost.
             let _ = seq;
             leader.dirty.extend(jobs);
         }
-        self.tell_sessions(lead, changes.nodes);
-        self.run_rules(lead);
+        self.update_sessions(lead, changes.nodes);
+        self.run_controllers(lead);
         self.schedule_all(lead);
     }
 
-    /// A leader's clock ticks.
-    pub fn tick(&mut self, lead: Lead) {
+    /// Runs the leader's periodic work: lease expiry, controllers and scheduling.
+    pub fn tick(&mut self, lead: Leadership) {
         if self.leader(lead).is_none() {
             return;
         }
-        let stalls = !self.calm && self.dice.faults.chance(3);
-        let next = if stalls { self.dice.faults.within(1000, 6000) } else { 100 };
+        let stalls = !self.faults_ended && self.rng.faults.chance(3);
+        let next = if stalls { self.rng.faults.within(1000, 6000) } else { 100 };
         self.queue.at(self.now + next, Event::Tick(lead));
         let now = self.server_boottime(lead.server);
         let time = self.server_time(lead.server);
-        let Some(leader) = self.leader(lead).filter(|leader| leader.reign.is_some()) else { return };
+        let Some(leader) = self.leader(lead).filter(|leader| leader.epoch.is_some()) else { return };
         let ended = leader.leases.as_mut().map(|leases| leases.decide(&leader.view, now)).unwrap_or_default();
-        if !ended.is_empty() && !leader.losing {
-            leader.losing = true;
+        if !ended.is_empty() && !leader.liveness_in_flight {
+            leader.liveness_in_flight = true;
             let silent =
                 leader.leases.as_ref().map(|leases| leases.silent(&leader.view, now)).unwrap_or_default();
             if let Some(held) = mass_loss(&leader.view, &silent, time) {
-                self.propose(lead, Asker::Aside, Kind::HoldLost(held), OWN);
+                self.propose(lead, Proposer::Ignored, Kind::PauseRescheduling(held), NO_REQUEST_ID);
             }
-            self.propose(lead, Asker::Liveness, Kind::NodeLiveness(ended), OWN);
+            self.propose(lead, Proposer::Liveness, Kind::NodeLiveness(ended), NO_REQUEST_ID);
         }
-        self.run_rules(lead);
+        self.run_controllers(lead);
         self.schedule_all(lead);
     }
 
-    fn run_rules(&mut self, lead: Lead) {
+    fn run_controllers(&mut self, lead: Leadership) {
         let now = self.server_time(lead.server);
-        for (at, rule) in RULES.into_iter().enumerate() {
+        for (at, controller) in CONTROLLERS.into_iter().enumerate() {
             let Some(leader) = self.leader(lead) else { return };
-            let duty = &mut leader.rules[at];
-            let due = duty.look || duty.wake_at.is_some_and(|wake_at| wake_at <= now);
-            if duty.in_flight || !due {
+            let slot = &mut leader.controllers[at];
+            let due = slot.dirty || slot.wake_at.is_some_and(|wake_at| wake_at <= now);
+            if slot.in_flight || !due {
                 continue;
             }
-            let Step { proposals, wake_at } = rule.decide(&leader.view, now);
-            *duty = Duty { in_flight: !proposals.is_empty(), wake_at, look: false };
+            let Step { proposals, wake_at } = controller.decide(&leader.view, now);
+            *slot = ControllerState { in_flight: !proposals.is_empty(), wake_at, dirty: false };
             for kind in proposals {
-                self.propose(lead, Asker::Rule(at), kind, OWN);
+                self.propose(lead, Proposer::Controller(at), kind, NO_REQUEST_ID);
             }
         }
     }
 
-    /// Decides on all jobs that are dirty, until a plan is in flight.
-    fn schedule_all(&mut self, lead: Lead) {
+    /// Schedules dirty jobs until none are left or a plan is in flight.
+    fn schedule_all(&mut self, lead: Leadership) {
         let (now, boot) = (self.server_time(lead.server), self.server_boottime(lead.server));
         let bug = self.bug;
         loop {
             let Some(leader) = self.leader(lead) else { return };
-            let (Some(reign), None) = (leader.reign, &leader.plan) else { return };
+            let (Some(epoch), None) = (leader.epoch, &leader.plan) else { return };
             leader.memory.fences = bug.fences(Fences { now: Some(boot), ..leader.fences.clone() });
             let (dirty, gained) = (std::mem::take(&mut leader.dirty), std::mem::take(&mut leader.gained));
             leader.queue.enqueue_changed(&leader.view, dirty, gained, now);
@@ -259,28 +263,28 @@ impl Sim {
                 return;
             }
             let decision = schedule_with(&leader.view, &jobs, now, &mut leader.memory);
-            leader.queue.settle(&jobs, &decision);
+            leader.queue.record_decision(&jobs, &decision);
             if decision.plan.is_empty() {
-                leader.queue.note_refusals(&jobs, &BTreeSet::new());
+                leader.queue.record_rejections(&jobs, &BTreeSet::new());
                 continue;
             }
             leader.seq += 1;
             let seq = leader.seq;
             leader.plan = Some((seq, jobs));
-            let plan = Plan { reign, seq, ..decision.plan };
-            self.propose(lead, Asker::Plan(seq), Kind::ApplyPlan(plan), OWN);
+            let plan = Plan { leader_epoch: epoch, seq, ..decision.plan };
+            self.propose(lead, Proposer::Plan(seq), Kind::ApplyPlan(plan), NO_REQUEST_ID);
         }
     }
 
-    fn plan_answered(&mut self, lead: Lead, seq: u64, outcome: Option<Outcome>) {
+    fn plan_answered(&mut self, lead: Leadership, seq: u64, outcome: Option<Outcome>) {
         let Some(leader) = self.leader(lead) else { return };
-        // Not known: it is waited for, see `wake`.
+        // If the outcome is unknown, `wake` waits for the plan to appear in the state.
         let Some(outcome) = outcome else { return };
         let Some((_, jobs)) = leader.plan.take_if(|(waiting, _)| *waiting == seq) else { return };
         match outcome {
-            Outcome::Planned { refused } => {
-                let refused = refused.into_iter().map(|run| run.job).collect();
-                leader.queue.note_refusals(&jobs, &refused);
+            Outcome::Planned { rejected } => {
+                let refused = rejected.into_iter().map(|run| run.job).collect();
+                leader.queue.record_rejections(&jobs, &refused);
             }
             _ => leader.dirty.extend(jobs),
         }

@@ -1,4 +1,4 @@
-//! The order of the tasks of an allocation, seen from the machine: what starts beside what, and after what.
+//! Invariant: the tasks of an allocation start in lifecycle order.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,21 @@ use proto::model::Lifecycle;
 
 use crate::driver::Process;
 use crate::event::Attempt;
-use crate::laws::must;
-use crate::sim::Broken;
+use crate::invariants::ensure;
+use crate::sim::Violation;
 
-const LAW: &str = "lifecycle_order";
+const INVARIANT: &str = "lifecycle_order";
 
-/// A process is about to start on a machine with these processes; `record` is what its agent has on disk.
+/// Checks the order when `attempt` starts on a machine that has `processes`. `record` is the agent's record
+/// on disk.
 pub fn start(
     record: Option<&Record>,
     processes: &BTreeMap<Attempt, Process>,
     attempt: &Attempt,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     let Some(record) = record else { return Ok(()) };
     let hook = |task: &str| record.spec.group.tasks.get(task).map(|task| task.lifecycle);
-    let beside = processes
+    let concurrent = processes
         .iter()
         .filter(|(other, process)| process.ended.is_none() && other.alloc == attempt.alloc)
         .map(|(other, _)| other);
@@ -30,14 +31,16 @@ pub fn start(
             for (name, state) in &record.tasks {
                 let comes_first = hook(name) == Some(Lifecycle::Prestart { sidecar: false });
                 let done = state.phase == Phase::Ended(Outcome::Complete);
-                must(LAW, !comes_first || done, || format!("{attempt:?} starts before {name} is done"))?;
+                ensure(INVARIANT, !comes_first || done, || {
+                    format!("{attempt:?} starts before {name} is done")
+                })?;
             }
             Ok(())
         }
         Some(Lifecycle::Poststop) => {
-            let mut living = beside.filter(|other| hook(&other.task) != Some(Lifecycle::Poststop));
-            let first = living.next();
-            must(LAW, first.is_none(), || format!("{attempt:?} starts beside {first:?}"))
+            let mut running = concurrent.filter(|other| hook(&other.task) != Some(Lifecycle::Poststop));
+            let first = running.next();
+            ensure(INVARIANT, first.is_none(), || format!("{attempt:?} starts while {first:?} is running"))
         }
         _ => Ok(()),
     }

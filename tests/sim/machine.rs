@@ -1,42 +1,41 @@
-//! A machine: what survives on its disk, its processes, its network, and when it is there.
+//! A simulated host with its disk, processes, network and power state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::session::route::Route;
+use client::session::route::ServerSelector;
 use client::store::record::Record;
 use client_core::assignments::Position;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{NodeIdentity, Resources};
 
-use crate::agent::Life;
+use crate::agent::AgentProcess;
 use crate::driver::Process;
 use crate::event::{Attempt, Event};
-use crate::sim::{Sim, say};
+use crate::sim::{Sim, trace_line};
 use support::rng::Rng;
 
-/// A machine of the cluster.
 pub struct Machine {
     pub number: u64,
     pub disk: Disk,
     pub boot: u64,
     pub booted_at: u64,
     pub powered: bool,
-    /// It will never come back.
+    /// The machine is permanently lost.
     pub gone: bool,
-    /// The network to all servers is broken.
-    pub cut: bool,
-    /// Servers that hear nothing of it (true), or that it does not hear.
-    pub deaf: BTreeSet<(usize, bool)>,
+    /// The machine is partitioned from all servers.
+    pub partitioned: bool,
+    /// Blocked links by server index and direction: toward the server (`true`) or from it (`false`).
+    pub blocked_links: BTreeSet<(usize, bool)>,
     pub skew: u64,
     pub capacity: Resources,
     pub processes: BTreeMap<Attempt, Process>,
-    pub agent: Option<Life>,
-    pub lives: u64,
-    /// The first server that it dials, and how many there are.
+    pub agent: Option<AgentProcess>,
+    pub agent_runs: u64,
+    /// The first server that the agent dials, and the number of servers.
     servers: (usize, usize),
 }
 
-/// What survives everything but the loss of the disk.
+/// The state that survives crashes and reboots.
 pub struct Disk {
     pub node: NodeId,
     pub number: u64,
@@ -45,9 +44,8 @@ pub struct Disk {
 }
 
 impl Machine {
-    pub fn new(number: u64, servers: usize, dice: &mut Rng) -> Self {
-        let capacity =
-            Resources { cpu_millis: dice.within(500, 3000), memory_bytes: dice.within(1, 4) << 30 };
+    pub fn new(number: u64, servers: usize, rng: &mut Rng) -> Self {
+        let capacity = Resources { cpu_millis: rng.within(500, 3000), memory_bytes: rng.within(1, 4) << 30 };
         Self {
             number,
             disk: Disk::new(number, 0),
@@ -55,34 +53,33 @@ impl Machine {
             booted_at: 0,
             powered: false,
             gone: false,
-            cut: false,
-            deaf: BTreeSet::new(),
-            skew: dice.below(900),
+            partitioned: false,
+            blocked_links: BTreeSet::new(),
+            skew: rng.below(900),
             capacity,
             processes: BTreeMap::new(),
             agent: None,
-            lives: 0,
-            servers: (dice.below(servers as u64) as usize, servers),
+            agent_runs: 0,
+            servers: (rng.below(servers as u64) as usize, servers),
         }
     }
 
-    /// Returns whether nothing passes between it and a server, in that direction.
-    pub fn is_cut(&self, server: usize, up: bool) -> bool {
-        self.cut || self.deaf.contains(&(server, up))
+    /// Returns whether traffic is blocked toward the server (`up`) or from it.
+    pub fn is_blocked(&self, server: usize, up: bool) -> bool {
+        self.partitioned || self.blocked_links.contains(&(server, up))
     }
 
-    /// The servers in the order in which its agent dials them.
-    pub fn route(&self) -> Route {
+    /// Returns the servers in the order in which the agent dials them.
+    pub fn route(&self) -> ServerSelector {
         let (first, count) = self.servers;
-        Route::new((0..count).map(|at| ((first + at) % count).to_string()).collect())
+        ServerSelector::new((0..count).map(|at| ((first + at) % count).to_string()).collect())
     }
 
-    /// Names this time of being powered.
     pub fn boot_id(&self) -> String {
         format!("boot-{}-{}", self.number, self.boot)
     }
 
-    /// What its agent says of it.
+    /// Returns the identity that the agent registers with.
     pub fn identity(&self) -> NodeIdentity {
         NodeIdentity {
             id: self.disk.node,
@@ -100,7 +97,7 @@ impl Machine {
 }
 
 impl Disk {
-    /// Makes an empty disk; the number of the disk makes another node of the machine.
+    /// Creates an empty disk. Each disk number gives the machine a different node ID.
     pub fn new(machine: u64, number: u64) -> Self {
         let node = NodeId(1000 + machine + 100 * number);
         Self { node, number, records: BTreeMap::new(), position: None }
@@ -108,53 +105,53 @@ impl Disk {
 }
 
 impl Sim {
-    /// A machine boots.
+    /// Boots a machine, unless it is permanently lost.
     pub fn power_on(&mut self, machine: usize) {
         let now = self.now;
-        let one = &mut self.machines[machine];
-        if one.powered || one.gone {
+        let host = &mut self.machines[machine];
+        if host.powered || host.gone {
             return;
         }
-        (one.powered, one.booted_at) = (true, now);
-        one.boot += 1;
-        self.queue.at(now + self.dice.faults.within(50, 800), Event::AgentUp(machine));
+        (host.powered, host.booted_at) = (true, now);
+        host.boot += 1;
+        self.queue.at(now + self.rng.faults.within(50, 800), Event::AgentUp(machine));
     }
 
-    /// A machine loses power, and all that ran with it.
+    /// Cuts a machine's power, which kills all of its processes.
     pub fn power_off(&mut self, machine: usize, back_after: Option<u64>) {
-        let one = &mut self.machines[machine];
-        if one.gone || !one.powered {
+        let host = &mut self.machines[machine];
+        if host.gone || !host.powered {
             return;
         }
-        say!(self, "n{machine} loses power");
-        let one = &mut self.machines[machine];
-        (one.powered, one.agent) = (false, None);
-        one.processes.clear();
+        trace_line!(self, "n{machine} loses power");
+        let host = &mut self.machines[machine];
+        (host.powered, host.agent) = (false, None);
+        host.processes.clear();
         if let Some(after) = back_after {
             self.queue.at(self.now + after, Event::PowerOn(machine));
         }
     }
 
-    /// A machine never comes back; two stay at least.
+    /// Loses a machine permanently, unless fewer than two would remain.
     pub fn lose_machine(&mut self, machine: usize) {
-        if self.machines.iter().filter(|one| !one.gone).count() < 3 {
+        if self.machines.iter().filter(|host| !host.gone).count() < 3 {
             return;
         }
         self.power_off(machine, None);
         self.machines[machine].gone = true;
     }
 
-    /// The network of a machine works again.
+    /// Removes all network partitions of a machine.
     pub fn heal(&mut self, machine: usize) {
-        self.machines[machine].cut = false;
-        self.machines[machine].deaf.clear();
+        self.machines[machine].partitioned = false;
+        self.machines[machine].blocked_links.clear();
     }
 
-    /// A machine that nobody ever saw comes.
+    /// Adds a new machine to the cluster.
     pub fn join(&mut self) {
         let number = self.machines.len();
-        let machine = Machine::new(number as u64, self.servers.len(), &mut self.dice.faults);
-        say!(self, "n{number} is new");
+        let machine = Machine::new(number as u64, self.servers.len(), &mut self.rng.faults);
+        trace_line!(self, "n{number} is new");
         self.machines.push(machine);
         self.queue.at(self.now, Event::PowerOn(number));
     }

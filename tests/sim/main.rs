@@ -1,43 +1,43 @@
-//! The whole core under one clock: one server or three, agents, people and faults, many seeds, every promise looked
-//! at after every command. Nothing here waits, and the same seed is the same story.
+//! Deterministic simulation of the core: one or three servers, agents, clients and faults on one virtual
+//! clock. The invariants are checked after every command. A seed always produces the same run.
 //!
-//! There is one log; each server applies it at its own pace, and one of them leads at a time, whatever others believe. openraft is
-//! not part of this: `server/src/raft/tests/cluster` has it.
+//! There is a single log, which each server applies at its own pace. One server leads at a time, although a
+//! deposed leader may not know it yet. openraft is not simulated; `server/src/raft/tests/cluster` covers it.
 //!
-//! `MJ_SIM_SEEDS=5000` runs more of them, `MJ_SIM_SEED=17` runs one and tells it.
+//! Set `MJ_SIM_SEEDS=5000` to run more seeds, or `MJ_SIM_SEED=17` to run one seed and print its trace.
 
-// A test that unwraps fails with the place and the reason, which is what it is for.
+// In tests, a panic from `unwrap` is a useful failure report.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod agent;
 mod alloc;
+mod capacity;
 mod clients;
+mod determinism;
 mod driver;
+mod durability;
 mod event;
+mod explicit_stop;
 mod faults;
+mod fence_exclusion;
 mod fences;
 mod freeze;
+mod group_count;
 mod health_and_alerts;
-mod i10_fences;
-mod i1_capacity;
-mod i2_count;
-mod i3_forward;
-mod i4_timers;
-mod i5_absence;
-mod i6_determinism;
-mod i9_acknowledged;
-mod laws;
+mod injected_bugs;
+mod invariants;
 mod leader;
+mod leader_epochs;
 mod lifecycle_order;
 mod log;
 mod machine;
+mod monotonicity;
 mod network;
-mod never_twice;
-mod planted;
-mod reigns;
+mod quiescence;
 mod replica;
 mod runner;
 mod servers;
 mod sessions;
 mod sim;
 mod trace;
+mod uniqueness;

@@ -1,40 +1,41 @@
-//! Connections between agents and servers: ordered, delayed, held up while a machine is cut off, and sometimes torn.
+//! Connections between agents and servers. Messages are ordered, delayed, and held back during a partition.
 //!
-//! A connection loses nothing in its middle. What was sent before it was closed may still arrive, late, beside what a newer one brings;
-//! or its end is lost, and with it that it has ended.
+//! A connection never drops messages from the middle. Messages sent before a close may arrive late,
+//! interleaved with those of a newer connection. The tail of a broken connection may be lost, including the
+//! close itself.
 
 use std::collections::VecDeque;
 
-use proto::ids::Incarnation;
+use proto::ids::ClusterEpoch;
 use proto::model::{AllocStatus, NodeIdentity, Resources};
 use proto::time::BootTime;
 use proto::wire::v1::{self, server_message};
 
-use crate::event::{Agent, Event};
+use crate::event::{AgentId, Event};
 use crate::sim::Sim;
 
 /// One control stream.
 pub struct Conn {
-    pub agent: Agent,
+    pub agent: AgentId,
     pub server: usize,
     server_boot: u64,
-    up: VecDeque<Up>,
+    up: VecDeque<AgentMessage>,
     down: VecDeque<server_message::Kind>,
     up_free: u64,
     down_free: u64,
     pub agent_open: bool,
     server_open: bool,
-    /// Nothing that is sent from here on arrives, but maybe its end.
-    torn: bool,
+    /// The connection is broken. Only the close may still be delivered.
+    broken: bool,
 }
 
-/// From an agent.
+/// A message from an agent to a server.
 #[derive(Clone)]
-pub enum Up {
+pub enum AgentMessage {
     Open,
-    /// Who it is, what it has, and the revision of the greeting.
-    Register(Box<NodeIdentity>, Vec<(Incarnation, AllocStatus, Resources)>, u64),
-    /// With when it was sent, where something has a fence.
+    /// The node's identity, its allocations, and the revision from the server's hello.
+    Register(Box<NodeIdentity>, Vec<(ClusterEpoch, AllocStatus, Resources)>, u64),
+    /// Carries the send time if the agent runs a fenced allocation.
     Heartbeat(Option<BootTime>),
     Status(v1::StatusBatch),
     NeedComplete,
@@ -42,8 +43,7 @@ pub enum Up {
 }
 
 impl Sim {
-    /// Opens a connection.
-    pub fn connect(&mut self, agent: Agent, server: usize) -> u64 {
+    pub fn connect(&mut self, agent: AgentId, server: usize) -> u64 {
         let id = self.conns.last_key_value().map_or(1, |(id, _)| id + 1);
         let conn = Conn {
             agent,
@@ -55,19 +55,20 @@ impl Sim {
             down_free: 0,
             agent_open: true,
             server_open: true,
-            torn: false,
+            broken: false,
         };
         self.conns.insert(id, conn);
         id
     }
 
     /// Sends to the server.
-    pub fn send_up(&mut self, id: u64, message: Up) {
+    pub fn send_up(&mut self, id: u64, message: AgentMessage) {
         let delay = self.delay();
-        let double = !self.calm && matches!(message, Up::Status(_)) && self.dice.net.chance(30);
-        let ends = matches!(message, Up::Closed);
+        let double =
+            !self.faults_ended && matches!(message, AgentMessage::Status(_)) && self.rng.net.chance(30);
+        let ends = matches!(message, AgentMessage::Closed);
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.agent_open) else { return };
-        if conn.torn && !ends {
+        if conn.broken && !ends {
             return;
         }
         for _ in 0..=usize::from(double) {
@@ -82,10 +83,10 @@ impl Sim {
         use server_message::Kind;
         let delay = self.delay();
         let set = matches!(message, Kind::Complete(_) | Kind::Increment(_));
-        let double = !self.calm && set && self.dice.net.chance(20);
+        let double = !self.faults_ended && set && self.rng.net.chance(20);
         let ends = matches!(message, Kind::Redirect(_));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.server_open) else { return };
-        if conn.torn && !ends {
+        if conn.broken && !ends {
             return;
         }
         for _ in 0..=usize::from(double) {
@@ -96,53 +97,53 @@ impl Sim {
     }
 
     fn delay(&mut self) -> u64 {
-        let long = !self.calm && self.dice.net.chance(20);
-        if long { self.dice.net.within(200, 3000) } else { self.dice.net.within(1, 20) }
+        let long = !self.faults_ended && self.rng.net.chance(20);
+        if long { self.rng.net.within(200, 3000) } else { self.rng.net.within(1, 20) }
     }
 
-    /// The agent closes: what it sent before is still on its way.
+    /// Closes the agent's side. Messages already sent may still arrive.
     pub fn close_by_agent(&mut self, id: u64) {
-        if self.dice.net.chance(700) {
-            self.send_up(id, Up::Closed);
+        if self.rng.net.chance(700) {
+            self.send_up(id, AgentMessage::Closed);
         }
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.agent_open = false;
         }
     }
 
-    /// The server closes; the agent reads that as the last message.
+    /// Closes the server's side. The agent sees the close as the last message.
     pub fn close_by_server(&mut self, id: u64) {
-        self.send_away(id, String::new());
+        self.redirect(id, String::new());
     }
 
-    /// The server closes, and names who leads.
-    pub fn send_away(&mut self, id: u64, leader: String) {
+    /// Closes the server's side with a redirect to the leader.
+    pub fn redirect(&mut self, id: u64, leader: String) {
         self.send_down(id, server_message::Kind::Redirect(v1::Redirect { leader }));
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.server_open = false;
         }
     }
 
-    /// The connection is torn: what is on its way is lost from some message on, and what follows.
-    pub fn lose_end(&mut self, id: u64) {
+    /// Breaks the connection and drops a random suffix of the messages in flight.
+    pub fn drop_tail(&mut self, id: u64) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        conn.torn = true;
-        conn.up.truncate(self.dice.net.below(conn.up.len() as u64 + 1) as usize);
-        conn.down.truncate(self.dice.net.below(conn.down.len() as u64 + 1) as usize);
+        conn.broken = true;
+        conn.up.truncate(self.rng.net.below(conn.up.len() as u64 + 1) as usize);
+        conn.down.truncate(self.rng.net.below(conn.down.len() as u64 + 1) as usize);
     }
 
-    /// The oldest message of one direction arrives.
+    /// Delivers the oldest message in one direction.
     pub fn deliver(&mut self, id: u64, up: bool) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let machine = &self.machines[conn.agent.machine];
-        if machine.is_cut(conn.server, up) || (up && !machine.powered) {
+        if machine.is_blocked(conn.server, up) || (up && !machine.powered) {
             self.queue.at(self.now + 300, Event::Deliver(id, up));
             return;
         }
-        // What a kernel has still to send of a connection that its program has closed comes late, a registration that was
-        // overtaken by a newer one among it; and orders that an agent had read before it turned to another server.
-        if !conn.agent_open && !self.calm && self.dice.net.chance(400) {
-            let late = self.dice.net.within(500, if up { 4000 } else { 9000 });
+        // Messages of a closed connection may arrive late, such as a superseded registration from the
+        // kernel's send buffer, or assignments that the agent read before it switched servers.
+        if !conn.agent_open && !self.faults_ended && self.rng.net.chance(400) {
+            let late = self.rng.net.within(500, if up { 4000 } else { 9000 });
             self.queue.at(self.now + late, Event::Deliver(id, up));
             return;
         }
@@ -155,11 +156,13 @@ impl Sim {
         } else {
             let Some(message) = conn.down.pop_front() else { return };
             let agent = conn.agent;
-            let Some(one) = machine.agent.as_ref().filter(|one| one.life == agent.life) else { return };
-            let current = conn.agent_open && one.conn == Some(id);
+            let Some(process) = machine.agent.as_ref().filter(|process| process.run == agent.run) else {
+                return;
+            };
+            let current = conn.agent_open && process.conn == Some(id);
             let late =
                 matches!(message, server_message::Kind::Complete(_) | server_message::Kind::Increment(_));
-            if current || (late && !self.calm && self.dice.net.chance(500)) {
+            if current || (late && !self.faults_ended && self.rng.net.chance(500)) {
                 self.handle_down(agent, id, message);
             }
         }

@@ -1,73 +1,72 @@
-//! A server's copy of the state: it applies what is committed at its own pace, and after a restart begins again from its snapshot
-//! and its log.
+//! A server's replica of the state. It applies committed commands at its own pace, and is rebuilt from its
+//! snapshot and log after a restart.
 
 use server_core::state::{State, decode_command, read_snapshot};
 
 use crate::event::Event;
-use crate::log::bytes_of;
-use crate::sim::{Sim, say};
+use crate::log::snapshot_bytes;
+use crate::sim::{Sim, trace_line};
 
-/// Who is so many commands behind may be sent a snapshot instead.
-const FAR: usize = 25;
+/// A follower that lags by more than this many commands receives a snapshot.
+const SNAPSHOT_LAG: usize = 25;
 
-/// What one server has applied.
 #[derive(Default)]
 pub struct Replica {
     pub state: State,
-    /// How many commands are in it.
+    /// The number of applied commands.
     pub applied: usize,
-    /// The last snapshot on disk, and how many commands are in it.
+    /// The last snapshot on disk, with the number of commands that it covers.
     pub snapshot: Option<(usize, Vec<u8>)>,
-    /// A look at the log is on its way.
-    looks: bool,
+    /// A `CatchUp` event is scheduled.
+    catch_up_pending: bool,
 }
 
 impl Sim {
-    /// Something was committed: every server will learn of it, the leader at once.
+    /// Schedules every server to apply new commits. The leader has almost no delay.
     pub fn wake_replicas(&mut self) {
         for server in 0..self.servers.len() {
-            self.look_at_log(server);
+            self.schedule_catch_up(server);
         }
     }
 
-    fn look_at_log(&mut self, server: usize) {
+    fn schedule_catch_up(&mut self, server: usize) {
         let leads = self.leading.is_some_and(|lead| lead.server == server);
-        let one = &mut self.servers[server];
-        if !one.up || std::mem::replace(&mut one.replica.looks, true) {
+        let host = &mut self.servers[server];
+        if !host.up || std::mem::replace(&mut host.replica.catch_up_pending, true) {
             return;
         }
-        let boot = one.boot;
-        let lags = !leads && !self.calm && self.dice.log.chance(30);
+        let boot = host.boot;
+        let lags = !leads && !self.faults_ended && self.rng.log.chance(30);
         let after = match (leads, lags) {
-            (true, _) => self.dice.log.below(3),
-            (false, true) => self.dice.log.within(300, 5000),
-            (false, false) => self.dice.log.within(1, 40),
+            (true, _) => self.rng.log.below(3),
+            (false, true) => self.rng.log.within(300, 5000),
+            (false, false) => self.rng.log.within(1, 40),
         };
         self.queue.at(self.now + after, Event::CatchUp(server, boot));
     }
 
-    /// A server applies what it has heard to be committed.
+    /// Applies committed commands to a server's replica.
     pub fn catch_up(&mut self, server: usize, boot: u64) {
         let leads = self.leading.is_some_and(|lead| lead.server == server);
-        let one = &self.servers[server];
-        if !one.up || one.boot != boot {
+        let host = &self.servers[server];
+        if !host.up || host.boot != boot {
             return;
         }
-        if one.cut {
+        if host.partitioned {
             self.queue.at(self.now + 200, Event::CatchUp(server, boot));
             return;
         }
-        self.servers[server].replica.looks = false;
-        if !leads && self.log.committed.len() > self.servers[server].replica.applied + FAR {
+        self.servers[server].replica.catch_up_pending = false;
+        if !leads && self.log.committed.len() > self.servers[server].replica.applied + SNAPSHOT_LAG {
             self.install_snapshot(server);
         }
-        let most = if leads || self.calm { usize::MAX } else { self.dice.log.within(1, 30) as usize };
+        let most = if leads || self.faults_ended { usize::MAX } else { self.rng.log.within(1, 30) as usize };
         let behind = self.log.committed.len() - self.servers[server].replica.applied;
         for _ in 0..behind.min(most) {
             self.apply_next(server);
         }
         if behind > most {
-            self.look_at_log(server);
+            self.schedule_catch_up(server);
         }
     }
 
@@ -76,52 +75,56 @@ impl Sim {
         let entry = &mut self.log.committed[at];
         let command = decode_command(&entry.bytes).expect("a command can be read");
         // Only the server that proposed it answers, and only once.
-        let asked = entry.asked.take_if(|(lead, ..)| lead.server == server);
+        let reply_to = entry.reply_to.take_if(|(lead, ..)| lead.server == server);
         let committed = entry.outcome.clone();
         let replica = &mut self.servers[server].replica;
         let applied = self.bug.apply(&mut replica.state, &command);
         replica.applied += 1;
         if !self.bug.shows_in_rebuilt_state() {
             if applied.outcome != committed {
-                let what = format!(
-                    "command {at} came to {:?} on server {server}, elsewhere to {committed:?}",
+                let message = format!(
+                    "command {at} resulted in {:?} on server {server}, expected {committed:?}",
                     applied.outcome
                 );
-                self.break_law("i6_determinism", what);
+                self.record_violation("determinism", message);
             }
-            self.compare_with_mark(server);
+            self.compare_with_checkpoint(server);
         }
         self.publish(server, applied.changes);
-        if let Some((lead, id)) = asked
-            && let Some(asker) = self.still_waits(lead, id)
+        if let Some((lead, id)) = reply_to
+            && let Some(proposer) = self.take_waiter(lead, id)
         {
-            self.answer(lead, asker, Some(applied.outcome));
+            self.deliver_outcome(lead, proposer, Some(applied.outcome));
         }
     }
 
-    /// Who is far behind is sent what the leader has; the log before that may be gone.
+    /// Installs a snapshot of the leader's state on a lagging follower.
     fn install_snapshot(&mut self, server: usize) {
         let Some(lead) = self.leading else { return };
-        let theirs = &self.servers[lead.server].replica;
-        let (applied, bytes) = (theirs.applied, bytes_of(&theirs.state));
+        let remote = &self.servers[lead.server].replica;
+        let (applied, bytes) = (remote.applied, snapshot_bytes(&remote.state));
         if applied <= self.servers[server].replica.applied {
             return;
         }
-        say!(self, "server {server} is sent a snapshot of {applied} commands");
+        trace_line!(self, "server {server} is sent a snapshot of {applied} commands");
         let state = read_snapshot(&mut bytes.as_slice()).expect("a snapshot can be read");
         let replica = &mut self.servers[server].replica;
         (replica.state, replica.applied, replica.snapshot) = (state, applied, Some((applied, bytes)));
     }
 
-    /// Writes a snapshot of what a server has applied.
+    /// Writes a snapshot of a server's replica.
     pub fn take_snapshot(&mut self, server: usize) {
         let replica = &mut self.servers[server].replica;
-        replica.snapshot = Some((replica.applied, bytes_of(&replica.state)));
-        say!(self, "server {server} has a snapshot of {} commands", self.servers[server].replica.applied);
+        replica.snapshot = Some((replica.applied, snapshot_bytes(&replica.state)));
+        trace_line!(
+            self,
+            "server {server} has a snapshot of {} commands",
+            self.servers[server].replica.applied
+        );
     }
 
-    /// A server that starts comes to its state from its snapshot and the log after it. From an old copy of its disk it comes to an old
-    /// one, which is the same as having been away for long.
+    /// Rebuilds a restarted server's state from its snapshot and log. With `old_copy`, the server starts from
+    /// an outdated disk, which is equivalent to a long absence.
     pub fn restart_replica(&mut self, server: usize, old_copy: bool) {
         let replica = &self.servers[server].replica;
         let (from, mut state) = match &replica.snapshot {
@@ -130,19 +133,19 @@ impl Sim {
         };
         self.bug.after_restore(&mut state);
         let had = replica.applied;
-        let applied = if old_copy { self.dice.log.within(from as u64, had as u64) as usize } else { had };
+        let applied = if old_copy { self.rng.log.within(from as u64, had as u64) as usize } else { had };
         for entry in &self.log.committed[self.bug.first_replayed(from)..applied] {
             let command = decode_command(&entry.bytes).expect("a command can be read");
             self.bug.apply(&mut state, &command);
         }
         if self.bug.shows_in_rebuilt_state() {
             self.state.next_id = state.next_id;
-        } else if !old_copy && bytes_of(&state) != bytes_of(&replica.state) {
-            let what = format!("server {server} came to another state from its disk");
-            self.break_law("i6_determinism", what);
+        } else if !old_copy && snapshot_bytes(&state) != snapshot_bytes(&replica.state) {
+            let message = format!("server {server} rebuilt a different state from its disk");
+            self.record_violation("determinism", message);
         }
         let replica = &mut self.servers[server].replica;
-        (replica.state, replica.applied, replica.looks) = (state, applied, false);
-        self.look_at_log(server);
+        (replica.state, replica.applied, replica.catch_up_pending) = (state, applied, false);
+        self.schedule_catch_up(server);
     }
 }

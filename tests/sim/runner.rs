@@ -1,44 +1,44 @@
-//! Runs many seeds, and tells the end of one that fails.
+//! Runs many seeds and prints the end of the trace of the first one that fails.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::planted::Bug;
-use crate::sim::{Broken, Sim};
+use crate::injected_bugs::Bug;
+use crate::sim::{Sim, Violation};
 
-/// Lines of the story that are shown.
-const SHOWN: usize = 50;
+/// The number of trace lines to print for a failed seed.
+const TRACE_TAIL_LINES: usize = 50;
 /// The number of seeds unless `MJ_SIM_SEEDS` sets it. `tests/run --long simulation` runs 6,000.
 const SEEDS: u64 = 150;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// Runs one seed with a mistake in it.
-fn run(seed: u64, bug: Bug) -> Option<Broken> {
+/// Runs one seed with the given bug injected.
+fn run(seed: u64, bug: Bug) -> Option<Violation> {
     Sim::new(seed, bug, false).run()
 }
 
-/// Runs a seed again, and returns the end of its story.
-fn tell(seed: u64, bug: Bug, lines: usize) -> String {
+/// Runs a seed with tracing and returns the last `lines` lines.
+fn trace_tail(seed: u64, bug: Bug, lines: usize) -> String {
     let mut sim = Sim::new(seed, bug, true);
     sim.run();
-    let story = &sim.trace.lines;
-    story[story.len().saturating_sub(lines)..].join("\n")
+    let trace = &sim.trace.lines;
+    trace[trace.len().saturating_sub(lines)..].join("\n")
 }
 
 #[test]
 fn invariants_hold_for_every_seed() {
-    if let Some(seed) = number("MJ_SIM_SEED") {
-        let broken = run(seed, Bug::None);
-        eprintln!("{}", tell(seed, Bug::None, usize::MAX));
-        assert_eq!(broken, None, "seed {seed}");
+    if let Some(seed) = env_number("MJ_SIM_SEED") {
+        let violation = run(seed, Bug::None);
+        eprintln!("{}", trace_tail(seed, Bug::None, usize::MAX));
+        assert_eq!(violation, None, "seed {seed}");
         return;
     }
-    let seeds = number("MJ_SIM_SEEDS").unwrap_or(SEEDS);
+    let seeds = env_number("MJ_SIM_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(0);
-    let failed: Mutex<Vec<(u64, Broken)>> = Mutex::default();
+    let failed: Mutex<Vec<(u64, Violation)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -47,8 +47,8 @@ fn invariants_hold_for_every_seed() {
                     if seed >= seeds {
                         return;
                     }
-                    if let Some(broken) = run(seed, Bug::None) {
-                        failed.lock().unwrap().push((seed, broken));
+                    if let Some(violation) = run(seed, Bug::None) {
+                        failed.lock().unwrap().push((seed, violation));
                     }
                 }
             });
@@ -56,46 +56,51 @@ fn invariants_hold_for_every_seed() {
     });
     let mut failed = failed.into_inner().unwrap();
     failed.sort_by_key(|(seed, _)| *seed);
-    if let Some((seed, broken)) = failed.first() {
+    if let Some((seed, violation)) = failed.first() {
         let all: Vec<String> =
-            failed.iter().map(|(seed, broken)| format!("{seed}: {}", broken.law)).collect();
+            failed.iter().map(|(seed, violation)| format!("{seed}: {}", violation.invariant)).collect();
         panic!(
-            "seed {seed} breaks {}: {}\n{}\n{} of {seeds} seeds fail: {}\nagain: MJ_SIM_SEED={seed} cargo test --workspace --test sim invariants_hold -- --nocapture",
-            broken.law,
-            broken.what,
-            tell(*seed, Bug::None, SHOWN),
+            "seed {seed} violates {}: {}\n{}\n{} of {seeds} seeds fail: {}\nto reproduce: MJ_SIM_SEED={seed} cargo test --workspace --test sim invariants_hold -- --nocapture",
+            violation.invariant,
+            violation.message,
+            trace_tail(*seed, Bug::None, TRACE_TAIL_LINES),
             failed.len(),
             all.join(", "),
         );
     }
 }
 
-/// Each mistake, and the promise that notices.
-const PLANTED: &[(Bug, &str)] = &[
-    (Bug::OverCommit, "i1_capacity"),
-    (Bug::EarlyAcknowledgement, "i9_acknowledged"),
-    (Bug::ReusedIds, "never_twice"),
-    (Bug::AbsenceIsAStop, "i5_absence"),
-    (Bug::RestartOfStopped, "i3_forward"),
-    (Bug::ForgottenRequests, "i9_acknowledged"),
-    (Bug::ReplayedTwice, "i6_determinism"),
-    (Bug::SessionsOutliveReigns, "reigns"),
-    (Bug::AnyReign, "reigns"),
-    (Bug::FencesForgotten, "i10_fences"),
-    (Bug::FencesAlone, "i10_fences"),
+/// Each injected bug and the invariant that must detect it.
+const INJECTED_BUGS: &[(Bug, &str)] = &[
+    (Bug::OverCommit, "capacity"),
+    (Bug::EarlyAcknowledgement, "durability"),
+    (Bug::ReusedIds, "uniqueness"),
+    (Bug::AbsenceIsAStop, "explicit_stop"),
+    (Bug::RestartOfStopped, "monotonicity"),
+    (Bug::NoDeduplication, "durability"),
+    (Bug::ReplayedTwice, "determinism"),
+    (Bug::SessionsOutliveEpoch, "leader_epochs"),
+    (Bug::AcceptsAnyEpoch, "leader_epochs"),
+    (Bug::IgnoresFences, "fence_exclusion"),
+    (Bug::UnconfirmedFenceAck, "fence_exclusion"),
 ];
 
-/// Lives in which a mistake must show; leaders that acknowledge fences alone are the rarest.
-const ENOUGH: u64 = 1000;
+/// The number of seeds within which a bug must be detected. `UnconfirmedFenceAck` needs the most.
+const MAX_SEEDS: u64 = 1000;
 
 #[test]
-fn every_planted_mistake_is_noticed_by_the_promise_that_it_breaks() {
-    for (bug, law) in PLANTED {
-        let mut lives = (0..ENOUGH).filter_map(|seed| Some((seed, run(seed, *bug)?)));
-        let Some((seed, broken)) = lives.find(|(_, broken)| broken.law == *law) else {
-            panic!("{bug:?} is not noticed by {law} in {ENOUGH} lives");
+fn every_injected_bug_is_detected_by_its_invariant() {
+    for (bug, invariant) in INJECTED_BUGS {
+        let mut failures = (0..MAX_SEEDS).filter_map(|seed| Some((seed, run(seed, *bug)?)));
+        let Some((seed, violation)) = failures.find(|(_, violation)| violation.invariant == *invariant)
+        else {
+            panic!("{bug:?} is not detected by {invariant} in {MAX_SEEDS} seeds");
         };
 
-        assert_eq!(Sim::new(seed, *bug, true).run(), Some(broken), "seed {seed} ends alike when it is told");
+        assert_eq!(
+            Sim::new(seed, *bug, true).run(),
+            Some(violation),
+            "seed {seed} must have the same result with tracing"
+        );
     }
 }

@@ -1,23 +1,22 @@
-//! Servers: who leads, who believes so, and who is cut off from the others. There is one history: at the log at most one server
-//! leads, but who led before learns of it late, and acts on what it knows until then.
+//! Simulated servers: elections, partitions, freezes and crashes. At most one server can commit at a time,
+//! but a deposed leader learns of its successor late and acts on stale state until then.
 
-use crate::event::{Event, Lead};
+use crate::event::{Event, Leadership};
 use crate::leader::Leader;
 use crate::replica::Replica;
-use crate::sim::{Sim, say};
+use crate::sim::{Sim, trace_line};
 
-/// One server.
 pub struct Server {
     pub up: bool,
     pub boot: u64,
-    /// How far its clock is ahead, in milliseconds.
+    /// How far the server's clock is ahead, in milliseconds.
     pub skew: u64,
-    /// It reaches no other server.
-    pub cut: bool,
-    /// Its process stands still until then.
+    /// The server is partitioned from all other servers.
+    pub partitioned: bool,
+    /// The process is frozen until this time.
     pub frozen_until: u64,
-    /// Who leads, as far as it has heard.
-    pub heard: Option<Lead>,
+    /// The newest leader that this server knows of.
+    pub known_leader: Option<Leadership>,
     pub replica: Replica,
     pub leader: Option<Leader>,
 }
@@ -28,145 +27,149 @@ impl Server {
             up: true,
             boot: 0,
             skew,
-            cut: false,
+            partitioned: false,
             frozen_until: 0,
-            heard: None,
+            known_leader: None,
             replica: Replica::default(),
             leader: None,
         }
     }
 
-    /// Returns whether the others hear of it.
-    pub const fn takes_part(&self, now: u64) -> bool {
-        self.up && !self.cut && self.frozen_until <= now
+    /// Returns whether the other servers can reach this server.
+    pub const fn is_reachable(&self, now: u64) -> bool {
+        self.up && !self.partitioned && self.frozen_until <= now
     }
 }
 
 impl Sim {
-    /// A server is elected, if a majority takes part; who led before learns of it later.
+    /// Elects a server if a quorum is reachable. The previous leader learns of it later.
     pub fn elect(&mut self) {
-        let able: Vec<usize> =
-            (0..self.servers.len()).filter(|at| self.servers[*at].takes_part(self.now)).collect();
-        if able.len() * 2 <= self.servers.len() {
+        let reachable: Vec<usize> =
+            (0..self.servers.len()).filter(|at| self.servers[*at].is_reachable(self.now)).collect();
+        if reachable.len() * 2 <= self.servers.len() {
             self.queue.at(self.now + 500, Event::Elect);
             return;
         }
         let alone = self.servers.len() == 1;
-        if self.leading.is_some() && (alone || self.calm) {
+        if self.leading.is_some() && (alone || self.faults_ended) {
             return;
         }
         let old = self.leading.take();
         self.settle_predecessor();
-        let server = *self.dice.faults.pick(&able);
+        let server = *self.rng.faults.pick(&reachable);
         self.term += 1;
-        let lead = Lead { server, term: self.term };
-        say!(self, "server {server} is elected, term {}", self.term);
+        let lead = Leadership { server, term: self.term };
+        trace_line!(self, "server {server} is elected, term {}", self.term);
         self.leading = Some(lead);
-        self.hear(server, lead);
+        self.learn_leader(server, lead);
         for other in (0..self.servers.len()).filter(|other| *other != server) {
-            let hands_over = self.calm || self.dice.faults.chance(300);
+            let hands_over = self.faults_ended || self.rng.faults.chance(300);
             let late = old.is_some_and(|old| old.server == other) && !hands_over;
-            let after = self.dice.faults.within(1, if late { 5000 } else { 100 });
-            self.queue.at(self.now + after, Event::Hear(other, lead));
+            let after = self.rng.faults.within(1, if late { 5000 } else { 100 });
+            self.queue.at(self.now + after, Event::LearnLeader(other, lead));
         }
         self.servers[server].leader = Some(Leader::new(lead, self.servers[server].replica.state.clone()));
-        self.begin_reign(lead);
+        self.establish_leadership(lead);
         self.queue.at(self.now + 100, Event::Tick(lead));
     }
 
-    /// A server hears who leads, and that it is not the leader any more.
-    pub fn hear(&mut self, server: usize, lead: Lead) {
-        let one = &mut self.servers[server];
-        if !one.up || one.heard.is_some_and(|heard| heard.term >= lead.term) {
+    /// Informs a server of a newer leader. The server steps down if it was leading.
+    pub fn learn_leader(&mut self, server: usize, lead: Leadership) {
+        let host = &mut self.servers[server];
+        if !host.up || host.known_leader.is_some_and(|heard| heard.term >= lead.term) {
             return;
         }
-        if one.cut {
-            self.queue.at(self.now + 300, Event::Hear(server, lead));
+        if host.partitioned {
+            self.queue.at(self.now + 300, Event::LearnLeader(server, lead));
             return;
         }
-        one.heard = Some(lead);
-        if let Some(before) = one.leader.as_ref().map(|leader| leader.lead) {
+        host.known_leader = Some(lead);
+        if let Some(before) = host.leader.as_ref().map(|leader| leader.lead) {
             self.depose(before);
         }
     }
 
-    /// A server's loops and sessions end.
-    fn depose(&mut self, lead: Lead) {
-        say!(self, "server {} learns that term {} is over", lead.server, lead.term);
-        if self.bug.sessions_outlive_reigns() {
+    /// Stops a former leader's loops and closes its sessions.
+    fn depose(&mut self, lead: Leadership) {
+        trace_line!(self, "server {} learns that term {} is over", lead.server, lead.term);
+        if self.bug.sessions_outlive_epoch() {
             return;
         }
         self.close_sessions(lead);
         self.servers[lead.server].leader = None;
     }
 
-    /// A server does not reach the others for a while; agents reach it.
-    pub fn cut_server(&mut self, server: usize) {
+    /// Partitions a server from the other servers for a while. Agents can still reach it.
+    pub fn partition_server(&mut self, server: usize) {
         if self.servers.len() == 1 || !self.servers[server].up {
             return;
         }
-        say!(self, "server {server} is cut off from the others");
-        self.servers[server].cut = true;
-        self.queue.at(self.now + self.dice.faults.within(300, 12_000), Event::Rejoin(server));
-        self.miss_leader(server);
+        trace_line!(self, "server {server} is partitioned from the other servers");
+        self.servers[server].partitioned = true;
+        self.queue.at(self.now + self.rng.faults.within(300, 12_000), Event::Rejoin(server));
+        self.schedule_failover(server);
     }
 
-    /// A server reaches the others again.
+    /// Heals a server's partition.
     pub fn rejoin(&mut self, server: usize) {
-        self.servers[server].cut = false;
+        self.servers[server].partitioned = false;
     }
 
-    /// A server's process stands still for a while, and knows nothing of it.
+    /// Freezes a server process for a while.
     pub fn freeze_server(&mut self, server: usize) {
-        let until = self.now + self.dice.faults.within(300, 12_000);
-        say!(self, "server {server} stands still until {until}");
+        let until = self.now + self.rng.faults.within(300, 12_000);
+        trace_line!(self, "server {server} is frozen until {until}");
         self.servers[server].frozen_until = until;
         if self.servers.len() > 1 {
-            self.miss_leader(server);
+            self.schedule_failover(server);
         }
     }
 
-    /// If it leads, the others will elect another one.
-    fn miss_leader(&mut self, server: usize) {
+    /// Schedules an election if `server` is the leader.
+    fn schedule_failover(&mut self, server: usize) {
         if self.leading.is_some_and(|lead| lead.server == server) {
-            self.queue.at(self.now + self.dice.faults.within(600, 2500), Event::Elect);
+            self.queue.at(self.now + self.rng.faults.within(600, 2500), Event::Elect);
         }
     }
 
-    /// A server's process is killed.
+    /// Kills a server process and schedules its restart.
     pub fn crash_server(&mut self, server: usize) {
-        say!(self, "server {server} is killed");
-        let one = &mut self.servers[server];
-        (one.up, one.leader, one.heard, one.frozen_until) = (false, None, None, 0);
-        one.boot += 1;
+        trace_line!(self, "server {server} is killed");
+        let host = &mut self.servers[server];
+        (host.up, host.leader, host.known_leader, host.frozen_until) = (false, None, None, 0);
+        host.boot += 1;
         if self.leading.is_some_and(|lead| lead.server == server) {
             self.leading = None;
-            self.queue.at(self.now + self.dice.faults.within(600, 2500), Event::Elect);
+            self.queue.at(self.now + self.rng.faults.within(600, 2500), Event::Elect);
         }
-        self.queue.at(self.now + self.dice.faults.within(500, 6000), Event::ServerUp(server));
+        self.queue.at(self.now + self.rng.faults.within(500, 6000), Event::ServerUp(server));
     }
 
-    /// A server's process begins: it reads its disk, and follows.
+    /// Restarts a server as a follower from the state on its disk.
     pub fn server_up(&mut self, server: usize) {
-        let old_copy = self.servers.len() > 1 && !self.calm && self.dice.faults.chance(200);
-        say!(self, "server {server} starts{}", if old_copy { " from an old copy of its disk" } else { "" });
+        let old_copy = self.servers.len() > 1 && !self.faults_ended && self.rng.faults.chance(200);
+        trace_line!(
+            self,
+            "server {server} starts{}",
+            if old_copy { " from an old copy of its disk" } else { "" }
+        );
         self.servers[server].up = true;
         self.restart_replica(server, old_copy);
         if let Some(lead) = self.leading {
-            let after = self.dice.faults.within(1, 300);
-            self.queue.at(self.now + after, Event::Hear(server, lead));
+            let after = self.rng.faults.within(1, 300);
+            self.queue.at(self.now + after, Event::LearnLeader(server, lead));
         }
     }
 
-    /// Returns the server that does not yet have what all should have in the end.
+    /// Describes a server that is a stale leader or has not applied the whole log.
     pub fn server_behind(&self) -> Option<String> {
         for (at, server) in self.servers.iter().enumerate() {
-            let believes = server.leader.as_ref().map(|leader| leader.lead);
-            if believes.is_some() && believes != self.leading {
-                return Some(format!("server {at} still believes that it leads"));
+            let acting_as = server.leader.as_ref().map(|leader| leader.lead);
+            if acting_as.is_some() && acting_as != self.leading {
+                return Some(format!("server {at} still acts as leader"));
             }
             if server.replica.applied < self.log.committed.len() {
-                return Some(format!("server {at} has applied {} commands", server.replica.applied));
+                return Some(format!("server {at} has applied only {} commands", server.replica.applied));
             }
         }
         None

@@ -1,8 +1,9 @@
-//! A server's side of control streams, as `server::sessions` has it, around the shipped wanted set.
+//! The server's side of the control streams, modeled on `server::sessions` and using the production
+//! `DesiredSet`.
 
 use std::collections::BTreeMap;
 
-use proto::ids::{AllocId, Generation, Incarnation, NodeId, RequestId, Revision};
+use proto::ids::{AllocId, ClusterEpoch, Generation, NodeId, RequestId, Revision};
 use proto::model::{AllocStatus, Liveness};
 use proto::time::BootTime;
 use proto::wire::{status, v1, v1::server_message};
@@ -10,67 +11,67 @@ use server::sessions::desired::DesiredSet;
 use server::sessions::session::message;
 use server_core::state::{Kind, Outcome, Touched, Touches};
 
-use crate::event::Lead;
-use crate::log::Asker;
-use crate::network::Up;
-use crate::sim::{Sim, say};
+use crate::event::Leadership;
+use crate::log::Proposer;
+use crate::network::AgentMessage;
+use crate::sim::{Sim, trace_line};
 
-/// An agent that is connected.
+/// The session of a connected agent.
 pub struct Session {
     pub node: NodeId,
-    /// None while its registration is on its way.
+    /// `None` while the registration is in flight.
     generation: Option<Generation>,
-    held: Vec<(Incarnation, AllocStatus)>,
-    wanted: Option<DesiredSet>,
+    held: Vec<(ClusterEpoch, AllocStatus)>,
+    desired: Option<DesiredSet>,
     base: Revision,
-    gathered: BTreeMap<AllocId, AllocStatus>,
+    pending: BTreeMap<AllocId, AllocStatus>,
     acks: Vec<u64>,
     in_flight: Option<Vec<u64>>,
 }
 
 impl Sim {
-    /// A message of an agent arrives.
-    pub fn handle_up(&mut self, conn: u64, message: Up) {
+    /// Handles a message from an agent.
+    pub fn handle_up(&mut self, conn: u64, message: AgentMessage) {
         let server = self.conns[&conn].server;
-        let lead = self.servers[server].leader.as_ref().filter(|leader| leader.reign.is_some());
-        let opens = matches!(message, Up::Open);
-        let lead = lead.filter(|leader| leader.reigns() || !opens);
+        let lead = self.servers[server].leader.as_ref().filter(|leader| leader.epoch.is_some());
+        let opens = matches!(message, AgentMessage::Open);
+        let lead = lead.filter(|leader| leader.has_current_epoch() || !opens);
         let Some(lead) = lead.map(|leader| leader.lead) else {
-            let leader = self.servers[server].heard.filter(|lead| lead.server != server);
-            self.send_away(conn, leader.map_or_else(String::new, |lead| lead.server.to_string()));
+            let leader = self.servers[server].known_leader.filter(|lead| lead.server != server);
+            self.redirect(conn, leader.map_or_else(String::new, |lead| lead.server.to_string()));
             return;
         };
         match message {
-            Up::Open => {
+            AgentMessage::Open => {
                 let revision = self.leader(lead).map_or(0, |leader| leader.view.revision.0);
                 self.send_down(conn, server_message::Kind::Hello(v1::Hello { revision }));
             }
-            Up::Register(identity, held, seen) => {
+            AgentMessage::Register(identity, reported, seen) => {
                 let session = Session {
                     node: identity.id,
                     generation: None,
-                    held: held.iter().map(|(of, status, _)| (*of, status.clone())).collect(),
-                    wanted: None,
+                    held: reported.iter().map(|(of, status, _)| (*of, status.clone())).collect(),
+                    desired: None,
                     base: Revision(0),
-                    gathered: BTreeMap::new(),
+                    pending: BTreeMap::new(),
                     acks: Vec::new(),
                     in_flight: None,
                 };
                 if let Some(leader) = self.leader(lead) {
                     leader.sessions.insert(conn, session);
                 }
-                let kind = Kind::RegisterNode { identity: *identity, held, seen: Some(Revision(seen)) };
-                self.propose(lead, Asker::Register(conn), kind, RequestId(0));
+                let kind = Kind::RegisterNode { identity: *identity, reported, seen: Some(Revision(seen)) };
+                self.propose(lead, Proposer::Register(conn), kind, RequestId(0));
             }
-            Up::Heartbeat(fenced) => self.heartbeat(lead, conn, fenced),
-            Up::Status(batch) => self.take_in(lead, conn, batch),
-            Up::NeedComplete => {
-                if let Some(wanted) = self.session(lead, conn).and_then(|one| one.wanted.as_mut()) {
-                    wanted.start_over();
+            AgentMessage::Heartbeat(fenced) => self.heartbeat(lead, conn, fenced),
+            AgentMessage::Status(batch) => self.receive_statuses(lead, conn, batch),
+            AgentMessage::NeedComplete => {
+                if let Some(desired) = self.session(lead, conn).and_then(|entry| entry.desired.as_mut()) {
+                    desired.reset();
                 }
-                self.tell_everything(lead, conn);
+                self.send_complete_set(lead, conn);
             }
-            Up::Closed => {
+            AgentMessage::Closed => {
                 if let Some(leader) = self.leader(lead) {
                     leader.sessions.remove(&conn);
                 }
@@ -78,22 +79,22 @@ impl Sim {
         }
     }
 
-    fn session(&mut self, lead: Lead, conn: u64) -> Option<&mut Session> {
+    fn session(&mut self, lead: Leadership, conn: u64) -> Option<&mut Session> {
         self.leader(lead)?.sessions.get_mut(&conn)
     }
 
-    fn end_session(&mut self, lead: Lead, conn: u64, why: &str) {
-        say!(self, "server {} ends session {conn}: {why}", lead.server);
+    fn end_session(&mut self, lead: Leadership, conn: u64, reason: &str) {
+        trace_line!(self, "server {} ends session {conn}: {reason}", lead.server);
         if let Some(leader) = self.leader(lead) {
             leader.sessions.remove(&conn);
         }
         self.close_by_server(conn);
     }
 
-    pub fn register_answered(&mut self, lead: Lead, conn: u64, outcome: Option<Outcome>) {
+    pub fn register_answered(&mut self, lead: Leadership, conn: u64, outcome: Option<Outcome>) {
         let now = self.server_boottime(lead.server);
         let Some(Outcome::Registered { generation }) = outcome else {
-            self.end_session(lead, conn, "it could not register");
+            self.end_session(lead, conn, "registration failed");
             return;
         };
         let Some(leader) = self.leader(lead) else { return };
@@ -101,8 +102,8 @@ impl Sim {
         let others: Vec<(u64, Option<Generation>)> = leader
             .sessions
             .iter()
-            .filter(|(id, one)| **id != conn && one.node == node)
-            .map(|(id, one)| (*id, one.generation))
+            .filter(|(id, entry)| **id != conn && entry.node == node)
+            .map(|(id, entry)| (*id, entry.generation))
             .collect();
         if others.iter().any(|(_, other)| *other > Some(generation)) {
             self.end_session(lead, conn, "a newer session has begun");
@@ -112,15 +113,15 @@ impl Sim {
         if let Some(leases) = &mut leader.leases {
             leases.renew(node, generation, now, timeout);
         }
-        let incarnation = leader.view.incarnation;
+        let incarnation = leader.view.cluster_epoch;
         let Some(session) = leader.sessions.get_mut(&conn) else { return };
         session.generation = Some(generation);
         let held = session.held.iter().map(|(of, status)| (*of, status));
-        session.wanted = Some(DesiredSet::new(node, incarnation, held));
+        session.desired = Some(DesiredSet::new(node, incarnation, held));
         session.base = leader.view.revision;
         let hello = v1::Registered {
             position: Some(message::position(&leader.view)),
-            previous_incarnation: leader.view.previous_incarnation.map_or(0, |id| id.0),
+            previous_cluster_epoch: leader.view.previous_cluster_epoch.map_or(0, |id| id.0),
             heartbeat_ms: 1000,
             node_timeout_ms: timeout.as_millis() as u64,
         };
@@ -128,15 +129,15 @@ impl Sim {
             self.end_session(lead, *other, "a newer session has begun");
         }
         self.send_down(conn, server_message::Kind::Registered(hello));
-        self.tell_everything(lead, conn);
+        self.send_complete_set(lead, conn);
     }
 
-    /// Makes sure that the state still knows a session; ends it otherwise.
-    pub fn is_current(&mut self, lead: Lead, conn: u64) -> bool {
-        let outlives = self.bug.sessions_outlive_reigns();
+    /// Returns whether the session is still valid in the state, and closes a session that is outdated.
+    pub fn is_current(&mut self, lead: Leadership, conn: u64) -> bool {
+        let outlives = self.bug.sessions_outlive_epoch();
         let Some(leader) = self.leader(lead) else { return false };
-        if !leader.reigns() && !outlives {
-            self.end_session(lead, conn, "another reign has begun");
+        if !leader.has_current_epoch() && !outlives {
+            self.end_session(lead, conn, "another leader epoch has begun");
             return false;
         }
         let Some(session) = leader.sessions.get(&conn) else { return false };
@@ -149,7 +150,7 @@ impl Sim {
         false
     }
 
-    fn heartbeat(&mut self, lead: Lead, conn: u64, fenced: Option<BootTime>) {
+    fn heartbeat(&mut self, lead: Leadership, conn: u64, fenced: Option<BootTime>) {
         if !self.is_current(lead, conn) {
             return;
         }
@@ -166,20 +167,20 @@ impl Sim {
         self.send_down(conn, server_message::Kind::HeartbeatAck(v1::HeartbeatAck::default()));
     }
 
-    fn take_in(&mut self, lead: Lead, conn: u64, batch: v1::StatusBatch) {
+    fn receive_statuses(&mut self, lead: Leadership, conn: u64, batch: v1::StatusBatch) {
         let Some(session) = self.session(lead, conn) else { return };
-        for one in batch.statuses {
-            let status = status::from_wire(one).expect("an agent's report can be read");
-            if let Some(wanted) = &mut session.wanted {
-                wanted.reported(status.id, status.state.has_ended());
+        for entry in batch.statuses {
+            let status = status::from_wire(entry).expect("an agent's report can be read");
+            if let Some(desired) = &mut session.desired {
+                desired.record_report(status.id, status.state.is_terminal());
             }
-            session.gathered.insert(status.id, status);
+            session.pending.insert(status.id, status);
         }
         session.acks.push(batch.batch);
-        self.hand_on(lead, conn);
+        self.propose_statuses(lead, conn);
     }
 
-    fn hand_on(&mut self, lead: Lead, conn: u64) {
+    fn propose_statuses(&mut self, lead: Leadership, conn: u64) {
         let Some(session) = self.session(lead, conn) else { return };
         let Some(generation) = session.generation else { return };
         if session.in_flight.is_some() || session.acks.is_empty() {
@@ -187,39 +188,39 @@ impl Sim {
         }
         let node = session.node;
         session.in_flight = Some(std::mem::take(&mut session.acks));
-        let statuses = std::mem::take(&mut session.gathered).into_values().collect();
+        let statuses = std::mem::take(&mut session.pending).into_values().collect();
         let kind = Kind::AllocStatus { node, generation, statuses };
-        self.propose(lead, Asker::Status(conn), kind, RequestId(0));
+        self.propose(lead, Proposer::Status(conn), kind, RequestId(0));
     }
 
-    pub fn status_answered(&mut self, lead: Lead, conn: u64, outcome: Option<Outcome>) {
+    pub fn status_answered(&mut self, lead: Leadership, conn: u64, outcome: Option<Outcome>) {
         let Some(session) = self.session(lead, conn) else { return };
         let batches = session.in_flight.take().unwrap_or_default();
         match outcome {
-            Some(Outcome::Refused(_)) => self.end_session(lead, conn, "its reports are refused"),
-            // The agent sends again what is not acknowledged.
-            None => self.hand_on(lead, conn),
+            Some(Outcome::Rejected(_)) => self.end_session(lead, conn, "status reports were rejected"),
+            // The agent resends unacknowledged reports.
+            None => self.propose_statuses(lead, conn),
             Some(_) => {
                 for batch in batches {
                     self.send_down(conn, server_message::Kind::StatusAck(v1::StatusAck { batch }));
                 }
-                self.hand_on(lead, conn);
+                self.propose_statuses(lead, conn);
             }
         }
     }
 
-    /// Sessions of nodes for which something changed are told.
-    pub fn tell_sessions(&mut self, lead: Lead, touches: Touches) {
+    /// Sends increments to the sessions of the changed nodes.
+    pub fn update_sessions(&mut self, lead: Leadership, touches: Touches) {
         let Some(leader) = self.leader(lead) else { return };
         let touches: BTreeMap<NodeId, Touched> = touches.into_iter().collect();
-        let of = |one: &Session| touches.get(&one.node).cloned();
-        let sessions = leader.sessions.iter().filter_map(|(conn, one)| Some((*conn, of(one)?)));
+        let of = |entry: &Session| touches.get(&entry.node).cloned();
+        let sessions = leader.sessions.iter().filter_map(|(conn, entry)| Some((*conn, of(entry)?)));
         for (conn, touched) in sessions.collect::<Vec<_>>() {
-            self.tell(lead, conn, &touched);
+            self.send_increment(lead, conn, &touched);
         }
     }
 
-    fn tell(&mut self, lead: Lead, conn: u64, touched: &Touched) {
+    fn send_increment(&mut self, lead: Leadership, conn: u64, touched: &Touched) {
         if !self.is_current(lead, conn) {
             return;
         }
@@ -228,12 +229,13 @@ impl Sim {
         if leader.view.revision <= session.base {
             return;
         }
-        let Some(wanted) = &mut session.wanted else { return };
-        let delta = wanted.diff_touched(&leader.view, touched);
-        // What the agent has said is known here before it is in the state, which touches it then.
-        if session.in_flight.is_none() && session.gathered.is_empty() {
-            let missed = wanted.clone().diff(&leader.view);
-            assert!(missed.is_empty(), "what was touched of {:?} is not all: {missed:?}", session.node);
+        let Some(desired) = &mut session.desired else { return };
+        let delta = desired.diff_touched(&leader.view, touched);
+        // The session knows of a report before it is committed, so the full diff is comparable only when no
+        // report is pending.
+        if session.in_flight.is_none() && session.pending.is_empty() {
+            let missed = desired.clone().diff(&leader.view);
+            assert!(missed.is_empty(), "the touched set of {:?} is incomplete: {missed:?}", session.node);
         }
         if delta.is_empty() {
             return;
@@ -244,27 +246,27 @@ impl Sim {
         }
     }
 
-    fn tell_everything(&mut self, lead: Lead, conn: u64) {
+    fn send_complete_set(&mut self, lead: Leadership, conn: u64) {
         if !self.is_current(lead, conn) {
             return;
         }
         let Some(leader) = self.leader(lead) else { return };
         let Some(session) = leader.sessions.get_mut(&conn) else { return };
-        let Some(wanted) = &mut session.wanted else { return };
-        let delta = wanted.diff(&leader.view);
+        let Some(desired) = &mut session.desired else { return };
+        let delta = desired.diff(&leader.view);
         session.base = leader.view.revision;
         for kind in message::complete(&leader.view, delta) {
-            for part in self.cut(kind) {
+            for part in self.maybe_split(kind) {
                 self.send_down(conn, part);
             }
         }
     }
 
-    /// Sometimes cuts a set in two, as the shipped code does with large ones: any part of a set is a set.
-    fn cut(&mut self, kind: server_message::Kind) -> Vec<server_message::Kind> {
+    /// Randomly splits a complete set in two, as the production code does with large sets.
+    fn maybe_split(&mut self, kind: server_message::Kind) -> Vec<server_message::Kind> {
         match kind {
             server_message::Kind::Complete(mut set)
-                if set.assignments.len() > 1 && self.dice.net.chance(300) =>
+                if set.assignments.len() > 1 && self.rng.net.chance(300) =>
             {
                 let rest = set.assignments.split_off(set.assignments.len() / 2);
                 let second = v1::CompleteSet { assignments: rest, released: Vec::new(), ..set.clone() };

@@ -1,82 +1,83 @@
-//! The scheduler's kernel in this process: a state, the decisions of the shipped scheduler, and its plans applied to the state.
+//! An in-process scheduler harness: a state, the production scheduler, and plan application.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use proto::ids::{AllocId, Incarnation, JobKey, NodeId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, JobKey, NodeId, ServerId};
 use proto::model::{AllocState, AllocStatus, Group, Job, JobType, NodeIdentity, Resources, Task};
-use server_core::scheduler::{Memory, schedule_with};
+use server_core::scheduler::{SchedulerState, schedule_with};
 use server_core::state::{Command, Gc, Kind, Outcome, Plan, State};
 
-/// A state and what deciding on it has taken.
+/// A cluster state with timing totals.
 #[derive(Debug, Default)]
 pub struct Kernel {
-    /// The state.
+    /// The cluster state.
     pub state: State,
-    /// Time spent on decisions: facts in, plan with its reasons out.
+    /// Time spent in scheduling decisions.
     pub deciding: Duration,
-    /// Time spent on applying plans, with the state's own checks and events.
+    /// Time spent applying plans, including validation and events.
     pub applying: Duration,
-    memory: Memory,
+    memory: SchedulerState,
 }
 
 impl Kernel {
-    /// Makes a state in its first reign with these machines.
+    /// Creates a state in its first leader epoch with the given nodes.
     #[must_use]
-    pub fn with(machines: impl IntoIterator<Item = NodeIdentity>) -> Self {
+    pub fn with_nodes(machines: impl IntoIterator<Item = NodeIdentity>) -> Self {
         let mut kernel = Self::default();
-        let begin = Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: Incarnation(1) };
+        let begin =
+            Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 1, cluster_epoch: ClusterEpoch(1) };
         kernel.apply(begin);
         for identity in machines {
-            kernel.apply(Kind::RegisterNode { identity, held: vec![], seen: None });
+            kernel.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
         }
         kernel
     }
 
-    /// Takes over a state in its first reign.
+    /// Wraps an existing state that is in its first leader epoch.
     #[must_use]
-    pub fn on(state: State) -> Self {
+    pub fn from_state(state: State) -> Self {
         Self { state, ..Self::default() }
     }
 
     /// Applies a command.
     pub fn apply(&mut self, kind: Kind) -> Outcome {
-        self.state.apply(Command::own(self.state.now, kind)).outcome
+        self.state.apply(Command::internal(self.state.now, kind)).outcome
     }
 
-    /// Submits a job; nothing of it has a place yet.
+    /// Submits a job without scheduling it.
     pub fn submit(&mut self, job: Job) -> JobKey {
         let key = job.key.clone();
         self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() });
         key
     }
 
-    /// Decides on a job, applies the plan, and returns how many allocations found a place.
+    /// Schedules a job, applies the plan and returns the number of placed allocations.
     ///
     /// # Errors
-    /// When something of the plan is refused: the scheduler decided against what it was given.
+    /// If no leader epoch has begun, or the state rejects any part of the plan.
     pub fn place(&mut self, key: &JobKey) -> Result<usize, String> {
-        let reign = self.state.reign.ok_or("the reign has not begun")?.reign;
-        // As the server has it: somebody holds the state that is decided on.
+        let epoch = self.state.leader_epoch.ok_or("no leader epoch has begun")?.epoch;
+        // Hold a snapshot of the state during the decision, as the server does.
         let seen = self.state.clone();
-        let begun = Instant::now();
+        let started = Instant::now();
         let decision = schedule_with(&seen, std::slice::from_ref(key), seen.now, &mut self.memory);
-        self.deciding += begun.elapsed();
-        let plan = Plan { reign, seq: self.state.last_plan_seq + 1, ..decision.plan };
-        let begun = Instant::now();
+        self.deciding += started.elapsed();
+        let plan = Plan { leader_epoch: epoch, seq: self.state.last_plan_seq + 1, ..decision.plan };
+        let started = Instant::now();
         let outcome = self.apply(Kind::ApplyPlan(plan));
-        self.applying += begun.elapsed();
+        self.applying += started.elapsed();
         match outcome {
-            Outcome::Planned { refused } if refused.is_empty() => Ok(decision.placed.len()),
+            Outcome::Planned { rejected } if rejected.is_empty() => Ok(decision.placements.len()),
             other => Err(format!("a plan was refused: {other:?}").chars().take(300).collect()),
         }
     }
 
-    /// Ends and forgets a job with all that it has.
+    /// Stops and purges a job and its allocations.
     ///
     /// # Errors
     /// See [`Self::place`].
-    pub fn end(&mut self, key: &JobKey) -> Result<(), String> {
+    pub fn purge(&mut self, key: &JobKey) -> Result<(), String> {
         let live: Vec<AllocId> =
             self.state.jobs.get(key).map(|job| job.live.iter().copied().collect()).unwrap_or_default();
         self.apply(Kind::StopJob { key: key.clone(), purge: true });
@@ -92,7 +93,7 @@ impl Kernel {
     }
 }
 
-/// The machine with that number.
+/// Returns the identity of the node with the given number.
 #[must_use]
 pub fn machine(number: usize, capacity: Resources) -> NodeIdentity {
     NodeIdentity {
@@ -109,7 +110,7 @@ pub fn machine(number: usize, capacity: Resources) -> NodeIdentity {
     }
 }
 
-/// A service of one group and one task of that size.
+/// Returns a service job with one group and one task that requests `resources`.
 #[must_use]
 pub fn service(name: &str, count: u32, resources: Resources) -> Job {
     let task = Task { resources, ..Task::new("/bin/true") };
@@ -123,15 +124,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_job_took_is_free_again_once_it_has_ended() {
+    fn purging_a_job_frees_its_resources() {
         let capacity = Resources { cpu_millis: 4000, memory_bytes: 8 << 30 };
-        let mut kernel = Kernel::with((0..3).map(|number| machine(number, capacity)));
-        let asked = Resources { cpu_millis: 1500, memory_bytes: 1 << 30 };
-        let first = kernel.submit(service("first", 7, asked));
+        let mut kernel = Kernel::with_nodes((0..3).map(|number| machine(number, capacity)));
+        let requested = Resources { cpu_millis: 1500, memory_bytes: 1 << 30 };
+        let first = kernel.submit(service("first", 7, requested));
         assert_eq!(kernel.place(&first), Ok(6), "two on each of three machines");
-        kernel.end(&first).expect("a plan of stops is never refused");
+        kernel.purge(&first).expect("a plan of stops is never refused");
         assert_eq!((kernel.state.jobs.len(), kernel.state.allocs.len()), (0, 0));
-        let second = kernel.submit(service("second", 6, asked));
+        let second = kernel.submit(service("second", 6, requested));
         assert_eq!(kernel.place(&second), Ok(6));
     }
 }

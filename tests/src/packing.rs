@@ -1,5 +1,5 @@
-//! How well a fleet is packed: mixes of sizes that are placed one job after another by the shipped scheduler, and what comes of it
-//! beside what any scheduler would need. The same seed is the same fleet, the same jobs and the same figures.
+//! Measures bin-packing quality. Jobs from a mix of sizes are placed one at a time, and the result is
+//! compared with a lower bound. A seed determines the jobs and the results.
 
 use proto::ids::JobKey;
 use proto::model::{Job, Resources, Spread};
@@ -8,104 +8,110 @@ use crate::kernel::{Kernel, machine, service};
 use crate::sampled::Sampled;
 use support::rng::Rng;
 
-/// What all machines of a fleet have: 8 cores and 32 GiB.
+/// The capacity of every node: 8 cores and 32 GiB.
 pub const MACHINE: Resources = Resources { cpu_millis: 8000, memory_bytes: 32 << 30 };
-/// Racks: the machines are in them in turn.
+/// The number of racks. Nodes are assigned to them round-robin.
 pub const RACKS: usize = 25;
 
-/// A mix of sizes.
+/// A distribution of allocation sizes.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
-    /// What it is called.
+    /// The display name, which also seeds the random sizes.
     pub name: &'static str,
     size: fn(&mut Rng) -> Resources,
-    /// Allocations of one job.
+    /// The number of allocations per job.
     count: u32,
 }
 
-/// At most an eighth of a machine each; cpu and memory have nothing to do with each other.
+/// Allocations of at most an eighth of a node, with independent CPU and memory sizes.
 pub const EASY: Mix = Mix { name: "easy sizes", size: easy, count: 1 };
-/// From a quarter to more than half of a machine of the one, and little of the other: two of a kind leave what only the other kind can use.
+/// Allocations that need 25% to 60% of one resource and little of the other. Only CPU-heavy and memory-heavy
+/// allocations together fill a node.
 pub const HARD: Mix = Mix { name: "hard sizes", size: hard, count: 1 };
 
-fn easy(dice: &mut Rng) -> Resources {
-    let cpu_millis = *dice.pick(&[50, 100, 200, 250, 500, 1000]);
-    let megabytes: u64 = *dice.pick(&[128, 256, 512, 1024, 2048, 4096]);
+fn easy(rng: &mut Rng) -> Resources {
+    let cpu_millis = *rng.pick(&[50, 100, 200, 250, 500, 1000]);
+    let megabytes: u64 = *rng.pick(&[128, 256, 512, 1024, 2048, 4096]);
     Resources { cpu_millis, memory_bytes: megabytes << 20 }
 }
 
-/// Parts of a machine in thousandths: the large one and the small one.
-fn hard(dice: &mut Rng) -> Resources {
-    let (large, small) = (dice.within(250, 600), dice.within(20, 200));
-    let (cpu, memory) = if dice.chance(500) { (large, small) } else { (small, large) };
+/// Sizes are drawn in thousandths of a node.
+fn hard(rng: &mut Rng) -> Resources {
+    let (large, small) = (rng.within(250, 600), rng.within(20, 200));
+    let (cpu, memory) = if rng.chance(500) { (large, small) } else { (small, large) };
     Resources {
         cpu_millis: MACHINE.cpu_millis * cpu / 1000,
         memory_bytes: MACHINE.memory_bytes / 1000 * memory,
     }
 }
 
-/// Little cpu and much memory, all of them: what is left over of the cpu is of no use to anybody.
+/// Allocations with little CPU and much memory, so that the leftover CPU is unusable.
 pub const LOPSIDED: Mix = Mix { name: "lopsided sizes", size: lopsided, count: 1 };
 
-fn lopsided(dice: &mut Rng) -> Resources {
-    let cpu_millis = *dice.pick(&[50, 100, 200]);
-    let megabytes: u64 = *dice.pick(&[512, 1024, 2048, 4096]);
+fn lopsided(rng: &mut Rng) -> Resources {
+    let cpu_millis = *rng.pick(&[50, 100, 200]);
+    let megabytes: u64 = *rng.pick(&[512, 1024, 2048, 4096]);
     Resources { cpu_millis, memory_bytes: megabytes << 20 }
 }
 
-/// Who decides.
+/// The placement algorithm under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decider {
-    /// The shipped scheduler.
-    Shipped,
-    /// Best fit among so many machines that are drawn from those with room, by the score that Nomad publishes: how it places a service
-    /// (as many as the logarithm of the fleet to the base 2, rounded up) and batch work (two).
+pub enum Algorithm {
+    /// The production scheduler.
+    Production,
+    /// Best fit by Nomad's published score among this many randomly sampled feasible nodes. Nomad samples
+    /// `ceil(log2(nodes))` nodes for services and two for batch jobs.
     Sampling(usize),
 }
 
-/// A fleet that is being filled with a mix.
+/// A cluster that is being filled with jobs from a mix.
 #[derive(Debug)]
 pub struct Packing {
     mix: Mix,
     fleet: Fleet,
-    dice: Rng,
+    rng: Rng,
     machines: usize,
     jobs: Vec<(JobKey, Resources)>,
     submitted: usize,
-    asked: Asked,
+    requested: Requested,
 }
 
 #[derive(Debug)]
 enum Fleet {
-    Shipped(Box<Kernel>),
+    Production(Box<Kernel>),
     Sampled(Sampled),
 }
 
-/// What all jobs together ask.
+/// The total resources of all placed jobs.
 #[derive(Clone, Copy, Debug, Default)]
-struct Asked {
+struct Requested {
     cpu_millis: u64,
     memory_bytes: u64,
 }
 
 impl Packing {
-    /// Makes an empty fleet.
+    /// Creates an empty cluster of `machines` nodes.
     #[must_use]
-    pub fn new(decider: Decider, mix: Mix, machines: usize, seed: u64) -> Self {
-        let fleet = match decider {
-            Decider::Shipped => Fleet::Shipped(Box::new(Kernel::with((0..machines).map(in_racks)))),
-            Decider::Sampling(most) => Fleet::Sampled(Sampled::new(MACHINE, machines, most, seed)),
+    pub fn new(algorithm: Algorithm, mix: Mix, machines: usize, seed: u64) -> Self {
+        let fleet = match algorithm {
+            Algorithm::Production => {
+                Fleet::Production(Box::new(Kernel::with_nodes((0..machines).map(in_racks))))
+            }
+            Algorithm::Sampling(sample_size) => {
+                Fleet::Sampled(Sampled::new(MACHINE, machines, sample_size, seed))
+            }
         };
-        let dice = Rng::new(seed, mix.name);
-        Self { mix, fleet, dice, machines, jobs: Vec::new(), submitted: 0, asked: Asked::default() }
+        let rng = Rng::new(seed, mix.name);
+        Self { mix, fleet, rng, machines, jobs: Vec::new(), submitted: 0, requested: Requested::default() }
     }
 
-    /// Submits the next job of the mix; one that does not fit as a whole is taken back. Returns whether it was placed.
+    /// Submits the next job of the mix and returns whether it was placed. A job that does not fit completely
+    /// is removed.
     ///
     /// # Errors
-    /// When the state refuses what the scheduler decided.
+    /// If the state rejects a plan.
     pub fn add(&mut self) -> Result<bool, String> {
-        let size = (self.mix.size)(&mut self.dice);
+        let size = (self.mix.size)(&mut self.rng);
         self.submitted += 1;
         let job = service(&format!("job-{}", self.submitted), self.mix.count, size);
         let key = job.key.clone();
@@ -113,15 +119,15 @@ impl Packing {
             return Ok(false);
         }
         self.jobs.push((key, size));
-        self.asked.cpu_millis += size.cpu_millis * u64::from(self.mix.count);
-        self.asked.memory_bytes += size.memory_bytes * u64::from(self.mix.count);
+        self.requested.cpu_millis += size.cpu_millis * u64::from(self.mix.count);
+        self.requested.memory_bytes += size.memory_bytes * u64::from(self.mix.count);
         Ok(true)
     }
 
-    /// Adds jobs until so much of the fleet is asked for, of cpu or of memory, in percent.
+    /// Adds jobs until the CPU or memory utilization reaches `percent`.
     ///
     /// # Errors
-    /// See [`Self::add`]; and when one has no place before.
+    /// If the state rejects a plan, or a job does not fit before the target is reached.
     pub fn fill_to(&mut self, percent: f64) -> Result<(), String> {
         while self.use_percent() < percent {
             if !self.add()? {
@@ -131,8 +137,7 @@ impl Packing {
         Ok(())
     }
 
-    /// Adds jobs until the first that has no place, and returns how much of the fleet is then in use, of the dimension that is used
-    /// more, in percent.
+    /// Adds jobs until one does not fit. Returns the higher of the CPU and memory utilization in percent.
     ///
     /// # Errors
     /// See [`Self::add`].
@@ -141,39 +146,42 @@ impl Packing {
         Ok(self.use_percent())
     }
 
-    /// Ends a job, any, and adds the next, so often that as many have come as there are, `times` over.
+    /// Repeatedly removes a random job and refills to the previous utilization, `times` times the number of
+    /// jobs.
     ///
     /// # Errors
     /// See [`Self::fill_to`].
     pub fn churn(&mut self, times: usize) -> Result<(), String> {
-        let (there, goal) = (self.jobs.len(), self.use_percent());
-        for _ in 0..there * times {
+        let (job_count, goal) = (self.jobs.len(), self.use_percent());
+        for _ in 0..job_count * times {
             if !self.jobs.is_empty() {
-                let victim = self.dice.below(self.jobs.len() as u64) as usize;
+                let victim = self.rng.below(self.jobs.len() as u64) as usize;
                 let (key, size) = self.jobs.swap_remove(victim);
-                self.asked.cpu_millis -= size.cpu_millis * u64::from(self.mix.count);
-                self.asked.memory_bytes -= size.memory_bytes * u64::from(self.mix.count);
-                self.fleet.end(&key, size)?;
+                self.requested.cpu_millis -= size.cpu_millis * u64::from(self.mix.count);
+                self.requested.memory_bytes -= size.memory_bytes * u64::from(self.mix.count);
+                self.fleet.remove(&key, size)?;
             }
             self.fill_to(goal)?;
         }
         Ok(())
     }
 
-    /// Returns how many machines have something, divided by the least number that has room for it: what linear programming says, as if
-    /// allocations could be cut.
+    /// Returns the number of nodes in use divided by the lower bound, which assumes that allocations can be
+    /// split.
     #[must_use]
     pub fn ratio(&self) -> f64 {
         self.fleet.in_use() as f64 / self.bound().max(1) as f64
     }
 
-    /// Places a job of so many with a spread over the racks, and returns by how many the rack with the most has more than the one with
-    /// the least.
+    /// Places a job of `count` allocations spread over racks. Returns the difference between the largest and
+    /// smallest count per rack.
     ///
     /// # Errors
-    /// See [`Self::add`]; and where not the shipped scheduler decides.
+    /// If the job cannot be placed, or the algorithm is not the production scheduler.
     pub fn skew(&mut self, count: u32) -> Result<usize, String> {
-        let Fleet::Shipped(kernel) = &mut self.fleet else { return Err("it knows no spread".to_owned()) };
+        let Fleet::Production(kernel) = &mut self.fleet else {
+            return Err("the sampling algorithm does not support spreads".to_owned());
+        };
         let mut job = service("spread", count, Resources { cpu_millis: 50, memory_bytes: 64 << 20 });
         for group in job.groups.values_mut() {
             let racks = Spread { over: "meta.rack".to_owned(), weight: 50, targets: Default::default() };
@@ -181,7 +189,7 @@ impl Packing {
         }
         let key = kernel.submit(job);
         if kernel.place(&key)? < count as usize {
-            return Err("the spread job has no place".to_owned());
+            return Err("cannot place the spread job".to_owned());
         }
         let mut racks = [0usize; RACKS];
         for (_, alloc) in kernel.state.allocs.iter().filter(|(_, alloc)| *alloc.job == key) {
@@ -193,26 +201,26 @@ impl Packing {
 
     fn use_percent(&self) -> f64 {
         let machines = self.machines as f64;
-        let cpu = self.asked.cpu_millis as f64 / MACHINE.cpu_millis as f64;
-        let memory = self.asked.memory_bytes as f64 / MACHINE.memory_bytes as f64;
+        let cpu = self.requested.cpu_millis as f64 / MACHINE.cpu_millis as f64;
+        let memory = self.requested.memory_bytes as f64 / MACHINE.memory_bytes as f64;
         cpu.max(memory) / machines * 100.0
     }
 
     fn bound(&self) -> usize {
-        let cpu = self.asked.cpu_millis.div_ceil(MACHINE.cpu_millis);
-        cpu.max(self.asked.memory_bytes.div_ceil(MACHINE.memory_bytes)) as usize
+        let cpu = self.requested.cpu_millis.div_ceil(MACHINE.cpu_millis);
+        cpu.max(self.requested.memory_bytes.div_ceil(MACHINE.memory_bytes)) as usize
     }
 }
 
 impl Fleet {
-    /// Places a job as a whole, or not at all; returns whether it was placed.
+    /// Places all allocations of a job or none. Returns whether the job was placed.
     fn place(&mut self, job: Job, size: Resources, count: u32) -> Result<bool, String> {
         match self {
-            Self::Shipped(kernel) => {
+            Self::Production(kernel) => {
                 let key = kernel.submit(job);
                 let fits = kernel.place(&key)? == count as usize;
                 if !fits {
-                    kernel.end(&key)?;
+                    kernel.purge(&key)?;
                 }
                 Ok(fits)
             }
@@ -220,11 +228,11 @@ impl Fleet {
         }
     }
 
-    fn end(&mut self, key: &JobKey, size: Resources) -> Result<(), String> {
+    fn remove(&mut self, key: &JobKey, size: Resources) -> Result<(), String> {
         match self {
-            Self::Shipped(kernel) => kernel.end(key),
+            Self::Production(kernel) => kernel.purge(key),
             Self::Sampled(sampled) => {
-                sampled.end(key, size);
+                sampled.remove(key, size);
                 Ok(())
             }
         }
@@ -232,7 +240,9 @@ impl Fleet {
 
     fn in_use(&self) -> usize {
         match self {
-            Self::Shipped(kernel) => kernel.state.nodes.iter().filter(|(_, node)| node.taking > 0).count(),
+            Self::Production(kernel) => {
+                kernel.state.nodes.iter().filter(|(_, node)| node.alloc_count > 0).count()
+            }
             Self::Sampled(sampled) => sampled.in_use(),
         }
     }

@@ -1,4 +1,4 @@
-//! A yardstick for the packing of a fleet: best fit among a few machines that are drawn, instead of among all.
+//! A baseline for bin packing: best fit among a random sample of nodes.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,37 @@ use proto::model::Resources;
 
 use support::rng::Rng;
 
-/// Machines that are all alike, and what is on them.
+/// Identical nodes and their allocations.
 #[derive(Debug)]
 pub struct Sampled {
     machine: Resources,
-    /// Machines with room that are drawn for each placement.
-    pub most: usize,
-    dice: Rng,
+    /// The number of feasible nodes sampled for each placement.
+    pub sample_size: usize,
+    rng: Rng,
     used: Vec<Resources>,
     placed: BTreeMap<JobKey, Vec<usize>>,
 }
 
 impl Sampled {
-    /// Makes empty machines.
+    /// Creates `machines` empty nodes with the capacity `machine`.
     #[must_use]
-    pub fn new(machine: Resources, machines: usize, most: usize, seed: u64) -> Self {
-        let dice = Rng::new(seed, "drawn machines");
-        Self { machine, most, dice, used: vec![Resources::default(); machines], placed: BTreeMap::new() }
+    pub fn new(machine: Resources, machines: usize, sample_size: usize, seed: u64) -> Self {
+        let rng = Rng::new(seed, "drawn machines");
+        Self {
+            machine,
+            sample_size,
+            rng,
+            used: vec![Resources::default(); machines],
+            placed: BTreeMap::new(),
+        }
     }
 
-    /// Places so many allocations of a size, or none; returns whether they were placed.
+    /// Places all `count` allocations or none. Returns whether they were placed.
     pub fn place(&mut self, key: &JobKey, size: Resources, count: u32) -> bool {
         let mut machines = Vec::new();
         for _ in 0..count {
-            let Some(machine) = self.best_drawn(size, &machines) else {
-                machines.iter().for_each(|machine| self.give_back(*machine, size));
+            let Some(machine) = self.best_sampled(size, &machines) else {
+                machines.iter().for_each(|machine| self.release(*machine, size));
                 return false;
             };
             self.used[machine] = self.used[machine].plus(size);
@@ -41,34 +47,34 @@ impl Sampled {
         true
     }
 
-    /// Ends what was placed.
-    pub fn end(&mut self, key: &JobKey, size: Resources) {
+    /// Removes a job's allocations.
+    pub fn remove(&mut self, key: &JobKey, size: Resources) {
         for machine in self.placed.remove(key).unwrap_or_default() {
-            self.give_back(machine, size);
+            self.release(machine, size);
         }
     }
 
-    /// Returns how many machines have something.
+    /// Returns the number of nodes with at least one allocation.
     #[must_use]
     pub fn in_use(&self) -> usize {
         self.used.iter().filter(|used| **used != Resources::default()).count()
     }
 
-    fn give_back(&mut self, machine: usize, size: Resources) {
+    fn release(&mut self, machine: usize, size: Resources) {
         self.used[machine] = self.used[machine].minus(size).unwrap_or_default();
     }
 
-    /// Draws machines until so many have room, and returns the best: those with others of the same job only if no other is among them.
-    fn best_drawn(&mut self, size: Resources, others: &[usize]) -> Option<usize> {
+    /// Samples feasible nodes and returns the best. Nodes that already run the job are a last resort.
+    fn best_sampled(&mut self, size: Resources, others: &[usize]) -> Option<usize> {
         let mut order: Vec<usize> = (0..self.used.len()).collect();
-        let mut drawn = Vec::new();
+        let mut sampled = Vec::new();
         for at in 0..order.len() {
-            let other = at + self.dice.below((order.len() - at) as u64) as usize;
+            let other = at + self.rng.below((order.len() - at) as u64) as usize;
             order.swap(at, other);
             if self.free_after(order[at], size).is_some() {
-                drawn.push(order[at]);
+                sampled.push(order[at]);
             }
-            if drawn.len() == self.most {
+            if sampled.len() == self.sample_size {
                 break;
             }
         }
@@ -76,13 +82,14 @@ impl Sampled {
             let (cpu, memory) = self.free_after(*machine, size).unwrap_or((1.0, 1.0));
             (others.contains(machine), 10f64.powf(cpu) + 10f64.powf(memory))
         };
-        drawn.into_iter().min_by(|a, b| {
+        sampled.into_iter().min_by(|a, b| {
             let (a, b) = (rank(a), rank(b));
             a.0.cmp(&b.0).then(a.1.total_cmp(&b.1))
         })
     }
 
-    /// Returns the parts of a machine that would be free; none: it has no room.
+    /// Returns the free fractions of CPU and memory after a placement, or `None` if the allocation does not
+    /// fit.
     fn free_after(&self, machine: usize, size: Resources) -> Option<(f64, f64)> {
         let free = self.machine.minus(self.used[machine].plus(size))?;
         let part = |free: u64, all: u64| free as f64 / all as f64;

@@ -1,22 +1,23 @@
-//! A fleet needs fewer machines than by best fit among a few that are drawn, which is how a peer does it:
-//! the same figures, smaller.
-#![allow(clippy::unwrap_used, reason = "a test that unwraps fails with the place and the reason")]
+//! The scheduler packs at least as tightly as Nomad-style best fit among sampled nodes. This is a smaller
+//! version of the packing benchmark.
+#![allow(clippy::unwrap_used, reason = "in tests, a panic from `unwrap` is a useful failure report")]
 
-use tests::packing::{Decider, EASY, HARD, LOPSIDED, Mix, Packing};
+use tests::packing::{Algorithm, EASY, HARD, LOPSIDED, Mix, Packing};
 
-/// A fifth of the benchmark's fleet.
+/// A fifth of the benchmark's cluster size.
 const MACHINES: usize = 100;
-/// Seven drawn of a hundred, as the peer places a service.
-const PEER: Decider = Decider::Sampling(7);
+/// Nomad samples 7 of 100 nodes for a service.
+const BASELINE: Algorithm = Algorithm::Sampling(7);
 
-/// Fleets: a large allocation more or less makes points of difference in one of them.
+/// Results are averaged over several seeds, because one large allocation can shift a single result by several
+/// points.
 const SEEDS: std::ops::Range<u64> = 1..5;
 
-/// Returns the machines in use at 50 % beside the least that must be, and what is in use when the first has no place: the mean of some
-/// fleets.
-fn figures(decider: Decider, mix: Mix) -> (f64, f64) {
+/// Returns the mean ratio of used nodes to the lower bound at 50% utilization, and the mean utilization at
+/// the first failed placement.
+fn measure(algorithm: Algorithm, mix: Mix) -> (f64, f64) {
     let of_one = |seed| {
-        let mut packing = Packing::new(decider, mix, MACHINES, seed);
+        let mut packing = Packing::new(algorithm, mix, MACHINES, seed);
         packing.fill_to(50.0).unwrap();
         (packing.ratio(), packing.fill().unwrap())
     };
@@ -26,37 +27,40 @@ fn figures(decider: Decider, mix: Mix) -> (f64, f64) {
 }
 
 #[test]
-fn easy_sizes_need_a_tenth_of_machines_more_than_they_must_and_fill_more_than_among_a_few_that_are_drawn() {
-    let ((ratio, full), (peer, peer_full)) = (figures(Decider::Shipped, EASY), figures(PEER, EASY));
-    assert!(ratio <= 1.1 && ratio <= peer, "{ratio}, drawn {peer}");
-    assert!(full >= peer_full, "{full} %, drawn {peer_full} %");
+fn easy_sizes_pack_within_ten_percent_of_optimal() {
+    let ((ratio, full), (baseline, baseline_full)) =
+        (measure(Algorithm::Production, EASY), measure(BASELINE, EASY));
+    assert!(ratio <= 1.1 && ratio <= baseline, "{ratio}, baseline {baseline}");
+    assert!(full >= baseline_full, "{full} %, baseline {baseline_full} %");
 }
 
 #[test]
-fn hard_sizes_need_no_more_machines_and_fill_no_less_than_among_a_few_that_are_drawn() {
-    let ((ratio, full), (peer, peer_full)) = (figures(Decider::Shipped, HARD), figures(PEER, HARD));
-    assert!(ratio <= peer, "{ratio}, drawn {peer}");
-    assert!(full >= peer_full, "{full} %, drawn {peer_full} %");
+fn hard_sizes_pack_at_least_as_well_as_sampling() {
+    let ((ratio, full), (baseline, baseline_full)) =
+        (measure(Algorithm::Production, HARD), measure(BASELINE, HARD));
+    assert!(ratio <= baseline, "{ratio}, baseline {baseline}");
+    assert!(full >= baseline_full, "{full} %, baseline {baseline_full} %");
 }
 
 #[test]
-fn sizes_that_all_take_memory_above_all_begin_no_machine_for_the_sake_of_balance() {
-    let ((ratio, full), (peer, peer_full)) = (figures(Decider::Shipped, LOPSIDED), figures(PEER, LOPSIDED));
-    assert!(ratio <= 1.05 && ratio <= peer, "{ratio}, drawn {peer}");
-    assert!(full >= peer_full - 0.1, "{full} %, drawn {peer_full} %");
+fn memory_heavy_sizes_open_no_nodes_for_balance() {
+    let ((ratio, full), (baseline, baseline_full)) =
+        (measure(Algorithm::Production, LOPSIDED), measure(BASELINE, LOPSIDED));
+    assert!(ratio <= 1.05 && ratio <= baseline, "{ratio}, baseline {baseline}");
+    assert!(full >= baseline_full - 0.1, "{full} %, baseline {baseline_full} %");
 }
 
 #[test]
-fn a_spread_is_even_to_one() {
-    let mut packing = Packing::new(Decider::Shipped, HARD, MACHINES, 1);
+fn spread_skew_is_at_most_one() {
+    let mut packing = Packing::new(Algorithm::Production, HARD, MACHINES, 1);
     packing.fill_to(50.0).unwrap();
     assert!(packing.skew(60).unwrap() <= 1);
 }
 
 #[test]
-fn the_same_seed_is_the_same_figure() {
+fn same_seed_gives_same_result() {
     let ratio = || {
-        let mut packing = Packing::new(Decider::Shipped, HARD, 25, 7);
+        let mut packing = Packing::new(Algorithm::Production, HARD, 25, 7);
         packing.fill_to(50.0).unwrap();
         packing.churn(1).unwrap();
         packing.ratio().to_bits()

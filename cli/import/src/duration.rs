@@ -1,4 +1,4 @@
-//! Durations as programs in Go read them: `5s`, `1m0s`, `1.5h`.
+//! Parses durations in Go's syntax: `5s`, `1m0s`, `1.5h`.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ const UNITS: [(&str, f64); 10] = [
     ("s", 1.0),
     ("m", 60.0),
     ("h", 3600.0),
-    // Of compose alone.
+    // Only Compose accepts days and weeks.
     ("d", 86_400.0),
     ("w", 604_800.0),
 ];
 
-/// Reads a duration as monexec does, for which a bare number counts nanoseconds; none: it is none, is negative, or is longer than any clock
-/// counts.
-pub(super) fn of_monexec(text: &str) -> Option<Duration> {
+/// Parses a duration as monexec does, where a bare number means nanoseconds. Returns `None` if the value is
+/// invalid, negative or too large.
+pub(super) fn parse_monexec(text: &str) -> Option<Duration> {
     if let Ok(nanos) = text.parse::<u64>() {
         return Some(Duration::from_nanos(nanos));
     }
     if text.contains(['d', 'w']) { None } else { parse(text) }
 }
 
-/// Reads a duration as docker-compose does, which has days and weeks, too.
-pub(super) fn of_compose(text: &str) -> Option<Duration> {
+/// Parses a duration as Compose does, which also accepts days and weeks.
+pub(super) fn parse_compose(text: &str) -> Option<Duration> {
     if text == "0" { Some(Duration::ZERO) } else { parse(text.trim()) }
 }
 
@@ -53,17 +53,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_writes_is_read() {
-        let millis = |text: &str| of_monexec(text).map(|duration| duration.as_millis());
+    fn go_durations_are_parsed() {
+        let millis = |text: &str| parse_monexec(text).map(|duration| duration.as_millis());
         assert_eq!(millis("5s"), Some(5000));
         assert_eq!(millis("1m0s"), Some(60_000));
         assert_eq!(millis("1.5h"), Some(5_400_000));
         assert_eq!(millis("300ms"), Some(300));
         assert_eq!(millis("2000000"), Some(2));
-        for wrong in ["", "-1s", "s", "5 s", "1x", "1s2", "5.s.", "1e9h", "1d"] {
-            assert_eq!(of_monexec(wrong), None, "{wrong}");
+        for invalid in ["", "-1s", "s", "5 s", "1x", "1s2", "5.s.", "1e9h", "1d"] {
+            assert_eq!(parse_monexec(invalid), None, "{invalid}");
         }
-        assert_eq!(of_compose("1d12h"), Some(Duration::from_secs(36 * 3600)));
-        assert_eq!((of_compose("0"), of_compose("5"), of_compose("")), (Some(Duration::ZERO), None, None));
+        assert_eq!(parse_compose("1d12h"), Some(Duration::from_secs(36 * 3600)));
+        assert_eq!(
+            (parse_compose("0"), parse_compose("5"), parse_compose("")),
+            (Some(Duration::ZERO), None, None)
+        );
     }
 }

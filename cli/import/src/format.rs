@@ -1,71 +1,74 @@
-//! Whose file a text is, by what stands at its top.
+//! Detects the format of a file from its top-level keys.
 
 use jobspec::yaml::{self, Diagnostics, Node};
 
 use super::mapping::entry;
 use super::{compose, monexec};
 
-/// A format that is read. Others that are known are refused by name where a job file is read.
+/// A supported file format. The job file parser recognizes some unsupported formats and names them in its
+/// error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
-    /// Our own.
+    /// A minijob job file.
     Job,
-    /// That of monexec.
+    /// A monexec configuration file.
     Monexec,
-    /// That of docker-compose.
+    /// A Docker Compose file.
     Compose,
 }
 
-/// What can begin a job, but stands in no other file that is read.
-const OURS: [&str; 6] = ["name", "command", "image", "tasks", "groups", "jobs"];
+/// Top-level keys that indicate a job file.
+const JOB_KEYS: [&str; 6] = ["name", "command", "image", "tasks", "groups", "jobs"];
 
-/// Returns the format of a text. One that is broken is judged by what stands before the break; what looks like no other is a job file,
-/// whose reader says best what is wrong with it.
+/// Detects the format of a file. With a syntax error, only the text before the error is considered. The
+/// fallback is a job file, whose parser gives the best error messages.
 ///
 /// # Errors
-/// One fault: it could be of two formats.
-pub(super) fn recognise(file: &str, text: &str) -> Result<Format, Diagnostics> {
-    let mut looks = (None, None);
+/// One diagnostic if the file could be either a job file or a monexec file.
+pub(super) fn detect(file: &str, text: &str) -> Result<Format, Diagnostics> {
+    let mut markers = (None, None);
     let mut is_compose = false;
-    // What is wrong with the text is the matter of whoever reads it as what it is.
+    // Syntax errors are reported later by the parser of the detected format.
     let _ = yaml::read(file, text, |_, root| {
-        looks = (root.and_then(ours), root.and_then(monexec::sign));
-        is_compose = root.and_then(compose::sign).is_some();
+        markers = (root.and_then(job_key), root.and_then(monexec::marker));
+        is_compose = root.and_then(compose::marker).is_some();
     });
     if is_compose {
         return Ok(Format::Compose);
     }
-    match looks {
+    match markers {
         (_, None) => Ok(Format::Job),
         (None, Some(_)) => Ok(Format::Monexec),
         (Some(_), Some(_)) => ambiguous(file, text),
     }
 }
 
-/// Returns the format that a text shows to be in; none where nothing of it says so.
+/// Returns the format of a file, or `None` if the contents indicate no particular format.
 #[must_use]
 pub fn looks_like(text: &str) -> Option<Format> {
-    let mut has_ours = false;
-    let _ = yaml::read("", text, |_, root| has_ours = root.and_then(ours).is_some());
-    recognise("", text).ok().filter(|format| *format != Format::Job || has_ours)
+    let mut has_job_key = false;
+    let _ = yaml::read("", text, |_, root| has_job_key = root.and_then(job_key).is_some());
+    detect("", text).ok().filter(|format| *format != Format::Job || has_job_key)
 }
 
-/// Returns a key that only a job has.
-fn ours(root: &Node) -> Option<&'static str> {
-    OURS.into_iter().find(|key| entry(root, key).is_some())
+/// Returns the first top-level key that indicates a job file.
+fn job_key(root: &Node) -> Option<&'static str> {
+    JOB_KEYS.into_iter().find(|key| entry(root, key).is_some())
 }
 
 fn ambiguous(file: &str, text: &str) -> Result<Format, Diagnostics> {
     yaml::read(file, text, |reader, root| {
-        let Some((ours, theirs)) = root.and_then(|root| Some((ours(root)?, monexec::sign(root)?))) else {
+        let Some((ours, monexec_marker)) =
+            root.and_then(|root| Some((job_key(root)?, monexec::marker(root)?)))
+        else {
             return;
         };
         let message = format!(
-            "this could be a job file, for its `{ours}`, and a file of monexec, for its `{}`",
-            theirs.1
+            "ambiguous format: `{ours}` indicates a job file, but `{}` indicates a monexec file",
+            monexec_marker.1
         );
-        let hint = "say which with `--format job` or `--format monexec`; a job has its programs under `command`, `tasks` or `groups`";
-        reader.fault(theirs.0, message, hint);
+        let hint = "choose one with `--format job` or `--format monexec`; a job file defines its programs under `command`, `tasks` or `groups`";
+        reader.error(monexec_marker.0, message, hint);
     })?;
     Ok(Format::Job)
 }
@@ -75,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lists_programs_or_has_their_sections_alone_is_monexecs() {
-        let is = |text: &str| recognise("x.yml", text).expect("of one format");
+    fn top_level_keys_determine_the_format() {
+        let format_of = |text: &str| detect("x.yml", text).expect("of one format");
         for monexec in [
             "services: [{command: x}]",
             "services: [{label: a, comand: x}]",
@@ -84,7 +87,7 @@ mod tests {
             "services:\n  - command: x\n    args: [",
             "telegram: {token: x}\nemail: {}",
         ] {
-            assert_eq!(is(monexec), Format::Monexec, "{monexec}");
+            assert_eq!(format_of(monexec), Format::Monexec, "{monexec}");
         }
         for other in [
             "",
@@ -95,7 +98,7 @@ mod tests {
             "telegram: {token: x}\nnginx: {image: nginx}",
             "job \"web\" {\n}",
         ] {
-            assert_eq!(is(other), Format::Job, "{other}");
+            assert_eq!(format_of(other), Format::Job, "{other}");
         }
         for compose in [
             "services: {web: {image: nginx}}",
@@ -103,7 +106,7 @@ mod tests {
             "include: [other.yml]",
             "web: {image: nginx}\ndb: {build: .}",
         ] {
-            assert_eq!(is(compose), Format::Compose, "{compose}");
+            assert_eq!(format_of(compose), Format::Compose, "{compose}");
         }
         let looks = ["name: x\ncommand: y\n", "services: {a: {image: x}}", "scrape_configs: []\n", "- a\n"]
             .map(looks_like);

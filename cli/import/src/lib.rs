@@ -13,7 +13,7 @@ mod format;
 pub mod image_build;
 mod mapping;
 pub mod monexec;
-mod printable;
+mod round_trip;
 pub mod take_over;
 
 use std::collections::BTreeSet;
@@ -21,58 +21,60 @@ use std::fmt;
 
 pub use format::{Format, looks_like};
 use jobspec::jobfile;
-use jobspec::yaml::{Diagnostics, ERRORS_PER_FILE, Given};
+use jobspec::yaml::{Diagnostics, ERRORS_PER_FILE, Inputs};
 use proto::model::Job;
 use serde::Serialize;
 
-/// What became of a file.
+/// The result of converting another tool's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Converted {
-    /// Its jobs, or all that is wrong with it: what [`jobfile::explain()`] writes of each is read back as an equal job.
+    /// The jobs, or all errors in the file. Each job round-trips through [`jobfile::explain()`] and the job
+    /// file parser.
     pub jobs: Result<Vec<Job>, Diagnostics>,
-    /// What has no counterpart, also where something is wrong, in the order of the file; at most [`jobspec::yaml::ERRORS_PER_FILE`], the last of them says how
-    /// many more there are.
+    /// Notes on settings without an equivalent, in file order, even if there are errors. The list is limited
+    /// to [`jobspec::yaml::ERRORS_PER_FILE`] entries; if it is truncated, the last one gives the number of
+    /// omitted notes.
     pub notes: Vec<Note>,
 }
 
-/// Something in a file that has no counterpart.
+/// A warning about a setting that has no exact equivalent in a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Note {
-    /// Where, from 1.
+    /// The line number, starting at 1.
     pub line: u32,
-    /// What it is, and what becomes of it.
+    /// A description of the setting and of how it is handled.
     pub text: String,
-    /// Whether it holds for a cluster only: without servers all is as the file has it.
+    /// Whether the note applies only to a cluster and not to standalone mode.
     pub in_cluster_only: bool,
-    /// The file, where it is another one than was named.
+    /// The file, if it differs from the one being converted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// What must be given or done before the work runs as it did, in a few words; none: nothing.
+    /// A short description of the action required before the workload runs as it did before, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needs: Option<String>,
 }
 
 impl Note {
-    /// Says something that holds everywhere.
+    /// Creates a note that applies to both clusters and standalone mode.
     #[must_use]
     pub fn new(line: u32, text: impl Into<String>) -> Self {
         Self { line, text: text.into(), in_cluster_only: false, file: None, needs: None }
     }
 }
 
-/// Leaves no more notes than anybody reads.
-fn bounded(mut notes: Vec<Note>) -> Vec<Note> {
+/// Truncates the notes to the per-file limit and reports how many were omitted.
+fn truncate_notes(mut notes: Vec<Note>) -> Vec<Note> {
     if notes.len() > ERRORS_PER_FILE {
         let last = notes[ERRORS_PER_FILE - 1].line;
         let more = notes.len() - (ERRORS_PER_FILE - 1);
         notes.truncate(ERRORS_PER_FILE - 1);
-        notes.push(Note::new(last, format!("from here on there are {more} more such notes")));
+        notes.push(Note::new(last, format!("{more} more notes omitted")));
     }
     notes
 }
 
-/// Returns a text in which nothing is filled in: what looks like a name of ours is meant as it stands.
-fn literal(text: &str) -> String {
+/// Escapes `${` so that minijob does not interpolate the string.
+fn escape_interpolation(text: &str) -> String {
     text.replace("${", "$${")
 }
 
@@ -82,54 +84,56 @@ impl fmt::Display for Note {
     }
 }
 
-/// What a file was read as.
+/// The result of reading a file in any supported format.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Read {
-    /// Whose file it is.
+pub struct Imported {
     pub format: Format,
-    /// Its jobs, or all that is wrong with it. A job file holds at least one; another tool's may hold none.
+    /// The jobs, or all errors in the file. A job file has at least one job, but another tool's file may have
+    /// none.
     pub jobs: Result<Vec<Job>, Diagnostics>,
-    /// The variables that its jobs declare, also where something is wrong.
+    /// The variables that the jobs declare, even if there are errors.
     pub variables: BTreeSet<String>,
-    /// What has no counterpart; of a job file nothing.
+    /// Notes on settings without an equivalent. Always empty for a job file.
     pub notes: Vec<Note>,
-    /// What else is known of a project of docker-compose; of other files nothing.
-    pub project: Option<compose::Facts>,
+    /// Project information, if this is a Compose file.
+    pub project: Option<compose::ProjectInfo>,
 }
 
-/// What files are to be read as, and what is known of those of a format.
+/// Options for reading a file.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
-    /// The format; none: the one that a file is in.
+pub struct Options {
+    /// The format to use. `None` detects it from the contents.
     pub format: Option<Format>,
-    /// For those of docker-compose.
-    pub compose: compose::Asked,
+    /// Options that apply only to Compose files.
+    pub compose: compose::Options,
 }
 
-/// Reads a file in the format that it is in, or in the one that is `asked` for. `file` is the name shown in errors.
+/// Reads a file in the detected format, or in the one that `options` sets. `file` is the name shown in
+/// errors.
 ///
-/// One that could be of two formats is wrong unless one is forced. Formats that nothing reads yet are named by the reader of job
-/// files.
+/// An ambiguous file is an error unless the format is set. Unsupported formats are reported by the job file
+/// parser.
 #[must_use]
-pub fn read(file: &str, text: &str, given: &Given<'_>, asked: &Asked) -> Read {
-    let (format, faults) = match asked.format.map_or_else(|| format::recognise(file, text), Ok) {
+pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Imported {
+    let (format, errors) = match options.format.map_or_else(|| format::detect(file, text), Ok) {
         Ok(format) => (format, None),
-        Err(faults) => (Format::Job, Some(faults)),
+        Err(errors) => (Format::Job, Some(errors)),
     };
-    let all = |jobs| Read { format, jobs, variables: BTreeSet::new(), notes: Vec::new(), project: None };
-    match (faults, format) {
-        (Some(faults), _) => all(Err(faults)),
+    let with_jobs =
+        |jobs| Imported { format, jobs, variables: BTreeSet::new(), notes: Vec::new(), project: None };
+    match (errors, format) {
+        (Some(errors), _) => with_jobs(Err(errors)),
         (None, Format::Job) => {
             let read = jobfile::read(file, text, given);
-            Read { variables: read.variables, ..all(read.jobs) }
+            Imported { variables: read.variables, ..with_jobs(read.jobs) }
         }
         (None, Format::Monexec) => {
             let Converted { jobs, notes } = monexec::convert(file, text, given);
-            Read { notes, ..all(jobs) }
+            Imported { notes, ..with_jobs(jobs) }
         }
         (None, Format::Compose) => {
-            let (Converted { jobs, notes }, facts) = compose::convert(file, text, given, &asked.compose);
-            Read { variables: facts.variables.clone(), notes, project: Some(facts), ..all(jobs) }
+            let (Converted { jobs, notes }, info) = compose::convert(file, text, given, &options.compose);
+            Imported { variables: info.variables.clone(), notes, project: Some(info), ..with_jobs(jobs) }
         }
     }
 }
@@ -138,12 +142,12 @@ pub fn read(file: &str, text: &str, given: &Given<'_>, asked: &Asked) -> Read {
 mod tests {
     use super::*;
 
-    fn read_as(text: &str, format: Option<Format>) -> Read {
-        read("x.yml", text, &Given::default(), &Asked { format, ..Asked::default() })
+    fn read_as(text: &str, format: Option<Format>) -> Imported {
+        read("x.yml", text, &Inputs::default(), &Options { format, ..Options::default() })
     }
 
     #[test]
-    fn a_file_is_read_in_the_format_that_it_is_in() {
+    fn format_is_detected() {
         let job = read_as("name: web\ncommand: /bin/web\n", None);
         assert_eq!((job.format, job.jobs.map(|jobs| jobs.len())), (Format::Job, Ok(1)));
         let other = read_as("services: [{command: /bin/web}]\nconsul: {}\n", None);
@@ -154,29 +158,29 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_of_two_formats_is_wrong_until_one_is_forced() {
+    fn ambiguous_file_requires_an_explicit_format() {
         let text = "name: web\nservices: [{command: /bin/web}]\n";
-        let faults = read_as(text, None).jobs.expect_err("of both").0;
-        assert_eq!(faults[0].line, 2);
-        assert!(faults[0].hint.contains("--format monexec"), "{faults:?}");
+        let errors = read_as(text, None).jobs.expect_err("of both").0;
+        assert_eq!(errors[0].line, 2);
+        assert!(errors[0].hint.contains("--format monexec"), "{errors:?}");
         let forced = read_as(text, Some(Format::Monexec));
-        assert_eq!(forced.notes.len(), 1, "`name` means nothing there: {:?}", forced.notes);
+        assert_eq!(forced.notes.len(), 1, "monexec has no `name` key: {:?}", forced.notes);
         assert!(forced.jobs.is_ok());
-        let faults = read_as(text, Some(Format::Job)).jobs.expect_err("no job").0;
-        assert!(faults.iter().all(|fault| !fault.hint.contains("--format")), "{faults:?}");
+        let errors = read_as(text, Some(Format::Job)).jobs.expect_err("no job").0;
+        assert!(errors.iter().all(|error| !error.hint.contains("--format")), "{errors:?}");
     }
 
     #[test]
-    fn formats_that_nothing_reads_yet_are_named() {
+    fn unsupported_formats_are_named_in_the_error() {
         for (text, name) in [
             ("apiVersion: v1\nkind: Pod\n", "a Kubernetes manifest"),
             ("job \"web\" {\n  type = \"service\"\n}\n", "a Nomad job"),
         ] {
             let read = read_as(text, None);
             assert_eq!(read.format, Format::Job);
-            let faults = read.jobs.expect_err("is no job file").0;
-            assert_eq!(faults.len(), 1, "{faults:?}");
-            assert!(faults[0].message.contains(name), "{faults:?}");
+            let errors = read.jobs.expect_err("is no job file").0;
+            assert_eq!(errors.len(), 1, "{errors:?}");
+            assert!(errors[0].message.contains(name), "{errors:?}");
         }
     }
 }

@@ -6,89 +6,92 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::model::{Group, Job, Program, Task, VolumeSource};
 use serde::{Deserialize, Serialize};
 
-/// A container of a project, as the engine has it.
+/// An existing container of a Compose project, as reported by Docker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Old {
-    /// The engine's id of it.
+pub struct OldContainer {
     pub id: String,
-    /// Its name, `shop_web_1`.
+    /// The container name, such as `shop_web_1`.
     pub name: String,
-    /// The service that it is of.
+    /// The Compose service that the container belongs to.
     pub service: String,
-    /// Whether somebody runs a command of their own in it (`docker compose run`).
-    pub is_own_command: bool,
-    /// How it is now.
-    pub now: Was,
-    /// The volumes that the engine keeps for it, by the paths at which it has them.
+    /// Whether this is a one-off container started by `docker compose run`.
+    pub is_one_off: bool,
+    /// The current state.
+    pub state: ContainerState,
+    /// The names of the container's Docker volumes, keyed by mount path.
     pub volumes: BTreeMap<String, String>,
-    /// Seconds that it gets to stop.
+    /// The stop timeout in seconds.
     pub grace_secs: u64,
 }
 
-/// How a container was before anything was done to it.
+/// The parts of a container's state that a takeover changes and a rollback restores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Was {
-    /// Whether it ran.
-    pub runs: bool,
-    /// The engine's restart policy of it, `always`; empty: none.
+pub struct ContainerState {
+    pub running: bool,
+    /// The Docker restart policy, such as `always`. Empty if there is none.
     pub restart: String,
-    /// How often that tries; 0: for ever.
+    /// The maximum retry count of the restart policy, or 0 for unlimited.
     pub retries: i64,
 }
 
-/// How containers were, by their ids.
-pub type Before = BTreeMap<String, Was>;
+/// Container states, keyed by container ID.
+pub type SavedStates = BTreeMap<String, ContainerState>;
 
-/// Returns how containers were before the first of several attempts, from what each has noted, the earliest first: a later one met policies that had been
-/// changed. What ever ran meanwhile, a person had started.
+/// Merges the states saved by several takeover attempts, oldest first. The first restart policy wins, because
+/// later attempts saw the modified one. A container counts as running if any attempt saw it running, because
+/// an operator must have started it.
 #[must_use]
-pub fn before(notes: Vec<Before>) -> Before {
-    let mut all = Before::new();
-    for (id, was) in notes.into_iter().flatten() {
-        all.entry(id).and_modify(|known| known.runs |= was.runs).or_insert(was);
+pub fn merge_states(attempts: Vec<SavedStates>) -> SavedStates {
+    let mut all = SavedStates::new();
+    for (id, state) in attempts.into_iter().flatten() {
+        all.entry(id).and_modify(|saved| saved.running |= state.running).or_insert(state);
     }
     all
 }
 
-/// Returns what must be noted before anything is done to these containers.
+/// Returns the states that must be saved before these containers are modified.
 #[must_use]
-pub fn to_note(known: &Before, all: &[Old]) -> Before {
-    let is_news = |old: &&Old| known.get(&old.id).is_none_or(|was| old.now.runs && !was.runs);
-    all.iter().filter(is_news).map(|old| (old.id.clone(), old.now.clone())).collect()
+pub fn states_to_save(saved: &SavedStates, all: &[OldContainer]) -> SavedStates {
+    let needs_saving =
+        |old: &&OldContainer| saved.get(&old.id).is_none_or(|state| old.state.running && !state.running);
+    all.iter().filter(needs_saving).map(|old| (old.id.clone(), old.state.clone())).collect()
 }
 
-/// Returns what keeps a job from taking the place of these containers, a sentence each: something would be missing afterwards.
+/// Returns one message for each reason that the job cannot replace these containers without losing a service
+/// or data.
 #[must_use]
-pub fn objections(all: &[Old], job: &Job) -> Vec<String> {
+pub fn blockers(all: &[OldContainer], job: &Job) -> Vec<String> {
     let mut found = BTreeSet::new();
     for old in all {
-        let Old { name, service, .. } = old;
+        let OldContainer { name, service, .. } = old;
         match task_of(job, service) {
-            _ if old.is_own_command && old.now.runs => {
-                found.insert(format!("somebody runs a command in {name}: wait for its end, or stop it"));
-            }
-            None if old.now.runs => {
+            _ if old.is_one_off && old.state.running => {
                 found.insert(format!(
-                    "{name} runs, and the job has no service `{service}`: name the files and profiles that the project was started with, or stop it"
+                    "the one-off container {name} is still running: wait for it to finish, or stop it"
                 ));
             }
-            Some((group, task)) if !old.is_own_command => found.extend(missing_data(old, group, task)),
+            None if old.state.running => {
+                found.insert(format!(
+                    "{name} is running, but the job has no service `{service}`: pass the files and profiles that the project was started with, or stop the container"
+                ));
+            }
+            Some((group, task)) if !old.is_one_off => found.extend(missing_data(old, group, task)),
             _ => {}
         }
     }
     found.into_iter().collect()
 }
 
-/// Returns what data a container has that its task would not find.
-fn missing_data(old: &Old, group: &Group, task: &Task) -> Vec<String> {
-    let kept_at = |path: &str| {
+/// Returns a message for each of the container's volumes that its task would not mount.
+fn missing_data(old: &OldContainer, group: &Group, task: &Task) -> Vec<String> {
+    let volume_at = |path: &str| {
         let mount = task.mounts.iter().find(|mount| same_path(&mount.to, path))?;
         match &group.volumes.get(&mount.volume)?.source {
             VolumeSource::Docker(name) => Some(name.as_str()),
             VolumeSource::Host(_) | VolumeSource::Path(_) => None,
         }
     };
-    let is_memory = |path: &str| match &task.program {
+    let is_tmpfs = |path: &str| match &task.program {
         Program::Container(container) => {
             container.tmpfs.iter().any(|entry| same_path(entry.split(':').next().unwrap_or_default(), path))
         }
@@ -96,11 +99,11 @@ fn missing_data(old: &Old, group: &Group, task: &Task) -> Vec<String> {
     };
     let mut missing = Vec::new();
     for (path, volume) in &old.volumes {
-        if kept_at(path) != Some(volume.as_str()) && !is_memory(path) {
+        if volume_at(path) != Some(volume.as_str()) && !is_tmpfs(path) {
             let service = &old.service;
             missing.push(format!(
-                "`{service}` keeps {path} in the volume {volume}, and the job has something else there: give `{service}` the entry `kept-{service}:{path}` \
-                 under `volumes`, and the file `volumes: {{kept-{service}: {{external: true, name: {volume}}}}}`; `tmpfs: [{path}]` if nobody needs it"
+                "`{service}` keeps {path} in the volume {volume}, which the job does not mount there: add `kept-{service}:{path}` to the `volumes` of `{service}` \
+                 and `volumes: {{kept-{service}: {{external: true, name: {volume}}}}}` to the file, or use `tmpfs: [{path}]` if the data is not needed"
             ));
         }
     }
@@ -111,7 +114,7 @@ fn same_path(one: &str, other: &str) -> bool {
     one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
-/// Returns the task that a service has become.
+/// Returns the task that a service was converted to.
 fn task_of<'j>(job: &'j Job, service: &str) -> Option<(&'j Group, &'j Task)> {
     let named = |name: &str, task: &Task| {
         let is_alias =
@@ -126,44 +129,47 @@ fn task_of<'j>(job: &'j Job, service: &str) -> Option<(&'j Group, &'j Task)> {
     found.map(|(group, _, task)| (group, &**task))
 }
 
-/// Returns containers in the order in which they stop: those that others wait for come last, and what is in one step stops together. They start the
-/// other way round.
+/// Groups containers into steps in stop order: dependents stop before their dependencies, and the containers
+/// of one step stop together. The start order is the reverse.
 #[must_use]
-pub fn steps<'o>(all: impl IntoIterator<Item = &'o Old>, job: &Job) -> Vec<Vec<&'o Old>> {
-    let levels = levels(&needed(job));
-    let mut steps: BTreeMap<Reverse<usize>, Vec<&Old>> = BTreeMap::new();
+pub fn stop_order<'o>(
+    all: impl IntoIterator<Item = &'o OldContainer>,
+    job: &Job,
+) -> Vec<Vec<&'o OldContainer>> {
+    let levels = depths(&dependencies(job));
+    let mut steps: BTreeMap<Reverse<usize>, Vec<&OldContainer>> = BTreeMap::new();
     for old in all {
-        let level = levels.get(proto::names::proposed_name(&old.service).as_str()).copied().unwrap_or(0);
+        let level = levels.get(proto::names::suggest_name(&old.service).as_str()).copied().unwrap_or(0);
         steps.entry(Reverse(level)).or_default().push(old);
     }
     steps.into_values().collect()
 }
 
-/// What each task waits for.
-fn needed(job: &Job) -> BTreeMap<&str, BTreeSet<&str>> {
-    let mut needed: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+/// Returns the direct dependencies of each task.
+fn dependencies(job: &Job) -> BTreeMap<&str, BTreeSet<&str>> {
+    let mut dependencies: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for group in job.groups.values() {
         let others = group.depends_on.iter().filter(|other| other.job.is_none());
         let others = others.filter_map(|other| job.groups.get(other.group.as_deref()?));
         let of_groups: BTreeSet<&str> =
             others.flat_map(|group| group.tasks.keys().map(String::as_str)).collect();
         for (name, task) in &group.tasks {
-            let own = needed.entry(name).or_default();
+            let own = dependencies.entry(name).or_default();
             own.extend(&of_groups);
             own.extend(task.after.iter().map(|after| after.task.as_str()));
         }
     }
-    needed
+    dependencies
 }
 
-/// Returns how many others must be there before each, one after the other.
-fn levels<'j>(needed: &BTreeMap<&'j str, BTreeSet<&'j str>>) -> BTreeMap<&'j str, usize> {
-    let mut levels: BTreeMap<&str, usize> = needed.keys().map(|name| (*name, 0)).collect();
-    // No chain is longer than there are tasks; what goes round in a circle ends there.
-    for _ in 0..needed.len() {
+/// Returns the length of each task's longest dependency chain.
+fn depths<'j>(dependencies: &BTreeMap<&'j str, BTreeSet<&'j str>>) -> BTreeMap<&'j str, usize> {
+    let mut levels: BTreeMap<&str, usize> = dependencies.keys().map(|name| (*name, 0)).collect();
+    // No chain is longer than the number of tasks. The bound also ends the loop if there is a cycle.
+    for _ in 0..dependencies.len() {
         let above = |others: &BTreeSet<&str>| others.iter().map(|other| 1 + levels[other]).max().unwrap_or(0);
         let next: BTreeMap<&str, usize> =
-            needed.iter().map(|(name, others)| (*name, above(others))).collect();
+            dependencies.iter().map(|(name, others)| (*name, above(others))).collect();
         if next == levels {
             break;
         }
@@ -179,10 +185,10 @@ mod tests {
 
     use super::*;
 
-    /// `web` after `api` after `db`, which keeps its data.
+    /// Returns a job in which `web` depends on `api`, which depends on `db`, which has a volume.
     fn job() -> Job {
         let task = |after: &[&str]| {
-            let mut task = Task::of_container(Container::new("x"));
+            let mut task = Task::from_container(Container::new("x"));
             let after =
                 after.iter().map(|name| After { task: (*name).into(), condition: Condition::Started });
             task.after = after.collect();
@@ -198,51 +204,55 @@ mod tests {
         Job::new(JobKey::new("default", "shop"), JobType::Service, [("shop".to_owned(), group)])
     }
 
-    fn old(service: &str, runs: bool, restart: &str) -> Old {
-        let now = Was { runs, restart: restart.into(), retries: 0 };
-        Old {
+    fn old(service: &str, running: bool, restart: &str) -> OldContainer {
+        let state = ContainerState { running, restart: restart.into(), retries: 0 };
+        OldContainer {
             id: service.into(),
             name: format!("shop_{service}_1"),
             service: service.into(),
-            now,
-            ..Old::default()
+            state,
+            ..OldContainer::default()
         }
     }
 
     #[test]
-    fn who_needs_others_stops_before_them() {
+    fn dependents_stop_before_their_dependencies() {
         let all = [old("db", true, ""), old("web", true, ""), old("API", true, ""), old("gone", false, "")];
-        let steps = steps(&all, &job());
+        let steps = stop_order(&all, &job());
         let names: Vec<Vec<&str>> =
             steps.iter().map(|step| step.iter().map(|old| old.service.as_str()).collect()).collect();
         assert_eq!(names, [vec!["web"], vec!["API"], vec!["db", "gone"]]);
     }
 
     #[test]
-    fn how_it_was_is_what_the_first_attempt_met() {
+    fn first_attempt_determines_the_saved_restart_policy() {
         let all = [old("db", true, "always"), old("web", false, "always")];
-        let first = to_note(&Before::new(), &all);
-        // It was killed when it had stopped one and changed both; then a person started the other.
+        let first = states_to_save(&SavedStates::new(), &all);
+        // The first attempt changed both policies, stopped `db`, and was killed. An operator then started
+        // `web`.
         let again = [old("db", false, "unless-stopped"), old("web", true, "unless-stopped")];
-        let second = to_note(&first, &again);
+        let second = states_to_save(&first, &again);
         assert_eq!(second.keys().collect::<Vec<_>>(), ["web"]);
-        let known = before(vec![first, second]);
-        let always = |runs| Was { runs, restart: "always".into(), retries: 0 };
-        assert_eq!(known, [("db".to_owned(), always(true)), ("web".to_owned(), always(true))].into());
-        assert!(to_note(&known, &again).is_empty());
+        let saved = merge_states(vec![first, second]);
+        let always = |running| ContainerState { running, restart: "always".into(), retries: 0 };
+        assert_eq!(saved, [("db".to_owned(), always(true)), ("web".to_owned(), always(true))].into());
+        assert!(states_to_save(&saved, &again).is_empty());
     }
 
     #[test]
-    fn nothing_may_be_missing_afterwards() {
+    fn missing_volume_or_service_blocks_the_takeover() {
         let job = job();
         let mut db = old("db", true, "");
         db.volumes.insert("/data".into(), "shop_data".into());
-        assert_eq!(objections(std::slice::from_ref(&db), &job), Vec::<String>::new());
+        assert_eq!(blockers(std::slice::from_ref(&db), &job), Vec::<String>::new());
         db.volumes.insert("/log".into(), "3f2a".into());
-        let said = objections(&[db, old("worker", true, ""), old("ended", false, "")], &job);
-        assert!(said.len() == 2 && said[0].contains("`db` keeps /log in the volume 3f2a"), "{said:?}");
-        assert!(said[1].contains("no service `worker`"), "{said:?}");
-        let shell = Old { is_own_command: true, ..old("db", true, "") };
-        assert!(objections(&[shell], &job)[0].contains("somebody runs a command in shop_db_1"));
+        let messages = blockers(&[db, old("worker", true, ""), old("ended", false, "")], &job);
+        assert!(
+            messages.len() == 2 && messages[0].contains("`db` keeps /log in the volume 3f2a"),
+            "{messages:?}"
+        );
+        assert!(messages[1].contains("no service `worker`"), "{messages:?}");
+        let shell = OldContainer { is_one_off: true, ..old("db", true, "") };
+        assert!(blockers(&[shell], &job)[0].contains("the one-off container shop_db_1 is still running"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use jobspec::yaml::{Files, Given};
+use jobspec::yaml::{FileSource, Inputs};
 
 struct Source {
     /// Relative to the repository root.
@@ -32,10 +32,10 @@ fn must_be_empty(errors: &[String], rule: &str) {
     assert!(errors.is_empty(), "{rule}:\n  {}", errors.join("\n  "));
 }
 
-/// Reads what examples refer to.
+/// Reads the files that the examples refer to.
 struct Disk;
 
-impl Files for Disk {
+impl FileSource for Disk {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         match std::fs::read(path) {
             Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -44,59 +44,59 @@ impl Files for Disk {
     }
 }
 
-/// Has every file that a snippet may name.
-struct Anything;
+/// Pretends that every file that a snippet refers to exists.
+struct AnyFile;
 
-impl Files for Anything {
+impl FileSource for AnyFile {
     fn read(&self, _: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         Ok(Some(b"NAME=value\n".to_vec()))
     }
 }
 
-/// Folders of examples that hold no job files: what Ansible plays, what daemons go by, who is told.
-const NO_JOBS: [&str; 3] =
+/// Example directories without job files: Ansible playbooks, daemon configuration and alert files.
+const NON_JOB_DIRS: [&str; 3] =
     ["examples/three-servers/ansible", "examples/three-servers/installed", "examples/alerts"];
 
 #[test]
 fn every_example_is_a_valid_job_file() {
     let mut examples = files("examples", ".yml");
-    examples.retain(|example| !NO_JOBS.iter().any(|folder| example.path.starts_with(folder)));
+    examples.retain(|example| !NON_JOB_DIRS.iter().any(|dir| example.path.starts_with(dir)));
     assert!(examples.len() >= 4, "there are examples");
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for example in examples {
         let base = root().join(&example.path).parent().map(Path::to_owned);
-        let given = Given { base: base.as_deref(), files: Some(&Disk), ..Given::default() };
+        let given = Inputs { base: base.as_deref(), files: Some(&Disk), ..Inputs::default() };
         let name = example.path.display().to_string();
         let found = jobspec::jobfile::read(&name, &example.text, &given).jobs;
         if let Err(found) = found {
-            faults.push(found.to_string());
+            errors.push(found.to_string());
         }
     }
-    must_be_empty(&faults, "examples parse");
+    must_be_empty(&errors, "examples parse");
 }
 
-/// What is of another tool ends in `.yaml`.
+/// Examples in other tools' formats have the extension `.yaml`.
 #[test]
-fn every_example_of_another_tool_is_taken_as_it_is() {
+fn every_example_of_another_tool_converts() {
     let examples = files("examples", ".yaml");
     assert!(!examples.is_empty(), "there are examples");
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for example in examples {
         let base = root().join(&example.path).parent().map(Path::to_owned);
-        let given = Given { base: base.as_deref(), files: Some(&Disk), ..Given::default() };
+        let given = Inputs { base: base.as_deref(), files: Some(&Disk), ..Inputs::default() };
         let name = example.path.display().to_string();
         let read = import::read(&name, &example.text, &given, &Default::default());
         assert_ne!(read.format, import::Format::Job, "{name}");
         if let Err(found) = read.jobs {
-            faults.push(found.to_string());
+            errors.push(found.to_string());
         }
     }
-    must_be_empty(&faults, "examples of other tools are converted");
+    must_be_empty(&errors, "examples of other tools are converted");
 }
 
 #[test]
-fn every_yaml_snippet_in_the_documents_is_a_valid_job_file() {
-    let mut faults = Vec::new();
+fn every_yaml_snippet_in_docs_is_a_valid_job() {
+    let mut errors = Vec::new();
     let mut count = 0;
     let mut documents = files("docs", ".md");
     documents.extend(files("README.md", ".md"));
@@ -104,40 +104,40 @@ fn every_yaml_snippet_in_the_documents_is_a_valid_job_file() {
         for (line, snippet) in snippets(&document.text) {
             count += 1;
             let name = format!("{}:{line}", document.path.display());
-            // A snippet may name files, and a variable that is given each time.
+            // A snippet may refer to files and to the required variable `replicas`.
             let variables = [("replicas".to_owned(), "3".to_owned())].into();
             let given =
-                Given { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&Anything) };
+                Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&AnyFile) };
             if let Err(found) = jobspec::jobfile::read(&name, &snippet, &given).jobs {
-                faults.push(found.to_string());
+                errors.push(found.to_string());
             }
         }
     }
     assert!(count > 0, "there are snippets");
-    must_be_empty(&faults, "snippets parse");
+    must_be_empty(&errors, "snippets parse");
 }
 
-/// What says who is told stands in blocks that begin with `yml`.
+/// Alert files appear in code blocks that are tagged `yml`.
 #[test]
-fn every_file_that_says_who_is_told_is_right() {
+fn every_alert_file_example_is_valid() {
     let example = std::fs::read_to_string(root().join("examples/alerts/alerts.yml")).expect("an example");
     let manual = std::fs::read_to_string(root().join("docs/alerts.md")).expect("a manual");
     let mut all = blocks(&manual, "```yml");
-    assert!(!all.is_empty(), "the manual shows one");
+    assert!(!all.is_empty(), "docs/alerts.md has an example");
     all.push((0, example));
     let read = |(line, text): (usize, String)| jobspec::alertfile::read(&format!("alerts:{line}"), &text);
-    let faults: Vec<String> =
-        all.into_iter().filter_map(|one| read(one).err()).map(|faults| faults.to_string()).collect();
-    must_be_empty(&faults, "files of alerts are right");
+    let errors: Vec<String> =
+        all.into_iter().filter_map(|one| read(one).err()).map(|errors| errors.to_string()).collect();
+    must_be_empty(&errors, "alert files are valid");
     for kind in proto::model::AlertKind::NAMES {
         assert!(manual.contains(&format!("`{kind}`")), "docs/alerts.md does not name `{kind}`");
     }
-    for (name, _) in jobspec::notification::FACTS {
+    for (name, _) in jobspec::notification::VARIABLES {
         assert!(manual.contains(&format!("`{name}`")), "docs/alerts.md does not name `{name}`");
     }
 }
 
-/// Returns the blocks that begin with three backticks and `yaml`, each with its line.
+/// Returns the code blocks that are tagged `yaml`, each with its line number.
 fn snippets(text: &str) -> Vec<(usize, String)> {
     blocks(text, "```yaml")
 }

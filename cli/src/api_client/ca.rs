@@ -10,28 +10,29 @@ use super::token::Token;
 /// Read limit for a CA file.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
-/// The file beside a server's token that holds the CA of its cluster.
-const BESIDE_TOKEN: &str = "ca.pem";
+/// The name of the CA file, which a server keeps in the same directory as its token file.
+const CA_FILE_NAME: &str = "ca.pem";
 
-/// Reads the CA that somebody named.
+/// Loads a CA certificate file.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a file that cannot be read or holds no CA.
-pub fn given(file: &Path) -> Result<Credentials, Error> {
+/// [`Kind::Invalid`] if the file cannot be read or contains no CA certificate.
+pub fn load(file: &Path) -> Result<Credentials, Error> {
     let shown = file.display();
     let text = read(file).map_err(|cause| {
         let error = Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}"));
-        error.hint("it is the file ca.pem in the data directory of any server of the cluster")
+        error.hint("use the file ca.pem in the data directory of any server in the cluster")
     })?;
     let trust = Trust::from_pem(&text);
-    trust.map(Credentials::of_person).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))
+    trust.map(Credentials::for_client).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))
 }
 
-/// Finds the CA of the server on this machine whose token was found; none: it has none, and speaks without TLS.
+/// Loads the CA file next to the token file of a local server. Returns `None` if there is none, in which case
+/// the client does not use TLS.
 #[must_use]
-pub fn beside(token: Option<&Token>) -> Option<Credentials> {
-    let file: PathBuf = token?.file.as_ref()?.with_file_name(BESIDE_TOKEN);
-    given(&file).ok()
+pub fn load_next_to_token(token: Option<&Token>) -> Option<Credentials> {
+    let file: PathBuf = token?.discovered_file.as_ref()?.with_file_name(CA_FILE_NAME);
+    load(&file).ok()
 }
 
 fn read(file: &Path) -> std::io::Result<String> {
@@ -46,13 +47,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_ca_is_told_with_where_there_is_one() {
+    fn missing_or_invalid_ca_file_is_reported() {
         let dir = tempfile::tempdir().expect("a directory");
-        let missing = given(&dir.path().join("none")).expect_err("missing");
+        let missing = load(&dir.path().join("none")).expect_err("missing");
         assert!(missing.hint.contains("ca.pem in the data directory"), "{missing:?}");
         let file = dir.path().join("ca");
         std::fs::write(&file, "nonsense").expect("written");
-        let refused = given(&file).expect_err("no certificate");
-        assert!(refused.message.contains("holds no certificate of a CA"), "{refused:?}");
+        let error = load(&file).expect_err("no certificate");
+        assert!(error.message.contains("no CA certificate found"), "{error:?}");
     }
 }

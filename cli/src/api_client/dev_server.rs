@@ -14,56 +14,58 @@ const MAX_FILE_BYTES: u64 = 64 << 10;
 /// The contents of the discovery file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DevServer {
-    /// Its address.
     pub addr: String,
-    /// Its token.
     pub token: String,
-    /// Its process.
     pub pid: u32,
-    /// When that process started, in the kernel's ticks since boot: a number is used again, a number at a time is not.
-    pub started: u64,
+    /// The start time of the process in clock ticks since boot. It detects reuse of the PID.
+    pub start_ticks: u64,
 }
 
-/// Reads the note of a `minijob dev` of this user that still runs. One that has gone, or that another user could have
-/// written, counts as none.
+/// Reads the discovery file of this user's `minijob dev`. Returns `None` if the process has exited or another
+/// user could have written the file.
 #[must_use]
 pub fn read() -> Option<DevServer> {
     read_at(&path()?)
 }
 
-/// Leaves a note for this process; of several the newest counts.
+/// Writes the discovery file for this process, replacing any existing one.
 ///
 /// # Errors
-/// What the file system says; `dev` goes on without a note then.
+/// Any I/O error. `minijob dev` then continues without a discovery file.
 pub fn write(addr: &str, token: &str) -> io::Result<DiscoveryFile> {
     let path = path().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
     let pid = std::process::id();
-    let note =
-        DevServer { addr: addr.to_owned(), token: token.to_owned(), pid, started: started(pid).unwrap_or(0) };
-    write_at(&path, &note)?;
-    Ok(DiscoveryFile { path, note })
+    let server = DevServer {
+        addr: addr.to_owned(),
+        token: token.to_owned(),
+        pid,
+        start_ticks: process_start_ticks(pid).unwrap_or(0),
+    };
+    write_at(&path, &server)?;
+    Ok(DiscoveryFile { path, server })
 }
 
-/// Returns what must be removed should this process be killed: its note, if by then it is still the one there.
+/// Returns the cleanup for the executor to perform if this process is killed: remove the discovery file if it
+/// still contains this PID.
 #[must_use]
 pub fn removal() -> Option<executor::Removal> {
     let pid = std::process::id();
-    Some(executor::Removal { path: path()?, if_it_holds: Some(format!("\"pid\":{pid},")) })
+    Some(executor::Removal { path: path()?, if_contains: Some(format!("\"pid\":{pid},")) })
 }
 
 /// Removes the discovery file when dropped, unless a newer `minijob dev` has replaced it.
 #[derive(Debug)]
 pub struct DiscoveryFile {
     path: PathBuf,
-    note: DevServer,
+    server: DevServer,
 }
 
 impl Drop for DiscoveryFile {
     fn drop(&mut self) {
-        if read_at(&self.path).as_ref() == Some(&self.note) {
+        if read_at(&self.path).as_ref() == Some(&self.server) {
             let _ = fs::remove_file(&self.path);
-            // The directory that was made for it, if it was; one that is in use stays.
-            if let Some(own) = self.path.parent().filter(|parent| Some(*parent) == own_directory().as_deref())
+            // Also remove the fallback directory. This fails harmlessly if the directory is not empty.
+            if let Some(own) = self.path.parent().filter(|parent| Some(*parent) == fallback_dir().as_deref())
             {
                 let _ = fs::remove_dir(own);
             }
@@ -71,47 +73,47 @@ impl Drop for DiscoveryFile {
     }
 }
 
-/// `$XDG_RUNTIME_DIR`, which belongs to the user alone, else a directory of the user's own below /tmp.
+/// Returns the path of the discovery file, in `$XDG_RUNTIME_DIR` or else in a per-user temporary directory.
 fn path() -> Option<PathBuf> {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let directory = runtime.filter(|dir| dir.is_dir()).or_else(own_directory)?;
+    let directory = runtime.filter(|dir| dir.is_dir()).or_else(fallback_dir)?;
     Some(directory.join("minijob-dev.json"))
 }
 
-/// Where the note is when the system has no directory of the user's own.
-fn own_directory() -> Option<PathBuf> {
+/// Returns the directory to use when `$XDG_RUNTIME_DIR` is not available.
+fn fallback_dir() -> Option<PathBuf> {
     let uid = nix::unistd::getuid();
     Some(std::env::temp_dir().join(format!("minijob-dev-{uid}")))
 }
 
 fn read_at(path: &Path) -> Option<DevServer> {
     let uid = nix::unistd::getuid().as_raw();
-    let mine = |meta: &fs::Metadata| meta.uid() == uid && meta.mode() & 0o022 == 0;
-    // Below /tmp anybody may have made the directory first and could hand us an address of theirs.
-    let directory = fs::symlink_metadata(path.parent()?).ok().filter(|meta| meta.is_dir() && mine(meta));
+    let is_owned = |meta: &fs::Metadata| meta.uid() == uid && meta.mode() & 0o022 == 0;
+    // In /tmp, another user could have created the directory first to redirect us to their own server.
+    let directory = fs::symlink_metadata(path.parent()?).ok().filter(|meta| meta.is_dir() && is_owned(meta));
     directory?;
     let file = OpenOptions::new()
         .read(true)
         .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits())
         .open(path)
         .ok()?;
-    file.metadata().ok().filter(|meta| meta.is_file() && mine(meta))?;
+    file.metadata().ok().filter(|meta| meta.is_file() && is_owned(meta))?;
     let mut text = Vec::new();
     file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok()?;
-    let note: DevServer = serde_json::from_slice(&text).ok()?;
-    (started(note.pid) == Some(note.started)).then_some(note)
+    let server: DevServer = serde_json::from_slice(&text).ok()?;
+    (process_start_ticks(server.pid) == Some(server.start_ticks)).then_some(server)
 }
 
-fn write_at(path: &Path, note: &DevServer) -> io::Result<()> {
+fn write_at(path: &Path, server: &DevServer) -> io::Result<()> {
     if let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) {
         DirBuilder::new().mode(0o700).create(directory)?;
     }
-    proto::fs::write_atomic(path, &serde_json::to_vec(note)?, 0o600)
+    proto::fs::write_atomic(path, &serde_json::to_vec(server)?, 0o600)
 }
 
-/// Returns when a process started, or nothing when there is none: field 22 of its stat, after the name in brackets, which
-/// may itself hold brackets and spaces.
-fn started(pid: u32) -> Option<u64> {
+/// Returns the start time of a process, or `None` if it does not exist. This is field 22 of `/proc/PID/stat`.
+/// Fields are counted from the end of the process name, which may itself contain parentheses and spaces.
+fn process_start_ticks(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, after_name) = stat.rsplit_once(')')?;
     after_name.split_ascii_whitespace().nth(19)?.parse().ok()
@@ -123,54 +125,54 @@ mod tests {
 
     use super::*;
 
-    fn note_of(pid: u32) -> DevServer {
-        let started = started(pid).unwrap_or(1);
-        DevServer { addr: "http://127.0.0.1:4650".into(), token: "t".into(), pid, started }
+    fn server_with_pid(pid: u32) -> DevServer {
+        let start_ticks = process_start_ticks(pid).unwrap_or(1);
+        DevServer { addr: "http://127.0.0.1:4650".into(), token: "t".into(), pid, start_ticks }
     }
 
     #[test]
-    fn a_note_is_read_back_and_only_its_owner_may_read_it() {
+    fn discovery_file_round_trips_and_is_private() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("inner/minijob-dev.json");
-        let note = note_of(std::process::id());
-        write_at(&path, &note).expect("written");
-        assert_eq!(read_at(&path), Some(note));
+        let server = server_with_pid(std::process::id());
+        write_at(&path, &server).expect("written");
+        assert_eq!(read_at(&path), Some(server));
         assert_eq!(fs::metadata(&path).expect("there").mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn a_note_of_a_process_that_has_gone_or_whose_number_is_used_again_counts_as_none() {
+    fn file_of_exited_or_reused_pid_is_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("minijob-dev.json");
-        write_at(&path, &note_of(u32::MAX)).expect("written");
+        write_at(&path, &server_with_pid(u32::MAX)).expect("written");
         assert_eq!(read_at(&path), None);
-        let mut other = note_of(std::process::id());
-        other.started += 1;
+        let mut other = server_with_pid(std::process::id());
+        other.start_ticks += 1;
         write_at(&path, &other).expect("written");
         assert_eq!(read_at(&path), None);
     }
 
     #[test]
-    fn a_note_that_others_could_have_written_counts_as_none() {
+    fn file_in_world_writable_directory_is_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("minijob-dev.json");
-        write_at(&path, &note_of(std::process::id())).expect("written");
+        write_at(&path, &server_with_pid(std::process::id())).expect("written");
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("mode set");
         assert_eq!(read_at(&path), None);
     }
 
     #[test]
-    fn a_note_is_taken_away_at_the_end_unless_a_newer_one_stands_there() {
+    fn drop_removes_the_file_unless_it_was_replaced() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("minijob-dev.json");
-        let note = note_of(std::process::id());
-        write_at(&path, &note).expect("written");
-        let newer = DevServer { token: "newer".into(), ..note.clone() };
-        let left = DiscoveryFile { path: path.clone(), note };
+        let server = server_with_pid(std::process::id());
+        write_at(&path, &server).expect("written");
+        let newer = DevServer { token: "newer".into(), ..server.clone() };
+        let left = DiscoveryFile { path: path.clone(), server };
         write_at(&path, &newer).expect("written");
         drop(left);
         assert_eq!(read_at(&path), Some(newer.clone()));
-        drop(DiscoveryFile { path: path.clone(), note: newer });
+        drop(DiscoveryFile { path: path.clone(), server: newer });
         assert!(!path.exists());
     }
 }

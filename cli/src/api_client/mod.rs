@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use pki::purpose;
-use pki::tls::{Credentials, Expected, KeyConnector, Keys, in_words};
+use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, with_explanation};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use proto::time::boottime;
@@ -40,33 +40,34 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay between passes over all servers after several have failed.
 pub const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Passes with a broken connection before the client gives up. A restarting server breaks it once, another program every time.
+/// Number of passes with a broken connection before the client gives up. A restarting server breaks the
+/// connection once, whereas a program that is not a minijob server breaks it every time.
 const MAX_BROKEN_ROUNDS: u32 = 3;
 /// Idle time before a connection with a pending request is pinged, to detect a dead machine.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that says who asks.
+/// A gRPC client that authenticates each request.
 pub type Client = ControlClient<InterceptedService<Channel, Bearer>>;
 
-/// The servers of a cluster. Cheap to share by reference; every call may end at another server than the one before.
+/// A client for the servers of one cluster. Consecutive requests may go to different servers.
 pub struct Servers {
     addresses: Vec<Address>,
     token: Option<Token>,
-    /// Whom it believes where TLS is spoken.
+    /// The CA against which TLS connections are verified.
     trust: Option<Credentials>,
-    /// The cluster's key, shown and asked for in the place of token and CA.
-    by_key: Option<KeyConnector>,
-    /// The context that the addresses came from.
+    /// If set, both sides authenticate with the cluster key instead of the token and the CA.
+    key_connector: Option<KeyConnector>,
+    /// The name of the context that provided the addresses.
     context: Option<String>,
-    /// Whether what any server has will do, be it old.
+    /// Whether stale reads from a follower are allowed.
     stale: bool,
-    /// The server that answered last, and its number in `addresses`.
+    /// The most recently used connection and the index of its server in `addresses`.
     current: Mutex<Option<(usize, Client)>>,
 }
 
-/// Puts the token on every request, and whether old news will do.
+/// Adds the bearer token and, with `--stale`, the stale-read header.
 #[derive(Clone)]
 pub struct Bearer {
     token: Option<MetadataValue<Ascii>>,
@@ -86,69 +87,70 @@ impl Interceptor for Bearer {
 }
 
 impl Servers {
-    /// Takes addresses and token from the flags and variables, else from the chosen context, else from a running `minijob
-    /// dev`, else the defaults. A context's token is shown to the servers of that context only.
+    /// Takes the addresses and the token from the first available source: flags and environment variables,
+    /// the selected context, a running `minijob dev`, or the defaults. A context's token is sent only to the
+    /// servers of that context.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] for an address that is none, for a token that no header can carry, and for a token file without one.
+    /// [`Kind::Invalid`] if an address, the token, the token file or the CA file is invalid.
     pub fn new(global: &Global) -> Result<Self, Error> {
         let given = global.addr();
-        let context = global.chosen.as_ref().filter(|_| given.is_none());
+        let context = global.resolved_context.as_ref().filter(|_| given.is_none());
         if let Some(context) = context {
-            let token = match token::given(global.token.as_deref(), None)? {
+            let token = match token::explicit(global.token.as_deref(), None)? {
                 Some(token) => Some(token),
-                None => token::of_context(context)?,
+                None => token::from_context(context)?,
             };
             let addresses = context.addresses.clone();
             let token = token.map_or_else(|| token::find(None, &addresses, None), |token| Ok(Some(token)))?;
             let ca = global.ca_file.as_deref().or(context.ca.as_deref());
-            return Self::assembled(addresses, token, ca, Some(context.name.clone()), global.stale);
+            return Self::from_parts(addresses, token, ca, Some(context.name.clone()), global.stale);
         }
         let dev = dev_server::read();
         let addresses = match (given, &dev) {
-            (Some(text), _) => Address::list(text)?,
-            (None, Some(note)) => Address::list(&note.addr)?,
+            (Some(text), _) => Address::parse_list(text)?,
+            (None, Some(server)) => Address::parse_list(&server.addr)?,
             (None, None) => vec![Address::default()],
         };
         let token = token::find(global.token.as_deref(), &addresses, dev.as_ref())?;
-        Self::assembled(addresses, token, global.ca_file.as_deref(), None, global.stale)
+        Self::from_parts(addresses, token, global.ca_file.as_deref(), None, global.stale)
     }
 
-    /// Names one server whose address and token are known.
+    /// Creates a client with an explicit address and token.
     ///
     /// # Errors
     /// See [`Servers::new`].
-    pub fn at(addr: &str, token: &str) -> Result<Self, Error> {
-        let addresses = Address::list(addr)?;
+    pub fn with_token(addr: &str, token: &str) -> Result<Self, Error> {
+        let addresses = Address::parse_list(addr)?;
         let token = token::find(Some(token), &addresses, None)?;
-        Self::assembled(addresses, token, None, None, false)
+        Self::from_parts(addresses, token, None, None, false)
     }
 
-    /// The same for servers that are believed by the CA in this file.
+    /// Creates a client with an explicit address, token and CA file.
     ///
     /// # Errors
     /// See [`Servers::new`].
-    pub fn trusting(addr: &str, token: &str, ca: &Path) -> Result<Self, Error> {
-        let addresses = Address::list(addr)?;
+    pub fn with_token_and_ca(addr: &str, token: &str, ca: &Path) -> Result<Self, Error> {
+        let addresses = Address::parse_list(addr)?;
         let token = token::find(Some(token), &addresses, None)?;
-        Self::assembled(addresses, token, Some(ca), None, false)
+        Self::from_parts(addresses, token, Some(ca), None, false)
     }
 
-    /// Goes by the cluster's key alone, in the place of a token and of the CA.
+    /// Authenticates with the cluster key instead of the token and the CA.
     #[must_use]
-    pub fn by_key(self, keys: &[ClusterKey]) -> Self {
+    pub fn with_cluster_keys(self, keys: &[ClusterKey]) -> Self {
         let secrets = keys.iter().map(|key| key.secret(purpose::PEER)).collect();
-        Self { by_key: Some(KeyConnector::new(Keys::new(secrets))), token: None, ..self }
+        Self { key_connector: Some(KeyConnector::new(Keys::new(secrets))), token: None, ..self }
     }
 
-    /// Returns where the token is kept that is shown; none: it was given, or there is none.
+    /// Returns the path of the token file, if the token was read from one.
     #[must_use]
     pub fn token_file(&self) -> Option<&Path> {
-        self.token.as_ref()?.kept.as_deref()
+        self.token.as_ref()?.path.as_deref()
     }
 
-    /// Puts together what is known. With a CA, given or found beside the token of a server on this machine, TLS is spoken.
-    fn assembled(
+    /// Builds the client. It uses TLS if a CA file is given or is found next to a local server's token file.
+    fn from_parts(
         addresses: Vec<Address>,
         token: Option<Token>,
         ca: Option<&Path>,
@@ -156,151 +158,156 @@ impl Servers {
         stale: bool,
     ) -> Result<Self, Error> {
         let trust = match ca {
-            Some(file) => Some(ca::given(file)?),
-            None => ca::beside(token.as_ref()),
+            Some(file) => Some(ca::load(file)?),
+            None => ca::load_next_to_token(token.as_ref()),
         };
         let addresses: Vec<Address> = match &trust {
-            Some(_) => addresses.into_iter().map(Address::secured).collect(),
+            Some(_) => addresses.into_iter().map(Address::prefer_tls).collect(),
             None => addresses,
         };
         if let Some(address) = addresses.iter().find(|address| address.is_secure() && trust.is_none()) {
-            let message = format!("no CA is known to believe {} by", address.url());
-            let hint = "name it with --ca-file or MINIJOB_CA_FILE, or as `ca` of a context: it is the file ca.pem of any server";
+            let message = format!("no CA certificate to verify {}", address.url());
+            let hint =
+                "set --ca-file, MINIJOB_CA_FILE or the context's `ca` to a copy of ca.pem from any server";
             return Err(Error::new(Kind::Invalid, message).hint(hint));
         }
-        Ok(Self { addresses, token, trust, by_key: None, context, stale, current: Mutex::new(None) })
+        Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
     }
 
-    /// Asks the servers in turn until one answers, each time with the same request: a write must carry its request id,
-    /// because one whose outcome is not known is sent again.
+    /// Sends a request to each server in turn until one responds. A write must carry a request ID, because it
+    /// is sent again if its outcome is unknown.
     ///
     /// # Errors
-    /// The refusal of the first server that decides; [`Kind::Unavailable`] when none can be reached at all, or nobody
-    /// has led for [`ELECTION_TIMEOUT`].
-    pub async fn ask<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
+    /// The first definitive error from a server, or [`Kind::Unavailable`] if no server is reachable or the
+    /// cluster has had no leader for [`ELECTION_TIMEOUT`].
+    pub async fn call<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.ask_waiting(Duration::ZERO, call).await
+        self.call_with_wait(Duration::ZERO, call).await
     }
 
-    /// The same for a request that the server may hold for `wait` before it answers.
+    /// Sends a blocking request, which the server may hold for up to `wait` before it responds.
     ///
     /// # Errors
-    /// See [`Servers::ask`].
-    pub async fn ask_waiting<T, F>(&self, wait: Duration, call: impl Fn(Client) -> F) -> Result<T, Error>
+    /// See [`Servers::call`].
+    pub async fn call_with_wait<T, F>(&self, wait: Duration, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let began = boottime();
-        let mut met = false;
+        let started = boottime();
+        let mut reached = false;
         let mut broken = 0;
-        let mut pause = MIN_RETRY_DELAY;
+        let mut delay = MIN_RETRY_DELAY;
         loop {
             let mut round = Round::default();
-            for number in self.order() {
-                match self.ask_one(number, wait, &call).await {
-                    Ok(answer) => return Ok(answer),
-                    Err(Miss::Decided(error)) => return Err(self.explained(error)),
-                    Err(miss) => round.missed(&self.addresses[number], miss),
+            for index in self.order() {
+                match self.call_server(index, wait, &call).await {
+                    Ok(response) => return Ok(response),
+                    Err(CallError::Permanent(error)) => return Err(self.with_token_hint(error)),
+                    Err(failure) => round.record_failure(&self.addresses[index], failure),
                 }
             }
-            // Once somebody was there, the rest may be a restart or an election, and what was sent may have been done.
-            met |= round.met;
+            // After any server has been reached, failures may be due to a restart or an election, and the
+            // request may already have been applied. Keep retrying in that case.
+            reached |= round.reached;
             broken += u32::from(round.broken);
-            if !met || broken >= MAX_BROKEN_ROUNDS || boottime().since(began) >= ELECTION_TIMEOUT {
+            if !reached || broken >= MAX_BROKEN_ROUNDS || boottime().since(started) >= ELECTION_TIMEOUT {
                 return Err(round.into_error(self.context.as_deref()));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_DELAY);
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(RETRY_DELAY);
         }
     }
 
-    /// Asks the servers in turn until the answer of one is enough. Where none is, the first that answered is believed.
+    /// Tries each server until a response satisfies `is_acceptable`. If none does, returns the first
+    /// response.
     ///
     /// # Errors
-    /// See [`Servers::ask`].
-    pub async fn ask_until<T, F>(
+    /// See [`Servers::call`].
+    pub async fn call_until<T, F>(
         &self,
         call: impl Fn(Client) -> F,
-        is_enough: impl Fn(&T) -> bool,
+        is_acceptable: impl Fn(&T) -> bool,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut first = None;
-        for number in self.order() {
-            match self.ask_one(number, Duration::ZERO, &call).await {
-                Ok(answer) if is_enough(&answer) => return Ok(answer),
-                Ok(answer) => first = first.or(Some(answer)),
+        for index in self.order() {
+            match self.call_server(index, Duration::ZERO, &call).await {
+                Ok(response) if is_acceptable(&response) => return Ok(response),
+                Ok(response) => first = first.or(Some(response)),
                 Err(_) => {}
             }
         }
         match first {
-            Some(answer) => Ok(answer),
-            None => self.ask(call).await,
+            Some(response) => Ok(response),
+            None => self.call(call).await,
         }
     }
 
-    /// The numbers of all servers, the one that answered last first.
+    /// Returns the indexes of all servers, starting with the most recently used one.
     fn order(&self) -> Vec<usize> {
-        let first = self.lock().as_ref().map_or(0, |(number, _)| *number);
+        let first = self.lock().as_ref().map_or(0, |(index, _)| *index);
         (0..self.addresses.len()).map(|step| (first + step) % self.addresses.len()).collect()
     }
 
-    async fn ask_one<T, F>(
+    async fn call_server<T, F>(
         &self,
-        number: usize,
+        index: usize,
         wait: Duration,
         call: &impl Fn(Client) -> F,
-    ) -> Result<T, Miss>
+    ) -> Result<T, CallError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let client = self.client(number).await.map_err(|error| Miss::Unreached(cause_of(&error)))?;
+        let client = self.client(index).await.map_err(|error| CallError::Unreachable(root_cause(&error)))?;
         let limit = REQUEST_TIMEOUT + wait;
         let result = match tokio::time::timeout(limit, call(client)).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => classify(&status),
-            Err(_) => Miss::Broken(format!("no answer within {}", crate::output::span(limit))),
+            Err(_) => CallError::Broken(format!("timed out after {}", crate::output::format_duration(limit))),
         };
-        if matches!(result, Miss::Broken(_)) {
+        if matches!(result, CallError::Broken(_)) {
             *self.lock() = None;
         }
         Err(result)
     }
 
-    async fn client(&self, number: usize) -> Result<Client, tonic::transport::Error> {
-        if let Some((_, client)) = self.lock().as_ref().filter(|(current, _)| *current == number) {
+    async fn client(&self, index: usize) -> Result<Client, tonic::transport::Error> {
+        if let Some((_, client)) = self.lock().as_ref().filter(|(current, _)| *current == index) {
             return Ok(client.clone());
         }
-        let address = &self.addresses[number];
+        let address = &self.addresses[index];
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host_and_port()))?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-        let channel = match (&self.by_key, self.trust.as_ref().filter(|_| address.is_secure())) {
-            (Some(keys), _) => keyed(endpoint, keys, address).await?,
-            (None, Some(trust)) => secured(endpoint, trust, address).await?,
+        let channel = match (&self.key_connector, self.trust.as_ref().filter(|_| address.is_secure())) {
+            (Some(keys), _) => connect_with_key(endpoint, keys, address).await?,
+            (None, Some(trust)) => connect_with_ca(endpoint, trust, address).await?,
             (None, None) => endpoint.connect().await?,
         };
         let bearer = Bearer { token: self.token.as_ref().map(Token::header), stale: self.stale };
         let client = ControlClient::with_interceptor(channel, bearer)
             .max_decoding_message_size(proto::wire::MESSAGE_BYTES)
             .max_encoding_message_size(proto::wire::MESSAGE_BYTES);
-        *self.lock() = Some((number, client.clone()));
+        *self.lock() = Some((index, client.clone()));
         Ok(client)
     }
 
-    /// Adds the next step to a refusal for want of rights, which only this side knows.
-    fn explained(&self, error: Error) -> Error {
+    /// Adds a hint to a permission error. Only the client knows where the token came from.
+    fn with_token_hint(&self, error: Error) -> Error {
         if error.kind != Kind::Forbidden {
             return error;
         }
         let hint = match &self.token {
-            Some(token) => format!("the token came from {}; is it one of this cluster?", token.source),
-            None => token::hint_for_none(),
+            Some(token) => {
+                format!("the token came from {}; check that it belongs to this cluster", token.source)
+            }
+            None => token::missing_token_hint(),
         };
         error.hint(hint)
     }
@@ -310,22 +317,23 @@ impl Servers {
     }
 }
 
-/// Connects to a server of the cluster whose CA is believed; what is wrong is said in words before libraries wrap it.
-async fn secured(
+/// Connects over TLS and verifies the server against the CA. TLS errors are converted to readable messages
+/// before tonic wraps them.
+async fn connect_with_ca(
     endpoint: Endpoint,
     trust: &Credentials,
     address: &Address,
 ) -> Result<Channel, tonic::transport::Error> {
-    let (connector, addr) = (trust.connector(Expected::default()), address.host_and_port());
+    let (connector, addr) = (trust.connector(ExpectedServer::default()), address.host_and_port());
     let connect = service_fn(move |_| {
         let (connector, addr) = (connector.clone(), addr.clone());
-        async move { connector.dial(&addr).await.map(TokioIo::new).map_err(in_words) }
+        async move { connector.dial(&addr).await.map(TokioIo::new).map_err(with_explanation) }
     });
     endpoint.connect_with_connector(connect).await
 }
 
-/// The same to a server that has the cluster's key.
-async fn keyed(
+/// Connects over TLS and authenticates both sides with the cluster key.
+async fn connect_with_key(
     endpoint: Endpoint,
     keys: &KeyConnector,
     address: &Address,
@@ -333,48 +341,50 @@ async fn keyed(
     let (keys, addr) = (keys.clone(), address.host_and_port());
     let connect = service_fn(move |_| {
         let (keys, addr) = (keys.clone(), addr.clone());
-        async move { keys.dial(&addr).await.map(TokioIo::new).map_err(in_words) }
+        async move { keys.dial(&addr).await.map(TokioIo::new).map_err(with_explanation) }
     });
     endpoint.connect_with_connector(connect).await
 }
 
-/// Why one server gave no answer that counts.
-enum Miss {
-    /// Nobody there: certainly nothing was done.
-    Unreached(String),
-    /// It was there, and the connection ended without an answer: the outcome is not known.
+/// The reason that a request to one server failed.
+enum CallError {
+    /// The connection failed, so the request was not sent.
+    Unreachable(String),
+    /// The connection broke or timed out before a response arrived, so the outcome is unknown.
     Broken(String),
-    /// It answered that it cannot decide now.
-    Undecided(Error),
-    /// It decided.
-    Decided(Error),
+    /// The server is temporarily unable to handle the request, for example because there is no leader.
+    Transient(Error),
+    /// The server rejected the request, and a retry would not help.
+    Permanent(Error),
 }
 
-/// Tells a refusal by a server from a broken connection: the former came whole over the wire, the latter has a source here.
-fn classify(status: &Status) -> Miss {
+/// Distinguishes a server's error response from a broken connection. Only a local transport error has a
+/// source.
+fn classify(status: &Status) -> CallError {
     if status.source().is_some() {
-        return Miss::Broken(cause_of(status));
+        return CallError::Broken(root_cause(status));
     }
     let error = Error::from(status);
     match error.kind {
-        Kind::Unavailable | Kind::NotLeader => Miss::Undecided(error),
-        _ => Miss::Decided(error),
+        Kind::Unavailable | Kind::NotLeader => CallError::Transient(error),
+        _ => CallError::Permanent(error),
     }
 }
 
-/// Reads the end of a stream: a broken connection is [`Kind::Unavailable`], whatever the transport calls it.
+/// Converts the status that ended a stream into an error. A broken connection always maps to
+/// [`Kind::Unavailable`].
 #[must_use]
-pub fn refusal(status: &Status) -> Error {
+pub fn stream_error(status: &Status) -> Error {
     match classify(status) {
-        Miss::Decided(error) | Miss::Undecided(error) => error,
-        Miss::Unreached(why) | Miss::Broken(why) => {
-            Error::new(Kind::Unavailable, format!("the connection to the server ended: {why}"))
+        CallError::Permanent(error) | CallError::Transient(error) => error,
+        CallError::Unreachable(reason) | CallError::Broken(reason) => {
+            Error::new(Kind::Unavailable, format!("lost the connection to the server: {reason}"))
         }
     }
 }
 
-/// Returns the innermost cause in a few words: `connection refused`.
-fn cause_of(error: &dyn std::error::Error) -> String {
+/// Returns the innermost cause as a short lower-case phrase, such as `connection refused`.
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut inner = error;
     while let Some(source) = inner.source() {
         inner = source;
@@ -387,63 +397,63 @@ fn cause_of(error: &dyn std::error::Error) -> String {
     }
 }
 
-/// What one round through all servers gave.
+/// The failures of one pass over all servers.
 #[derive(Default)]
 struct Round {
-    /// Whether somebody was there.
-    met: bool,
-    /// Whether somebody was there who hung up.
+    /// Whether any server accepted a connection.
+    reached: bool,
+    /// Whether a connection broke before the response arrived.
     broken: bool,
-    /// Whether that was one who was asked without TLS: who speaks TLS alone does that.
-    broken_plain: bool,
-    undecided: Option<Error>,
-    misses: Vec<String>,
+    /// Whether a plaintext connection broke, which is typical of a server that requires TLS.
+    broken_plaintext: bool,
+    server_error: Option<Error>,
+    failures: Vec<String>,
 }
 
 impl Round {
-    fn missed(&mut self, address: &Address, miss: Miss) {
-        let why = match miss {
-            Miss::Unreached(why) => why,
-            Miss::Broken(why) => {
-                (self.met, self.broken) = (true, true);
-                self.broken_plain |= !address.is_secure();
-                format!("the connection ended without an answer ({why})")
+    fn record_failure(&mut self, address: &Address, failure: CallError) {
+        let reason = match failure {
+            CallError::Unreachable(reason) => reason,
+            CallError::Broken(reason) => {
+                (self.reached, self.broken) = (true, true);
+                self.broken_plaintext |= !address.is_secure();
+                format!("connection closed without a response ({reason})")
             }
-            Miss::Undecided(error) | Miss::Decided(error) => {
-                self.met = true;
-                let why = error.message.clone();
-                self.undecided = Some(error);
-                why
+            CallError::Transient(error) | CallError::Permanent(error) => {
+                self.reached = true;
+                let reason = error.message.clone();
+                self.server_error = Some(error);
+                reason
             }
         };
-        self.misses.push(format!("{}: {why}", address.url()));
+        self.failures.push(format!("{}: {reason}", address.url()));
     }
 
     fn into_error(self, context: Option<&str>) -> Error {
-        let several = self.misses.len() > 1;
-        if let Some(error) = self.undecided {
-            return if several { error.details(self.misses) } else { error };
+        let several = self.failures.len() > 1;
+        if let Some(error) = self.server_error {
+            return if several { error.details(self.failures) } else { error };
         }
         let of = context.map_or_else(String::new, |context| format!(" of context `{context}`"));
         let hint = match context {
-            _ if self.broken_plain => {
-                "is it a server with a key? It speaks TLS alone: name its CA with --ca-file or MINIJOB_CA_FILE, the file ca.pem of any server"
+            _ if self.broken_plaintext => {
+                "the server may require TLS: set --ca-file or MINIJOB_CA_FILE to a copy of ca.pem from any server"
                     .into()
             }
             None => {
-                "try `minijob dev` for a cluster of your own, or name a server with --addr or MINIJOB_ADDR"
+                "start a local cluster with `minijob dev`, or set the server address with --addr or MINIJOB_ADDR"
                     .into()
             }
             Some(_) => format!(
-                "its address is in {}; `minijob context list` shows all contexts, --context chooses another",
-                contexts::shown()
+                "the address is set in {}; list the contexts with `minijob context list` and select one with --context",
+                contexts::display_path()
             ),
         };
         let error = if several {
-            let message = format!("none of {} servers{of} can be reached", self.misses.len());
-            Error::new(Kind::Unavailable, message).details(self.misses)
+            let message = format!("none of {} servers{of} can be reached", self.failures.len());
+            Error::new(Kind::Unavailable, message).details(self.failures)
         } else {
-            let message = format!("no server{of} can be reached at {}", self.misses.concat());
+            let message = format!("no server{of} can be reached at {}", self.failures.concat());
             Error::new(Kind::Unavailable, message)
         };
         error.hint(hint)
@@ -455,23 +465,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_innermost_cause_is_said_in_a_few_words() {
-        let refused = std::io::Error::from(nix::errno::Errno::ECONNREFUSED);
-        assert_eq!(cause_of(&refused), "connection refused");
+    fn root_cause_is_a_short_phrase() {
+        let error = std::io::Error::from(nix::errno::Errno::ECONNREFUSED);
+        assert_eq!(root_cause(&error), "connection refused");
     }
 
     #[test]
-    fn one_unreachable_server_is_named_in_the_message_and_several_one_by_one() {
-        let address = |text| Address::list(text).expect("an address").remove(0);
+    fn error_lists_each_unreachable_server() {
+        let address = |text| Address::parse_list(text).expect("an address").remove(0);
         let mut round = Round::default();
-        round.missed(&address("http://h:1"), Miss::Unreached("connection refused".into()));
-        assert!(!round.met);
+        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
+        assert!(!round.reached);
         let error = round.into_error(None);
         assert_eq!(error.message, "no server can be reached at http://h:1: connection refused");
         assert!(error.hint.contains("minijob dev"), "{}", error.hint);
 
         let mut round = Round::default();
-        round.missed(&address("http://h:1"), Miss::Unreached("connection refused".into()));
+        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
         let error = round.into_error(Some("prod"));
         assert_eq!(
             error.message,
@@ -480,20 +490,23 @@ mod tests {
         assert!(error.hint.contains("contexts.yml") && !error.hint.contains("minijob dev"), "{}", error.hint);
 
         let mut round = Round::default();
-        round.missed(&address("http://h:1"), Miss::Unreached("connection refused".into()));
-        round.missed(&address("http://h:2"), Miss::Undecided(Error::new(Kind::Unavailable, "nobody leads")));
-        assert!(round.met, "a server that answers is worth another round");
+        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
+        round.record_failure(
+            &address("http://h:2"),
+            CallError::Transient(Error::new(Kind::Unavailable, "no leader")),
+        );
+        assert!(round.reached, "a response from any server allows another pass");
         let error = round.into_error(None);
-        assert_eq!(error.message, "nobody leads");
-        assert_eq!(error.details, ["http://h:1: connection refused", "http://h:2: nobody leads"]);
+        assert_eq!(error.message, "no leader");
+        assert_eq!(error.details, ["http://h:1: connection refused", "http://h:2: no leader"]);
     }
 
     #[test]
-    fn who_asks_without_tls_and_is_hung_up_on_is_told_of_tls() {
+    fn broken_plaintext_connection_hints_at_tls() {
         let hint = |address: &str| {
             let mut round = Round::default();
-            let address = Address::list(address).expect("an address").remove(0);
-            round.missed(&address, Miss::Broken("frame with invalid size".into()));
+            let address = Address::parse_list(address).expect("an address").remove(0);
+            round.record_failure(&address, CallError::Broken("frame with invalid size".into()));
             round.into_error(None).hint
         };
         assert!(hint("http://h:1").contains("--ca-file"), "{}", hint("http://h:1"));
@@ -501,11 +514,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_came_over_the_wire_is_final_and_a_broken_connection_is_not() {
-        let refused: Status = Error::new(Kind::NotFound, "no job `a`").into();
-        assert!(matches!(classify(&refused), Miss::Decided(error) if error.kind == Kind::NotFound));
+    fn server_error_is_permanent_but_broken_connection_is_not() {
+        let error: Status = Error::new(Kind::NotFound, "no job `a`").into();
+        assert!(matches!(classify(&error), CallError::Permanent(error) if error.kind == Kind::NotFound));
         let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
-        assert!(matches!(classify(&broken), Miss::Broken(_)));
-        assert_eq!(refusal(&broken).kind, Kind::Unavailable);
+        assert!(matches!(classify(&broken), CallError::Broken(_)));
+        assert_eq!(stream_error(&broken).kind, Kind::Unavailable);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
-use proto::view::{AllocView, JobList, JobStatus, NeighbourList, NodeList, ServerList};
+use proto::view::{AllocView, JobList, JobStatus, MonitoredList, NodeList, ServerList};
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
@@ -13,24 +13,24 @@ use super::{Client, Servers};
 /// Wait time of a blocking read. It is below the usual idle timeouts of proxies.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// A document.
+/// A JSON response from a server.
 #[derive(Debug)]
 pub struct Document<T> {
-    /// As the server sent it; `--json` passes it on with fields that this program does not know.
+    /// The original bytes. `--json` prints them unchanged, which preserves fields unknown to this version.
     pub raw: bytes::Bytes,
-    /// As this program reads it.
+    /// The parsed response.
     pub view: T,
 }
 
-/// Asks for all jobs; an empty namespace means all that the token may see.
+/// Lists jobs. An empty namespace selects all namespaces that the token may read.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn jobs(servers: &Servers, namespace: &str) -> Result<Document<JobList>, Error> {
     let request = v1::ListJobsRequest { namespace: namespace.to_owned(), wait: None };
-    understood(
+    parse_document(
         servers
-            .ask(|mut client: Client| {
+            .call(|mut client: Client| {
                 let request = request.clone();
                 async move { client.list_jobs(request).await }
             })
@@ -38,73 +38,75 @@ pub async fn jobs(servers: &Servers, namespace: &str) -> Result<Document<JobList
     )
 }
 
-/// Asks for what nodes run beside minijob's work.
+/// Lists the external services and node conditions that the agents monitor.
 ///
 /// # Errors
-/// See [`Servers::ask`].
-pub async fn neighbours(servers: &Servers) -> Result<Document<NeighbourList>, Error> {
-    let call = |mut client: Client| async move { client.list_neighbours(v1::ListNeighboursRequest {}).await };
-    understood(servers.ask(call).await?)
+/// See [`Servers::call`].
+pub async fn monitored(servers: &Servers) -> Result<Document<MonitoredList>, Error> {
+    let call = |mut client: Client| async move { client.list_monitored(v1::ListMonitoredRequest {}).await };
+    parse_document(servers.call(call).await?)
 }
 
-/// Asks for all servers. None needs a leader to answer; of one that sees none the others are asked, too: it may be cut off from them.
+/// Lists the servers, which works without a leader. A server that sees no leader may be partitioned, so the
+/// others are tried as well.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn servers(servers: &Servers) -> Result<Document<ServerList>, Error> {
     let call =
         |mut client: Client| async move { client.list_servers(v1::ListServersRequest::default()).await };
-    let leads = |document: &v1::Document| {
+    let has_leader = |document: &v1::Document| {
         let list = serde_json::from_slice::<ServerList>(&document.json);
         list.is_ok_and(|list| list.items.iter().any(|server| server.leader && server.reachable))
     };
-    understood(servers.ask_until(call, leads).await?)
+    parse_document(servers.call_until(call, has_leader).await?)
 }
 
-/// Asks for all nodes; with `after` once the state has passed that revision, or [`MAX_WAIT`] is over.
+/// Lists the nodes. With `after`, blocks until the state passes that revision or [`MAX_WAIT`] elapses.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn nodes(servers: &Servers, after: Option<Revision>) -> Result<Document<NodeList>, Error> {
-    let (wait, length) = waiting(after);
+    let (wait, length) = wait_params(after);
     let call = |mut client: Client| async move { client.list_nodes(v1::ListNodesRequest { wait }).await };
-    understood(servers.ask_waiting(length, call).await?)
+    parse_document(servers.call_with_wait(length, call).await?)
 }
 
-/// Asks for a job; with `after` once the state has passed that revision, or [`MAX_WAIT`] is over.
+/// Fetches the status of a job. With `after`, blocks until the state passes that revision or [`MAX_WAIT`]
+/// elapses.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn job_status(
     servers: &Servers,
     namespace: &str,
     name: &str,
     after: Option<Revision>,
 ) -> Result<Document<JobStatus>, Error> {
-    let (wait, length) = waiting(after);
+    let (wait, length) = wait_params(after);
     let request = v1::JobStatusRequest { namespace: namespace.to_owned(), name: name.to_owned(), wait };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.job_status(request).await }
     };
-    understood(servers.ask_waiting(length, call).await?)
+    parse_document(servers.call_with_wait(length, call).await?)
 }
 
-/// What to send, and how long the server may hold it.
-fn waiting(after: Option<Revision>) -> (Option<v1::Wait>, Duration) {
+/// Returns the `wait` field of a blocking read and the maximum time that the server may block.
+fn wait_params(after: Option<Revision>) -> (Option<v1::Wait>, Duration) {
     let wait = after.map(|revision| v1::Wait { revision: revision.0, wait_ms: MAX_WAIT.as_millis() as u64 });
     (wait, after.map_or(Duration::ZERO, |_| MAX_WAIT))
 }
 
-/// Asks for an allocation by its id, a unique prefix of it, or `job.group.index`.
+/// Fetches an allocation by its ID, a unique ID prefix, or `job.group.index`.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn alloc(servers: &Servers, namespace: &str, alloc: &str) -> Result<Document<AllocView>, Error> {
     let request = v1::AllocStatusRequest { alloc: alloc.to_owned(), namespace: namespace.to_owned() };
-    understood(
+    parse_document(
         servers
-            .ask(|mut client: Client| {
+            .call(|mut client: Client| {
                 let request = request.clone();
                 async move { client.alloc_status(request).await }
             })
@@ -112,17 +114,16 @@ pub async fn alloc(servers: &Servers, namespace: &str, alloc: &str) -> Result<Do
     )
 }
 
-/// Reads a document that came in answer or in a stream.
+/// Parses the JSON document of a response or a stream item.
 ///
 /// # Errors
-/// [`Kind::Internal`] when a server speaks of what this program does not know; its hint says what to do.
-pub fn understood<T: DeserializeOwned>(document: v1::Document) -> Result<Document<T>, Error> {
+/// [`Kind::Internal`] if the document does not match `T`, usually because the server is a newer version.
+pub fn parse_document<T: DeserializeOwned>(document: v1::Document) -> Result<Document<T>, Error> {
     match serde_json::from_slice(&document.json) {
         Ok(view) => Ok(Document { raw: document.json, view }),
         Err(cause) => {
-            let message = format!("the server's answer is not understood: {cause}");
-            let hint =
-                "the server may be newer than this program: compare `minijob version` with it, or use --json";
+            let message = format!("cannot parse the server's response: {cause}");
+            let hint = "the server may be newer than this CLI: compare its version with `minijob version`, or use --json";
             Err(Error::new(Kind::Internal, message).hint(hint))
         }
     }

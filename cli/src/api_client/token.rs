@@ -16,119 +16,128 @@ use crate::host;
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The data directory of a server that runs as a system service.
-pub const SYSTEM_SERVER: &str = "/var/lib/minijob/server";
+pub const SYSTEM_SERVER_DIR: &str = "/var/lib/minijob/server";
 
-/// A token. It has no `Debug`, so that no log can show it.
+/// A bearer token. It does not implement `Debug`, so that it cannot be logged by accident.
 #[derive(Clone)]
 pub struct Token {
-    /// The secret itself.
     pub secret: String,
-    /// Where it came from, for people.
+    /// A human-readable description of where the token came from.
     pub source: String,
-    /// The file of a server on this machine that it was found in; none: it was given.
-    pub file: Option<PathBuf>,
-    /// The file that it was read from; none: it was given, or is in another file's text.
-    pub kept: Option<PathBuf>,
+    /// The token file of a local server, if the token was discovered there.
+    pub discovered_file: Option<PathBuf>,
+    /// The file that the token was read from, whether configured or discovered. `None` for an inline token.
+    pub path: Option<PathBuf>,
     header: MetadataValue<Ascii>,
 }
 
 impl Token {
-    /// Returns the header that carries it.
+    /// Returns the value of the `authorization` header.
     #[must_use]
     pub fn header(&self) -> MetadataValue<Ascii> {
         self.header.clone()
     }
 }
 
-/// Reads the token that somebody gave, or named a file of; none when nobody did.
+/// Returns the token given as a string or, failing that, as a file. Returns `None` if neither is given.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a file that holds none and for one that no header can carry.
-pub fn given(text: Option<&str>, file: Option<&Path>) -> Result<Option<Token>, Error> {
-    let unusable = |_| Error::new(Kind::Invalid, "the token has characters that no token has");
+/// [`Kind::Invalid`] if the file is unreadable or empty, or if the token is not a valid header value.
+pub fn explicit(text: Option<&str>, file: Option<&Path>) -> Result<Option<Token>, Error> {
+    let invalid = |_| Error::new(Kind::Invalid, "the token contains invalid characters");
     if let Some(text) = text.map(str::trim).filter(|text| !text.is_empty()) {
-        return make(text, "--token or MINIJOB_TOKEN").map_err(unusable).map(Some);
+        return new_token(text, "--token or MINIJOB_TOKEN").map_err(invalid).map(Some);
     }
-    file.map(of_file).transpose()
+    file.map(from_file).transpose()
 }
 
-/// Reads the token of a context, from wherever it keeps it; none where it keeps none.
+/// Returns the token of a context, if it has one.
 ///
 /// # Errors
-/// See [`given`].
-pub fn of_context(context: &Context) -> Result<Option<Token>, Error> {
+/// See [`explicit`].
+pub fn from_context(context: &Context) -> Result<Option<Token>, Error> {
     match &context.token {
         Credential::None => Ok(None),
-        Credential::File(file) => of_file(file).map(Some),
-        Credential::Given(text) => {
-            let unusable = |_| Error::new(Kind::Invalid, "the token has characters that no token has");
-            make(text.trim(), &format!("the context {}", context.name)).map_err(unusable).map(Some)
+        Credential::File(file) => from_file(file).map(Some),
+        Credential::Inline(text) => {
+            let invalid = |_| Error::new(Kind::Invalid, "the token contains invalid characters");
+            new_token(text.trim(), &format!("the context {}", context.name)).map_err(invalid).map(Some)
         }
     }
 }
 
-fn of_file(file: &Path) -> Result<Token, Error> {
+fn from_file(file: &Path) -> Result<Token, Error> {
     let shown = file.display().to_string();
-    let message = format!("{shown} holds no token that can be read");
-    let text = read(file)
-        .ok_or_else(|| Error::new(Kind::Invalid, message).hint("is it there, and may this user read it?"))?;
-    let unusable =
-        |_| Error::new(Kind::Invalid, format!("the token in {shown} has characters that no token has"));
-    let token = make(&text, &shown).map_err(unusable)?;
-    Ok(Token { kept: Some(file.to_owned()), ..token })
+    let message = format!("cannot read a token from {shown}");
+    let text = read(file).ok_or_else(|| {
+        Error::new(Kind::Invalid, message)
+            .hint("check that the file exists, is not empty and is readable by this user")
+    })?;
+    let invalid = |_| Error::new(Kind::Invalid, format!("the token in {shown} contains invalid characters"));
+    let token = new_token(&text, &shown).map_err(invalid)?;
+    Ok(Token { path: Some(file.to_owned()), ..token })
 }
 
-/// Looks for the token: given, else of the `minijob dev` that listens there, else of a server on this machine.
+/// Returns the first available token: the explicit one, that of the `minijob dev` at `addresses`, or that of
+/// a local server.
 ///
-/// A token that was found rather than given is sent to this machine only: whoever answers at a foreign address could keep it.
+/// A discovered token is sent only to loopback addresses, because a remote host could steal it.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a given token that no header can carry.
+/// [`Kind::Invalid`] if the explicit token is not a valid header value.
 pub fn find(
     given: Option<&str>,
     addresses: &[Address],
     dev: Option<&DevServer>,
 ) -> Result<Option<Token>, Error> {
-    if let Some(token) = self::given(given, None)? {
+    if let Some(token) = self::explicit(given, None)? {
         return Ok(Some(token));
     }
     if !addresses.iter().all(Address::is_loopback) {
         return Ok(None);
     }
-    if let Some(note) = dev.filter(|note| Address::list(&note.addr).is_ok_and(|list| list == addresses)) {
-        return Ok(make(&note.token, "the running `minijob dev`").ok());
+    if let Some(server) =
+        dev.filter(|server| Address::parse_list(&server.addr).is_ok_and(|list| list == addresses))
+    {
+        return Ok(new_token(&server.token, "the running `minijob dev`").ok());
     }
     let found = |path: PathBuf| {
-        let token = make(&read(&path)?, &path.display().to_string()).ok()?;
-        Some(Token { file: Some(path.clone()), kept: Some(path), ..token })
+        let token = new_token(&read(&path)?, &path.display().to_string()).ok()?;
+        Some(Token { discovered_file: Some(path.clone()), path: Some(path), ..token })
     };
-    Ok(files().into_iter().find_map(found))
+    Ok(local_token_files().into_iter().find_map(found))
 }
 
-/// Returns the next step for somebody who has no token.
+/// Returns the hint to show when a request is denied and no token was found.
 #[must_use]
-pub fn hint_for_none() -> String {
+pub fn missing_token_hint() -> String {
     format!(
-        "give a token with --token or MINIJOB_TOKEN; the server made one on its first start: the file `token` in its data directory, {SYSTEM_SERVER} unless it was given another"
+        "pass a token with --token or MINIJOB_TOKEN; on its first start, the server wrote one to the file `token` in its data directory ({SYSTEM_SERVER_DIR} by default)"
     )
 }
 
-fn files() -> Vec<PathBuf> {
+fn local_token_files() -> Vec<PathBuf> {
     let user = host::user_data_dir().map(|data| data.join("server/token"));
-    [Some(Path::new(SYSTEM_SERVER).join("token")), user].into_iter().flatten().collect()
+    [Some(Path::new(SYSTEM_SERVER_DIR).join("token")), user].into_iter().flatten().collect()
 }
 
-/// Reads a token file; one that is missing or not for this user counts as none.
+/// Reads a token file. Returns `None` if it is missing, unreadable or empty.
 fn read(path: &Path) -> Option<String> {
     let mut text = String::new();
     File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
     Some(text.trim().to_owned()).filter(|token| !token.is_empty())
 }
 
-fn make(text: &str, source: &str) -> Result<Token, tonic::metadata::errors::InvalidMetadataValue> {
+fn new_token(text: &str, source: &str) -> Result<Token, tonic::metadata::errors::InvalidMetadataValue> {
     let mut header: MetadataValue<Ascii> = format!("Bearer {text}").parse()?;
     header.set_sensitive(true);
-    Ok(Token { secret: text.to_owned(), source: source.to_owned(), file: None, kept: None, header })
+    Ok(Token {
+        secret: text.to_owned(),
+        source: source.to_owned(),
+        discovered_file: None,
+        path: None,
+        header,
+    })
 }
 
 #[cfg(test)]
@@ -136,32 +145,32 @@ mod tests {
     use super::*;
 
     fn addresses(text: &str) -> Vec<Address> {
-        Address::list(text).expect("addresses")
+        Address::parse_list(text).expect("addresses")
     }
 
-    fn note(addr: &str) -> DevServer {
-        DevServer { addr: addr.into(), token: "dev-token".into(), pid: 1, started: 0 }
+    fn dev_server(addr: &str) -> DevServer {
+        DevServer { addr: addr.into(), token: "dev-token".into(), pid: 1, start_ticks: 0 }
     }
 
     #[test]
-    fn a_given_token_wins_and_is_sent_anywhere() {
-        let found = find(Some(" abc "), &addresses("10.0.0.1:4650"), Some(&note("http://127.0.0.1:1")));
+    fn explicit_token_wins_and_is_sent_anywhere() {
+        let found = find(Some(" abc "), &addresses("10.0.0.1:4650"), Some(&dev_server("http://127.0.0.1:1")));
         assert_eq!(found.expect("valid").expect("some").header(), "Bearer abc");
         assert!(find(Some("a\nb"), &addresses("h:1"), None).is_err());
     }
 
     #[test]
-    fn who_has_no_token_is_told_that_the_servers_directory_may_be_another() {
-        let hint = hint_for_none();
-        assert!(hint.contains("unless it was given another") && hint.contains(SYSTEM_SERVER), "{hint}");
+    fn missing_token_hint_names_the_default_directory() {
+        let hint = missing_token_hint();
+        assert!(hint.contains("by default") && hint.contains(SYSTEM_SERVER_DIR), "{hint}");
     }
 
     #[test]
-    fn the_token_of_a_running_dev_is_shown_only_to_it() {
-        let dev = note("http://127.0.0.1:5000");
+    fn dev_token_is_sent_only_to_the_dev_server() {
+        let dev = dev_server("http://127.0.0.1:5000");
         let found = find(None, &addresses("127.0.0.1:5000"), Some(&dev)).expect("valid").expect("some");
         assert_eq!(found.header, "Bearer dev-token");
-        let foreign = note("http://10.0.0.1:5000");
+        let foreign = dev_server("http://10.0.0.1:5000");
         assert!(find(None, &addresses("10.0.0.1:5000"), Some(&foreign)).expect("valid").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! `minijob agent`: runs this machine's tasks until it is told to end. The tasks run on.
+//! `minijob agent`: runs this node's tasks. The tasks keep running when the agent exits.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use tracing::info;
 use crate::address::Address;
 use crate::api_client::token;
 use crate::config::agent::{Config, Flags, load};
-use crate::daemon::signals::Asked;
+use crate::daemon::signals::SignalAction;
 use crate::daemon::{self, Signals, logging};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -26,61 +26,61 @@ Examples:
   minijob agent --servers 10.0.0.1:4650 --key-file /etc/minijob/cluster.key
   minijob agent --name vm7 --meta rack=r1 --meta disks=ssd
   minijob agent --config agent.yml --print-config
-  minijob agent --standalone --consul 127.0.0.1:8500     announces this machine's containers, as Registrator does";
 
-/// What `agent` is asked.
+To only register this host's containers, as Registrator does:
+  minijob agent --standalone --consul 127.0.0.1:8500";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Announces containers of this machine, and does nothing else: it needs no servers and runs no tasks
+    /// Only register this host's containers; do not connect to servers or run tasks
     #[arg(long)]
     pub standalone: bool,
-    /// What it goes by.
     #[command(flatten)]
     pub flags: Flags,
 }
 
-/// Runs the command.
+/// Runs the agent until it receives a termination signal.
 ///
 /// # Errors
-/// What keeps the agent from running tasks.
+/// Fails if the configuration is invalid, or if the agent cannot start or hits a fatal error.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let config = load(&args.flags, global)?;
     if args.flags.file.print_config {
-        config::show(&config.entries(), &mut Out::new(global))?;
-        return Ok(Exit::DONE);
+        config::print_entries(&config.entries(), &mut Out::new(global))?;
+        return Ok(Exit::SUCCESS);
     }
     let registries = config.registries.value.resolve(|name| std::env::var(name).ok())?;
     let networks = config::networks::resolve(&config.networks.value)?;
     if args.standalone {
-        return alone(&config, registries, global);
+        return run_standalone(&config, registries, global);
     }
-    if config.adopt.value.containers && registries.is_empty() {
-        return Err(nobody_is_told().into());
+    if config.registrator.value.containers && registries.is_empty() {
+        return Err(no_registry_error().into());
     }
-    let key = key(config.key_file.value.as_deref())?;
+    let key = read_key(config.key_file.value.as_deref())?;
     let is_member = key.is_some() || client::enrollment::has_enrolled(&config.data_dir.value);
-    let token = match token::given(global.token.as_deref(), config.token_file.value.as_deref())? {
+    let token = match token::explicit(global.token.as_deref(), config.token_file.value.as_deref())? {
         Some(token) => Some(token),
         None => token::find(None, &config.servers.value, None)?,
     };
     let data_dir = config.data_dir.value.clone();
     daemon::check_data_dir(&data_dir)?;
     let http = config.http.value.map(listen).transpose()?;
-    let keeper = daemon::keeper::ensure(&data_dir, None)?;
+    let executor_handle = daemon::executor_process::ensure(&data_dir, None)?;
     let levels = logging::init(&config.log_level.value, config.log_json.value, global)?;
-    runtime::large(async {
-        let mut signals = Signals::new()?.rereading()?;
+    runtime::multi_threaded(async {
+        let mut signals = Signals::new()?.with_reload()?;
         let token = tokio::select! {
-            token = token_of(token, is_member, &config.servers.value) => token,
-            () = signals.next() => return Ok(Exit::DONE),
+            token = wait_for_token(token, is_member, &config.servers.value) => token,
+            () = signals.next() => return Ok(Exit::SUCCESS),
         };
         let servers: Vec<String> = config.servers.value.iter().map(Address::host_and_port).collect();
-        let shown = servers.join(",");
+        let server_list = servers.join(",");
         let options = daemon::agent::Options {
             name: config.name.value.clone(),
             data_dir: data_dir.clone(),
-            keeper,
+            executor: executor_handle,
             servers,
             token: token.map(|token| token.secret),
             key,
@@ -88,23 +88,23 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             networks,
             docker: config.docker.value.clone(),
             registries,
-            adopt: config.adopt.value.clone(),
+            registrator: config.registrator.value.clone(),
             watch: config.watch.value.clone(),
-            rules: config.rules(),
+            settings: config.reloadable(),
             http,
-            personal: false,
+            dev_mode: false,
         };
         let mut agent = daemon::agent::start(options).await?;
-        info!("node {} of {shown}, data in {}", config.name.value, data_dir.display());
-        let mut now = config.clone();
+        info!("node {} started, servers {server_list}, data in {}", config.name.value, data_dir.display());
+        let mut active = config.clone();
         let ended = loop {
-            let asked = tokio::select! {
-                error = agent.running.ended() => break Err(error),
-                asked = signals.asked() => asked,
+            let signal = tokio::select! {
+                error = agent.running.unexpected_exit() => break Err(error),
+                signal = signals.next_action() => signal,
             };
-            match asked {
-                Asked::End => break Ok(()),
-                Asked::Reread => reread(args, global, &mut now, &agent, &levels),
+            match signal {
+                SignalAction::Shutdown => break Ok(()),
+                SignalAction::Reload => reload(args, global, &mut active, &agent, &levels),
             }
         };
         let stopped = tokio::select! {
@@ -113,77 +113,89 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             () = signals.next() => return Ok(Exit::INTERRUPTED),
         };
         ended.and(stopped)?;
-        Ok(Exit::DONE)
+        Ok(Exit::SUCCESS)
     })
 }
 
-fn nobody_is_told() -> Error {
-    let hint = "`registries: {consul: {}}` in agent.yml, or `--consul 127.0.0.1:8500`";
-    Error::new(Kind::Invalid, "containers are to be announced, and it is not said where").hint(hint)
+fn no_registry_error() -> Error {
+    let hint = "set `registries: {consul: {}}` in agent.yml, or pass `--consul 127.0.0.1:8500`";
+    Error::new(Kind::Invalid, "container registration is enabled, but no service registry is configured")
+        .hint(hint)
 }
 
-/// Announces containers until it is told to end.
-fn alone(config: &Config, registries: Vec<discovery::Config>, global: &Global) -> Result<Exit, Failure> {
+/// Registers containers until the process receives a termination signal.
+fn run_standalone(
+    config: &Config,
+    registries: Vec<discovery::Config>,
+    global: &Global,
+) -> Result<Exit, Failure> {
     if registries.is_empty() {
-        return Err(nobody_is_told().into());
+        return Err(no_registry_error().into());
     }
     let data_dir = &config.data_dir.value;
     daemon::check_data_dir(data_dir)?;
     logging::init(&config.log_level.value, config.log_json.value, global)?;
-    runtime::small(async {
+    runtime::single_threaded(async {
         let mut signals = Signals::new()?;
         let address = config.advertise.value.clone().unwrap_or_else(|| "127.0.0.1".into());
-        let adopt = config.adopt.value.resolve(&config.docker.value.socket, &address);
+        let options = config.registrator.value.resolve(&config.docker.value.socket, &address);
         let names: Vec<&str> = registries.iter().map(discovery::Config::name).collect();
-        info!("announcing the containers of {} in {}", adopt.policy.hostname, names.join(", "));
+        info!("registering the containers of {} in {}", options.policy.hostname, names.join(", "));
         let stop = CancellationToken::new();
-        let mut announcing = std::pin::pin!(registrator::alone(adopt, registries, data_dir, stop.clone()));
+        let mut registering =
+            std::pin::pin!(registrator::run_standalone(options, registries, data_dir, stop.clone()));
         let ended = tokio::select! {
-            ended = &mut announcing => ended,
+            ended = &mut registering => ended,
             () = signals.next() => {
                 stop.cancel();
-                announcing.await
+                registering.await
             }
         };
-        ended.map_err(|error| Error::new(Kind::Refused, daemon::chain(&error)))?;
-        Ok(Exit::DONE)
+        ended.map_err(|error| Error::new(Kind::Refused, daemon::error_chain(&error)))?;
+        Ok(Exit::SUCCESS)
     })
 }
 
-/// Reads the file again and takes over what can change; what waits for a restart is told every time.
-fn reread(
+/// Reloads the configuration file and applies the reloadable settings. Changes that need a restart are logged
+/// on every reload.
+fn reload(
     args: &Args,
     global: &Global,
-    now: &mut Config,
+    active: &mut Config,
     agent: &daemon::agent::Agent,
-    levels: &logging::Levels,
+    levels: &logging::LogLevelHandle,
 ) {
     match load(&args.flags, global) {
-        Ok(read) => {
-            config::log_changes(&config::changes(&now.entries(), &read.entries()));
-            levels.set(&read.log_level.value);
-            agent.follow(read.rules());
-            now.take_live(&read);
+        Ok(loaded) => {
+            config::log_changes(&config::changes(&active.entries(), &loaded.entries()));
+            levels.set(&loaded.log_level.value);
+            agent.reload(loaded.reloadable());
+            active.apply_reload(&loaded);
         }
-        Err(error) => config::log_refused(&error),
+        Err(error) => config::log_reload_error(&error),
     }
 }
 
-/// Reads the cluster's key.
-fn key(file: Option<&Path>) -> Result<Option<ClusterKey>, Error> {
+/// Reads the cluster key, if a key file is configured.
+fn read_key(file: Option<&Path>) -> Result<Option<ClusterKey>, Error> {
     let key = file.map(ClusterKey::read).transpose();
     key.map_err(|error| Error::new(Kind::Refused, error.to_string()))
 }
 
-/// Waits for the token of a server that is on this machine and has not made it yet: both may be started at once. A member needs none.
-async fn token_of(found: Option<token::Token>, is_member: bool, servers: &[Address]) -> Option<token::Token> {
+/// Waits for a local server to create its token file, since both daemons may start at the same time. Returns
+/// immediately if a token was found, the agent uses a certificate, or a server is remote.
+async fn wait_for_token(
+    found: Option<token::Token>,
+    is_member: bool,
+    servers: &[Address],
+) -> Option<token::Token> {
     let local = servers.iter().all(Address::is_loopback);
     if found.is_some() || is_member || !local {
         return found;
     }
     tracing::warn!(
-        "waiting for the token of a server on this machine; or give one with --token, MINIJOB_TOKEN or token_file, or, where servers have the \
-         cluster's key, that key with --key-file"
+        "waiting for the local server's token file; alternatively set --token, MINIJOB_TOKEN or token_file, or pass \
+         --key-file if the servers use a cluster key"
     );
     loop {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;

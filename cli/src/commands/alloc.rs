@@ -1,4 +1,4 @@
-//! `minijob alloc`: one allocation, or all that are not over.
+//! `minijob alloc`: shows one allocation or lists the non-terminal ones.
 
 use proto::error::{Error, Kind};
 use proto::model::DEFAULT_NAMESPACE;
@@ -15,81 +15,82 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob alloc                     all that are not over, by their jobs
-  minijob alloc status web.api.0    one, by job, group and index
-  minijob alloc status 4f2g         by the beginning of its id
-  minijob alloc status web          by its job, where that has only one";
+  minijob alloc                   List active allocations
+  minijob alloc status web.api.0  Select by job, group and index
+  minijob alloc status 4f2g       Select by ID prefix
+  minijob alloc status web        Select the only allocation of a job";
 
-/// What `alloc` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do; none: shows all allocations that are not over
+    /// Without a subcommand, active allocations are listed.
     #[command(subcommand)]
-    pub what: Option<What>,
+    pub command: Option<AllocCommand>,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Shows one allocation: where it is, its tasks, their last ends and output
+pub enum AllocCommand {
+    /// Show an allocation's node, tasks, exits and last output
     #[command(after_help = EXAMPLES)]
     Status {
-        /// An id or the beginning of one, job.group.index, or a job that has only one
+        /// Allocation ID or ID prefix, job.group.index, or a job with one allocation
         #[arg(value_name = "ALLOC")]
         alloc: String,
     },
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let Some(What::Status { alloc }) = &args.what else { return all(global) };
+    let Some(AllocCommand::Status { alloc }) = &args.command else { return list(global) };
     let (namespace, name) = global.qualify(alloc);
     let mut out = Out::new(global);
-    let found = runtime::small(async { Ok(read::alloc(&Servers::new(global)?, namespace, name).await?) })?;
-    if out.json { out.passed_on(&found.raw) } else { status::alloc::show(&mut out, &found.view, now()) }?;
-    Ok(Exit::DONE)
+    let found =
+        runtime::single_threaded(async { Ok(read::alloc(&Servers::new(global)?, namespace, name).await?) })?;
+    if out.json {
+        out.write_raw_json(&found.raw)
+    } else {
+        status::alloc::show(&mut out, &found.view, now())
+    }?;
+    Ok(Exit::SUCCESS)
 }
 
-/// Allocations that are not over, each as the server sent it, too.
+/// Non-terminal allocations, both parsed and as the server's original JSON.
 #[derive(Default)]
-struct Found {
+struct AllocList {
     views: Vec<AllocView>,
     raw: Vec<Value>,
 }
 
-fn all(global: &Global) -> Result<Exit, Failure> {
+fn list(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let found =
-        runtime::small(async { ask(&Servers::new(global)?, global.namespace().unwrap_or_default()).await })?;
+    let found = runtime::single_threaded(async {
+        fetch_allocs(&Servers::new(global)?, global.namespace().unwrap_or_default()).await
+    })?;
     if out.json {
-        out.document(&serde_json::json!({"items": found.raw}))?;
+        out.write_json(&serde_json::json!({"items": found.raw}))?;
     } else if found.views.is_empty() {
-        out.line("no allocations; `minijob status` shows the jobs")?;
+        out.line("no allocations; run `minijob status` to list jobs")?;
     } else {
         out.line(&table(&out, &found.views, now()).render())?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// Asks for one job after the other: servers list allocations by job only.
-async fn ask(servers: &Servers, namespace: &str) -> Result<Found, Failure> {
-    let mut found = Found::default();
+/// Fetches allocations job by job, because the API has no call that lists them all.
+async fn fetch_allocs(servers: &Servers, namespace: &str) -> Result<AllocList, Failure> {
+    let mut found = AllocList::default();
     for job in read::jobs(servers, namespace).await?.view.items {
         let status = match read::job_status(servers, &job.namespace, &job.name, None).await {
-            // It was removed meanwhile.
+            // The job was purged after it was listed.
             Err(error) if error.kind == Kind::NotFound => continue,
             status => status?,
         };
         let unreadable =
-            |cause| Error::new(Kind::Internal, format!("the server's answer is no JSON: {cause}"));
+            |cause| Error::new(Kind::Internal, format!("invalid JSON in the server's response: {cause}"));
         let mut document: Value = serde_json::from_slice(&status.raw).map_err(unreadable)?;
         let raw = document.get_mut("allocs").and_then(Value::as_array_mut).map(std::mem::take);
         for (raw, view) in raw.unwrap_or_default().into_iter().zip(status.view.allocs) {
-            if !view.state.has_ended() {
+            if !view.state.is_terminal() {
                 found.raw.push(raw);
                 found.views.push(view);
             }
@@ -99,9 +100,9 @@ async fn ask(servers: &Servers, namespace: &str) -> Result<Found, Failure> {
 }
 
 fn table(out: &Out, allocs: &[AllocView], now: Timestamp) -> Table {
-    let foreign = allocs.iter().any(|alloc| alloc.namespace != DEFAULT_NAMESPACE);
+    let show_namespace = allocs.iter().any(|alloc| alloc.namespace != DEFAULT_NAMESPACE);
     let mut headings = vec!["ALLOCATION", "ID", "NODE", "VERSION", "STATE", "SINCE"];
-    if foreign {
+    if show_namespace {
         headings.insert(0, "NAMESPACE");
     }
     let mut table = Table::new(out, &headings);
@@ -115,7 +116,7 @@ fn table(out: &Out, allocs: &[AllocView], now: Timestamp) -> Table {
             status::job::state(alloc, alloc.tasks.first().filter(|_| alloc.tasks.len() == 1)),
             ago(now, alloc.created_at).into(),
         ];
-        if foreign {
+        if show_namespace {
             row.insert(0, alloc.namespace.as_str().into());
         }
         table.row(row);

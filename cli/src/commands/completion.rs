@@ -1,4 +1,4 @@
-//! `minijob completion`: what lets a shell complete commands.
+//! `minijob completion`: prints a shell completion script.
 
 use clap::ValueEnum;
 use clap_complete::env::EnvCompleter;
@@ -17,11 +17,10 @@ Examples:
   minijob completion zsh > \"${fpath[1]}/_minijob\"
   minijob completion fish > ~/.config/fish/completions/minijob.fish";
 
-/// What `completion` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// For which shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     pub shell: Shell,
 }
@@ -29,28 +28,26 @@ pub struct Args {
 /// A shell that can complete commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shell {
-    /// GNU bash.
     Bash,
-    /// The Z shell.
     Zsh,
-    /// The friendly interactive shell.
     Fish,
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// [`Kind::Invalid`] with `--json`: a script is no document. [`Failure::Output`].
+/// [`Kind::Invalid`] with `--json`, and [`Failure::Output`] if the script cannot be written.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if global.json {
-        let error = Error::new(Kind::Invalid, "what a shell reads is a script, and never JSON");
-        return Err(error.hint("leave out --json").into());
+        let error = Error::new(Kind::Invalid, "completion scripts cannot be printed as JSON");
+        return Err(error.hint("remove --json").into());
     }
     Out::new(global).bytes(&script(args.shell)?)?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// What the shell reads once; from then on it asks the program itself, which also knows the names of jobs and nodes.
+/// Returns the script that registers completion. The shell then calls minijob for each completion, so job and
+/// node names can be completed too.
 fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
     let shell: &dyn EnvCompleter = match shell {
         Shell::Bash => &clap_complete::env::Bash,
@@ -59,7 +56,9 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
     };
     let mut text = Vec::new();
     let written = shell.write_registration(COMPLETE_ENV, "minijob", "minijob", "minijob", &mut text);
-    written.map_err(|cause| Error::new(Kind::Internal, format!("there is no script: {cause}")))?;
+    written.map_err(|cause| {
+        Error::new(Kind::Internal, format!("cannot generate the completion script: {cause}"))
+    })?;
     Ok(text)
 }
 
@@ -68,9 +67,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shell_learns_whom_to_ask() {
+    fn script_calls_minijob_in_every_shell() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            let script = String::from_utf8(script(shell).expect("there is one")).expect("text");
+            let script = String::from_utf8(script(shell).expect("script is generated")).expect("text");
             assert!(script.contains(COMPLETE_ENV) && script.contains("minijob"), "{shell:?}: {script}");
         }
     }

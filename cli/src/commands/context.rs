@@ -1,4 +1,4 @@
-//! `minijob context`: the clusters that a person works with.
+//! `minijob context`: lists and switches the user's named clusters.
 
 use serde::Serialize;
 
@@ -12,36 +12,36 @@ const EXAMPLES: &str = "\
 Examples:
   minijob context list
   minijob context use prod
-  minijob -c lab status            another one for a single command
+  minijob -c lab status     Use another context for one command
 
-A context is an entry of ~/.config/minijob/contexts.yml:
-  prod: {address: [10.0.0.1:4650, 10.0.0.2:4650], token_file: ~/.config/minijob/prod.token,
-         ca: ~/.config/minijob/prod.ca, namespace: dmz}";
+Contexts are defined in ~/.config/minijob/contexts.yml:
+  prod:
+    address: [10.0.0.1:4650, 10.0.0.2:4650]
+    token_file: ~/.config/minijob/prod.token
+    ca: ~/.config/minijob/prod.ca
+    namespace: dmz";
 
-/// What `context` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do with them.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What can be done with contexts.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Lists them, the current one marked
+    /// List contexts
     List,
-    /// Makes one the current one
+    /// Set the current context
     Use {
-        /// Which
+        /// Context name
         name: String,
     },
 }
 
-/// A context as scripts see it.
+/// A context in `--json` output. Never includes the token.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct ContextView {
     name: String,
     current: bool,
     addresses: Vec<String>,
@@ -53,36 +53,37 @@ struct Shown {
 /// Runs the command.
 ///
 /// # Errors
-/// [`proto::error::Kind::Invalid`] for a file with faults and a name that no context has; what keeps the file from being written.
+/// [`proto::error::Kind::Invalid`] if `contexts.yml` is invalid or the context does not exist. Also fails if
+/// the file cannot be written.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let contexts = contexts::load()?;
     let mut out = Out::new(global);
     match &args.command {
         Command::List => list(&contexts, global, &mut out)?,
         Command::Use { name } => {
-            let changed = contexts::make_current(&contexts, name)?;
+            let changed = contexts::set_current(&contexts, name)?;
             if out.json {
-                out.document(&serde_json::json!({"changed": changed, "current": name}))?;
+                out.write_json(&serde_json::json!({"changed": changed, "current": name}))?;
             } else {
-                let words = if changed { "is the current context" } else { "is the current context already" };
+                let words = if changed { "is the current context" } else { "is already the current context" };
                 out.line(&format!("{name} {words}"))?;
             }
         }
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn list(contexts: &Contexts, global: &Global, out: &mut Out) -> Result<(), Failure> {
     let named = global.context.as_deref();
-    let current = contexts.choose(named)?.map(|context| context.name.clone());
-    let all: Vec<Shown> = contexts.all.values().map(|context| shown(context, current.as_deref())).collect();
+    let current = contexts.select(named)?.map(|context| context.name.clone());
+    let all: Vec<ContextView> =
+        contexts.by_name.values().map(|context| to_view(context, current.as_deref())).collect();
     if out.json {
-        return out.document(&serde_json::json!({"items": all}));
+        return out.write_json(&serde_json::json!({"items": all}));
     }
     if all.is_empty() {
-        out.line(&format!("no contexts yet: {} holds none", contexts::shown()))?;
-        return out
-            .line("write `NAME: {address: 10.0.0.1:4650, token_file: FILE}` into it for every cluster");
+        out.line(&format!("no contexts are defined in {}", contexts::display_path()))?;
+        return out.line("add an entry for each cluster: `NAME: {address: 10.0.0.1:4650, token_file: FILE}`");
     }
     let mut table = Table::new(out, &["CURRENT", "NAME", "NAMESPACE", "TOKEN", "SERVERS"]);
     for context in all {
@@ -98,12 +99,12 @@ fn list(contexts: &Contexts, global: &Global, out: &mut Out) -> Result<(), Failu
     out.line(&table.render())
 }
 
-fn shown(context: &Context, current: Option<&str>) -> Shown {
+fn to_view(context: &Context, current: Option<&str>) -> ContextView {
     let token_file = match &context.token {
         Credential::File(path) => Some(path.display().to_string()),
-        Credential::None | Credential::Given(_) => None,
+        Credential::None | Credential::Inline(_) => None,
     };
-    Shown {
+    ContextView {
         name: context.name.clone(),
         current: current == Some(context.name.as_str()),
         addresses: context.addresses.iter().map(Address::url).collect(),

@@ -17,23 +17,22 @@ use crate::{daemon, runtime};
 
 const EXAMPLES: &str = "\
 Examples:
-  sudo minijob down                stops the tasks of this node, then agent and server, and removes the services
-  sudo minijob down --keep-tasks   leaves the tasks running; the next agent on this machine finds them
-  sudo minijob down --purge --yes  removes their data, too
+  sudo minijob down                Stop this node's tasks, agent and server
+  sudo minijob down --keep-tasks   Leave the tasks running for the next agent
+  sudo minijob down --purge --yes  Also delete all data
 
-The files in /etc/minijob stay.";
+Files in /etc/minijob are kept.";
 
-/// What `down` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Leaves the tasks of this node running
+    /// Leave this node's tasks running
     #[arg(long, conflicts_with = "purge")]
     pub keep_tasks: bool,
-    /// Removes the data of server and agent: jobs, logs, the token
+    /// Delete the server and agent data, including jobs, logs and the token
     #[arg(long)]
     pub purge: bool,
-    /// Does not ask before it removes data
+    /// Do not ask for confirmation before deleting data
     #[arg(long)]
     pub yes: bool,
 }
@@ -41,12 +40,12 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Kind::Refused`] without systemd, without a yes, and when something cannot be stopped or removed; [`Kind::Forbidden`] for
-/// who is not root.
+/// [`Kind::Refused`] if systemd is not running, the purge is not confirmed, or something cannot be stopped or
+/// removed. [`Kind::Forbidden`] if the user is not root.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if !install::is_booted() {
-        let message = "systemd does not run this machine, so there are no services to remove";
-        let hint = "stop `minijob server` and `minijob agent` where they were started";
+        let message = "systemd is not running on this host, so there are no services to remove";
+        let hint = "stop the `minijob server` and `minijob agent` processes manually";
         return Err(Error::new(Kind::Refused, message).hint(hint).into());
     }
     if !nix::unistd::geteuid().is_root() {
@@ -55,91 +54,91 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let (server, agent) = up::configs(global)?;
     let agent_data = agent.data_dir.value;
-    let doomed = if args.purge {
+    let purge_dirs = if args.purge {
         install::data_dirs(&[server.data_dir.value, agent_data.clone()])
     } else {
         Vec::new()
     };
-    confirm(args, &doomed)?;
+    confirm(args, &purge_dirs)?;
     let mut out = Out::new(global);
     let systemd = Systemd { program: "systemctl" };
-    let mut told = Vec::new();
-    stop(systemd, install::AGENT, &mut told)?;
+    let mut actions = Vec::new();
+    stop(systemd, install::AGENT, &mut actions)?;
     if args.keep_tasks {
-        told.push("tasks run on; the next agent on this machine finds them".to_owned());
+        actions.push("tasks are still running; the next agent on this node will reattach to them".to_owned());
     } else if agent_data.join("allocs").is_dir() {
-        end_tasks(&agent_data, &agent.docker.value)?;
-        told.push("tasks of this node have ended".to_owned());
+        stop_local_tasks(&agent_data, &agent.docker.value)?;
+        actions.push("stopped this node's tasks".to_owned());
     }
-    stop(systemd, install::SERVER, &mut told)?;
+    stop(systemd, install::SERVER, &mut actions)?;
     let removed = install::remove_units(Path::new("/"))
         .map_err(|cause| Error::new(Kind::Refused, format!("cannot remove a unit: {cause}")))?;
     if !removed.is_empty() {
-        systemd.order(&["daemon-reload"])?;
+        systemd.run(&["daemon-reload"])?;
     }
-    told.extend(removed.iter().map(|path| format!("removed {}", path.display())));
-    for data in &doomed {
+    actions.extend(removed.iter().map(|path| format!("removed {}", path.display())));
+    for data in &purge_dirs {
         let refused = |cause| Error::new(Kind::Refused, format!("cannot remove {}: {cause}", data.display()));
         std::fs::remove_dir_all(data).map_err(refused)?;
-        told.push(format!("removed {}", data.display()));
+        actions.push(format!("removed {}", data.display()));
     }
-    let changed = !removed.is_empty() || !doomed.is_empty();
+    let changed = !removed.is_empty() || !purge_dirs.is_empty();
     if out.json {
-        out.document(&serde_json::json!({"changed": changed, "done": told}))?;
-    } else if !changed && told.is_empty() {
-        out.line("there are no services, nothing changed")?;
+        out.write_json(&serde_json::json!({"changed": changed, "done": actions}))?;
+    } else if !changed && actions.is_empty() {
+        out.line("no services are installed; nothing changed")?;
     } else {
-        out.line(&told.join("\n"))?;
+        out.line(&actions.join("\n"))?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// Asks before data is removed, unless that was said already.
-fn confirm(args: &Args, doomed: &[PathBuf]) -> Result<(), Error> {
-    if doomed.is_empty() || args.yes {
+/// Asks for confirmation before deleting data, unless `--yes` was given.
+fn confirm(args: &Args, purge_dirs: &[PathBuf]) -> Result<(), Error> {
+    if purge_dirs.is_empty() || args.yes {
         return Ok(());
     }
-    let names = doomed.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
-    let not_sure = || {
-        let message = format!("{names} would be removed, with all jobs and logs");
-        Error::new(Kind::Refused, message).hint("say `--yes` to do that")
+    let names = purge_dirs.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
+    let unconfirmed = || {
+        let message = format!("this would delete {names}, including all jobs and logs");
+        Error::new(Kind::Refused, message).hint("pass `--yes` to confirm")
     };
     if !std::io::stdin().is_terminal() {
-        return Err(not_sure());
+        return Err(unconfirmed());
     }
     let mut stderr = std::io::stderr();
-    let _ = write!(stderr, "remove {names}, with all jobs and logs? [y/N] ");
+    let _ = write!(stderr, "delete {names}, including all jobs and logs? [y/N] ");
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
-    if read.is_ok() && matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(not_sure()) }
+    if read.is_ok() && matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(unconfirmed()) }
 }
 
-fn stop(systemd: Systemd<'_>, unit: &str, told: &mut Vec<String>) -> Result<(), Error> {
-    if !systemd.is_there(unit) {
+fn stop(systemd: Systemd<'_>, unit: &str, actions: &mut Vec<String>) -> Result<(), Error> {
+    if !systemd.has_unit(unit) {
         return Ok(());
     }
-    systemd.order(&["disable", "--now", unit])?;
-    told.push(format!("stopped {unit}"));
+    systemd.run(&["disable", "--now", unit])?;
+    actions.push(format!("stopped {unit}"));
     Ok(())
 }
 
-/// Ends all tasks of a node whose agent is gone: as an agent without servers, which knows how each of them wants to be stopped.
-/// A second call finds nothing to end.
+/// Stops all tasks on a node whose agent has exited. Starts a temporary agent without servers so that each
+/// task's stop settings apply. Idempotent.
 ///
 /// # Errors
-/// [`Kind::Refused`] when another agent has the data directory.
-pub fn end_tasks(data_dir: &Path, engine: &docker::Config) -> Result<(), Failure> {
-    let keeper = daemon::keeper::ensure(data_dir, None)?;
-    runtime::large(async {
+/// [`Kind::Refused`] if another agent is using the data directory.
+pub fn stop_local_tasks(data_dir: &Path, docker_config: &docker::Config) -> Result<(), Failure> {
+    let executor_handle = daemon::executor_process::ensure(data_dir, None)?;
+    runtime::multi_threaded(async {
         let refused = |cause: client::agent::StartError| Error::new(Kind::Refused, cause.to_string());
-        let drivers = daemon::agent::drivers(&keeper, engine, data_dir);
+        let drivers = daemon::agent::drivers(&executor_handle, docker_config, data_dir);
         let driver = drivers.driver.clone();
         let agent = Agent::start(Config::new(data_dir.to_owned()), driver).await.map_err(refused)?;
-        // Without its manager there is nothing left to end.
+        // This fails only if the allocation manager has exited, and then there is nothing to stop.
         agent.stop_tasks().await.ok();
         agent.stop().await;
         drivers.containers.sweep(true).await;
-        tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
+        tokio::task::spawn_blocking(move || executor::shut_down(&executor_handle)).await.ok();
         Ok(())
     })
 }
@@ -149,15 +148,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_is_not_removed_without_a_yes() {
+    fn purge_requires_confirmation() {
         let args = |yes| Args { keep_tasks: false, purge: true, yes };
-        let doomed = [PathBuf::from("/var/lib/minijob/server")];
-        // Tests have no terminal to be asked on, or nobody who answers.
+        let purge_dirs = [PathBuf::from("/var/lib/minijob/server")];
+        // On a terminal, the prompt would block the test.
         if !std::io::stdin().is_terminal() {
-            let error = confirm(&args(false), &doomed).expect_err("nobody said yes");
+            let error = confirm(&args(false), &purge_dirs).expect_err("the purge is not confirmed");
             assert!(error.message.contains("/var/lib/minijob/server") && error.hint.contains("--yes"));
         }
-        assert_eq!(confirm(&args(true), &doomed), Ok(()));
+        assert_eq!(confirm(&args(true), &purge_dirs), Ok(()));
         assert_eq!(confirm(&args(false), &[]), Ok(()));
     }
 }

@@ -1,4 +1,4 @@
-//! `minijob events`: what happened, and with `-f` what happens.
+//! `minijob events`: lists or follows events.
 
 use clap::builder::PossibleValuesParser;
 use proto::error::Kind;
@@ -8,60 +8,60 @@ use proto::time::now;
 use proto::view::EventList;
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{self, Client, RETRY_DELAY, Servers};
 use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, Stderr, Tone, behind, relative};
+use crate::output::{Out, Stderr, Tone, relative_times, wrap_after};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob events --limit 20                   the latest of all jobs and nodes
-  minijob events -f web                       of one job, as they happen
-  minijob events --severity warning           what went wrong
-  minijob events --kind node_lost --since 7d  which machines were lost this week
+  minijob events --limit 20                   Show the last 20 events
+  minijob events -f web                       Follow the events of a job
+  minijob events --severity warning           Show warnings and critical events
+  minijob events --kind node_lost --since 7d  Show nodes lost in the last week
 
-With --json: one document; with -f and --json every event is a document of its own.";
+--json prints one JSON document, or one per event with --follow.";
 
-/// Columns for what an event is about; a longer name pushes its own message aside. A table would have to wait for the last event.
-const SUBJECT: usize = 24;
+/// Width of the subject column. It is fixed because events are printed as they arrive, and a longer subject
+/// shifts its message.
+const SUBJECT_WIDTH: usize = 24;
 
-/// What `events` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A job or a node; none: everything
+    /// Only show events of this job or node
     #[arg(value_name = "JOB or NODE")]
     pub subject: Option<String>,
-    /// Goes on with what happens from now on
+    /// Follow new events
     #[arg(short, long)]
     pub follow: bool,
-    /// Only what matters at least so much
-    #[arg(long, value_parser = words(Severity::ALL.map(Severity::word)))]
+    /// Minimum severity to show
+    #[arg(long, value_parser = one_of(Severity::ALL.map(Severity::as_str)))]
     pub severity: Option<String>,
-    /// Only of this kind, such as task_ended or node_lost; several with commas
+    /// Only show these comma-separated event kinds, such as task_exited or node_lost
     #[arg(long = "kind", value_name = "KIND", value_delimiter = ',', hide_possible_values = true)]
-    #[arg(value_parser = words(EventKind::ALL.iter().map(|kind| kind.word())))]
+    #[arg(value_parser = one_of(EventKind::ALL.iter().map(|kind| kind.as_str())))]
     pub kinds: Vec<String>,
-    /// Begins so long ago (10m, 2d), or then (2026-11-21T09:30:00Z)
-    #[arg(long, value_name = "TIME", value_parser = Since::read)]
+    /// Show events since a duration ago (10m, 2d) or a timestamp (2026-11-21T09:30:00Z)
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     pub since: Option<Since>,
-    /// Only the latest N of those that are kept
+    /// Only show the last N events
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
 }
 
-/// Takes nothing but these words; a shell completes them.
-fn words(words: impl IntoIterator<Item = &'static str>) -> PossibleValuesParser {
+/// Builds a parser that accepts only these values and offers them for shell completion.
+fn one_of(words: impl IntoIterator<Item = &'static str>) -> PossibleValuesParser {
     PossibleValuesParser::new(words)
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// The server's refusal; without `-f` also the end of the connection.
+/// Fails if the server rejects the request or, without `--follow`, if the connection is lost.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let (namespace, subject) = match &args.subject {
@@ -78,97 +78,98 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         kinds: args.kinds.clone(),
         last_ms: args.since.map(|since| since.ago_ms(now())),
     };
-    runtime::small(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         if args.follow {
             return follow(&servers, request, Stderr::new(global), |event| show(&mut out, event)).await;
         }
-        let mut whole =
+        let mut all =
             EventList { items: Vec::new(), next: None, revision: Revision(0), warnings: Vec::new() };
-        once(&servers, &request, |mut list| {
-            whole.items.append(&mut list.items);
-            (whole.next, whole.revision) = (list.next, list.revision);
+        stream_once(&servers, &request, |mut list| {
+            all.items.append(&mut list.items);
+            (all.next, all.revision) = (list.next, list.revision);
             Ok(())
         })
         .await?;
         if out.json {
-            return out.document(&whole);
+            return out.write_json(&all);
         }
-        whole.items.iter().try_for_each(|event| show(&mut out, event))
+        all.items.iter().try_for_each(|event| show(&mut out, event))
     })?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// Hands over events as they happen, each once, also when the connection is lost and made again.
+/// Passes each event to `on_event` exactly once, reconnecting if the connection is lost.
 ///
 /// # Errors
-/// The server's refusal, and what `take` says.
+/// Fails if the server rejects the request or `on_event` fails.
 pub async fn follow(
     servers: &Servers,
     mut request: v1::EventsRequest,
     stderr: Stderr,
-    mut take: impl FnMut(&Event) -> Result<(), Failure>,
+    mut on_event: impl FnMut(&Event) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut last = None;
-    let mut away = false;
+    let mut disconnected = false;
     loop {
-        let result = once(servers, &request, |list| {
-            away = false;
+        let result = stream_once(servers, &request, |list| {
+            disconnected = false;
             for event in &list.items {
-                let place = Some((event.revision, event.ordinal));
-                if place > last {
-                    last = place;
-                    take(event)?;
+                let position = Some((event.revision, event.ordinal));
+                if position > last {
+                    last = position;
+                    on_event(event)?;
                 }
             }
             Ok(())
         });
         let error = match result.await {
             Ok(()) => return Ok(()),
-            Err(Failure::Refused(error)) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => {
+            Err(Failure::Rejected(error)) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => {
                 error
             }
             Err(failure) => return Err(failure),
         };
-        if !away {
-            stderr.notice(&format!("{}; connecting again", error.message));
+        if !disconnected {
+            stderr.notice(&format!("{}; reconnecting", error.message));
         }
-        away = true;
+        disconnected = true;
         if let Some((revision, _)) = last {
-            // A change may have more events than were sent: it is asked for again, and what was shown is left out.
+            // The last revision's events may have arrived only in part. Request it again and skip those
+            // already shown.
             (request.after, request.limit) = (revision.0.saturating_sub(1), 0);
         }
         tokio::time::sleep(RETRY_DELAY * 2).await;
     }
 }
 
-async fn once(
+async fn stream_once(
     servers: &Servers,
     request: &v1::EventsRequest,
-    mut take: impl FnMut(EventList) -> Result<(), Failure>,
+    mut on_batch: impl FnMut(EventList) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.events(request).await }
     };
-    let mut lists = servers.ask(call).await?;
-    while let Some(list) = lists.message().await.map_err(|status| api_client::refusal(&status))? {
-        take(understood::<EventList>(list)?.view)?;
+    let mut lists = servers.call(call).await?;
+    while let Some(list) = lists.message().await.map_err(|status| api_client::stream_error(&status))? {
+        on_batch(parse_document::<EventList>(list)?.view)?;
     }
     Ok(())
 }
 
 fn show(out: &mut Out, event: &Event) -> Result<(), Failure> {
     if out.json {
-        return out.document(event);
+        return out.write_json(event);
     }
-    let (tone, word) = (tone(event.severity), event.severity.word());
-    let prefix = format!("{}  {word:<8}  {:<SUBJECT$}  ", event.time, subject(event));
-    let text = behind(&prefix, &relative(&event.message, event.time), out.width);
+    let (tone, word) = (tone(event.severity), event.severity.as_str());
+    let prefix = format!("{}  {word:<8}  {:<SUBJECT_WIDTH$}  ", event.time, subject(event));
+    let text = wrap_after(&prefix, &relative_times(&event.message, event.time), out.width);
     out.toned(tone, &text)
 }
 
-/// How a severity is shown.
+/// Returns the color for a severity.
 #[must_use]
 pub const fn tone(severity: Severity) -> Tone {
     match severity {
@@ -178,8 +179,8 @@ pub const fn tone(severity: Severity) -> Tone {
     }
 }
 
-/// The most exact name of what an event is about: `web.api.0/server`, `web`, `node n1`. A task that bears its group's name is not said
-/// once more: the message names it.
+/// Returns the most specific name of an event's subject: `web.api.0/server`, `web` or `node n1`. The task is
+/// omitted if it has the same name as its group.
 #[must_use]
 pub fn subject(event: &Event) -> String {
     let subject = &event.subject;

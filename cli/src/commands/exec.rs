@@ -1,4 +1,4 @@
-//! `minijob exec`: a command beside a running task, as if it were typed there.
+//! `minijob exec`: runs a command in the environment of a running task.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::pin::Pin;
@@ -16,70 +16,72 @@ use tonic::{Code, Status};
 use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::terminal::{self, Raw};
+use crate::output::terminal::{self, RawMode};
 use crate::runtime;
 
-/// Bytes of standard input per message. Servers accept no more.
+/// Maximum bytes of standard input per message. This is the servers' limit.
 const INPUT_CHUNK_BYTES: usize = 64 << 10;
 /// Capacity of the message queues. A full queue blocks its sender.
 const QUEUE_MESSAGES: usize = 4;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob exec web -- ls -l                      beside the only task of the only allocation of a job
-  minijob exec -it web.api.0 nginx -- sh         a shell; it ends with exit or Ctrl-D
-  minijob exec -i db -- psql < dump.sql          with standard input
+  minijob exec web -- ls -l               Run in a job's only task
+  minijob exec -it web.api.0 nginx -- sh  Open a shell in task nginx
+  minijob exec -i db -- psql < dump.sql   Pipe standard input to a command
 
-The command runs as the task does: same user, environment, directory and limits; it ends with the task. Its exit code is passed
-on: 128 and the number of a signal, 127 when there is no such program, 126 when it cannot be run.";
+The command runs with the task's user, environment, working directory and
+limits, and is terminated when the task exits.
 
-/// What `exec` is asked.
+minijob exits with the command's exit code, or with 126 if the command cannot
+be executed, 127 if it is not found, and 128+N if it is killed by signal N.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Passes standard input on
+    /// Forward standard input
     #[arg(short, long)]
     pub interactive: bool,
-    /// Gives the command a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub tty: bool,
-    /// Runs it as another user of the node [default: the task's]
+    /// Run as this user [default: the task's user]
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,
-    /// An allocation (job.group.index, or the beginning of its id), or a job that has only one
+    /// Allocation (job.group.index or ID prefix), or a job with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
-    /// The task [default: the only one]
+    /// Task name [default: the only task]
     pub task: Option<String>,
-    /// The program and its arguments
+    /// Command and arguments
     #[arg(last = true, required = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
 
-/// Runs the command and returns what the other one ended with.
+/// Runs the remote command and returns its exit code.
 ///
 /// # Errors
-/// The server's refusal; that of the agent; the end of the connection.
+/// Fails if the server or agent rejects the request, or if the connection is lost.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let at_terminal = io::stdin().is_terminal();
     if args.tty && args.interactive && !at_terminal {
-        let error = Error::new(Kind::Invalid, "standard input is no terminal, which -it passes on");
-        return Err(error.hint("leave out -t").into());
+        let error = Error::new(Kind::Invalid, "cannot use -it: standard input is not a terminal");
+        return Err(error.hint("remove -t").into());
     }
     let start = start(args, global);
     let has_input = args.interactive;
-    runtime::small(async move {
+    runtime::single_threaded(async move {
         let servers = Servers::new(global)?;
         let (input, mut output) = open(&servers, start).await?;
-        // From here on every way out must pass the end of this scope, which restores the terminal.
-        let raw = (args.tty && has_input).then(Raw::enter).transpose().map_err(cannot_raw)?;
+        // From here on, every exit path must drop `raw` to restore the terminal.
+        let raw = (args.tty && has_input).then(RawMode::enter).transpose().map_err(raw_mode_error)?;
         if has_input {
             read_stdin(input.clone())?;
         }
         let result = tokio::select! {
             end = receive(&mut output) => end,
             never = resize(input, args.tty) => match never {},
-            signal = ended_by() => Ok(Exit(128 + signal)),
+            signal = termination_signal() => Ok(Exit(128 + signal)),
         };
         drop(raw);
         result
@@ -109,37 +111,39 @@ fn start(args: &Args, global: &Global) -> v1::ExecStart {
 type Input = mpsc::Sender<v1::ExecRequest>;
 type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>;
 
-/// Opens the call. A connection that breaks once the command may have begun is not tried again: it must not run twice.
+/// Opens the exec stream. A transport error is not retried, because the command may already have started and
+/// must not run twice.
 async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output), Error> {
     let call = |mut client: Client| {
         let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
         let (input, queue) = mpsc::channel(QUEUE_MESSAGES);
         async move {
-            // An empty queue has room.
+            // The queue is empty, so this cannot fail.
             let _ = input.try_send(first);
             match client.exec(ReceiverStream::new(queue)).await {
-                Ok(answer) => Ok(answer.map(|output| (input, output.boxed() as Output))),
-                Err(status) if std::error::Error::source(&status).is_some() => Err(not_known(&status)),
+                Ok(result) => Ok(result.map(|output| (input, output.boxed() as Output))),
+                Err(status) if std::error::Error::source(&status).is_some() => Err(unknown_outcome(&status)),
                 Err(status) => Err(status),
             }
         }
     };
-    servers.ask(call).await
+    servers.call(call).await
 }
 
-fn not_known(status: &Status) -> Status {
-    let error = api_client::refusal(status);
-    // A kind for which nobody tries again by himself.
+fn unknown_outcome(status: &Status) -> Status {
+    let error = api_client::stream_error(status);
+    // `Internal` errors are not retried automatically.
     Error::new(Kind::Internal, error.message)
-        .hint("whether the command began is not known; if it did, it was hung up")
+        .hint("the command may have started; if so, it was sent a hangup")
         .into()
 }
 
-fn cannot_raw(error: io::Error) -> Error {
+fn raw_mode_error(error: io::Error) -> Error {
     Error::new(Kind::Internal, format!("cannot use the terminal: {error}"))
 }
 
-/// Passes standard input on, on a thread of its own: a read of a terminal cannot be called off, and the process ends without it.
+/// Forwards standard input from a detached thread. A terminal read cannot be canceled, so the process exits
+/// without joining the thread.
 fn read_stdin(input: Input) -> Result<(), Error> {
     let read = move || {
         let mut buffer = vec![0; INPUT_CHUNK_BYTES];
@@ -147,7 +151,7 @@ fn read_stdin(input: Input) -> Result<(), Error> {
             let kind = match io::stdin().lock().read(&mut buffer) {
                 Ok(count @ 1..) => exec_input::Kind::Stdin(Bytes::copy_from_slice(&buffer[..count])),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // What cannot be read has ended.
+                // Treat a read error as end of input.
                 Ok(_) | Err(_) => exec_input::Kind::StdinEnd(v1::StdinEnd {}),
             };
             let is_last = matches!(kind, exec_input::Kind::StdinEnd(_));
@@ -167,7 +171,7 @@ fn message(kind: exec_input::Kind) -> v1::ExecRequest {
     v1::ExecRequest { kind: Some(exec_request::Kind::Input(input)) }
 }
 
-/// Tells the other side the size of this terminal whenever it changes. Holds the way to it open.
+/// Sends the terminal size whenever it changes. Also keeps the input stream open.
 async fn resize(input: Input, tty: bool) -> std::convert::Infallible {
     let mut changes = match signal(SignalKind::window_change()) {
         Ok(changes) if tty => Either::Left(changes),
@@ -179,15 +183,16 @@ async fn resize(input: Input, tty: bool) -> std::convert::Infallible {
             Either::Right(()) => pending().await,
         };
         if let Some((rows, columns)) = terminal::size() {
-            // A size that is on its way is soon followed by the right one.
+            // If the queue is full, drop this size. Another resize usually follows.
             let _ = input.try_send(message(exec_input::Kind::Window(v1::Window { rows, columns })));
         }
     }
 }
 
-/// Waits for a signal that ends this process, so that it ends by the way that restores the terminal; returns its number.
-async fn ended_by() -> u8 {
-    let one = |kind: SignalKind| async move {
+/// Waits for a termination signal and returns its number. Catching the signal lets the caller restore the
+/// terminal.
+async fn termination_signal() -> u8 {
+    let wait_for = |kind: SignalKind| async move {
         match signal(kind) {
             Ok(mut signals) => signals.recv().await,
             Err(_) => pending().await,
@@ -195,32 +200,32 @@ async fn ended_by() -> u8 {
         kind.as_raw_value() as u8
     };
     tokio::select! {
-        number = one(SignalKind::interrupt()) => number,
-        number = one(SignalKind::terminate()) => number,
-        number = one(SignalKind::hangup()) => number,
-        number = one(SignalKind::quit()) => number,
+        number = wait_for(SignalKind::interrupt()) => number,
+        number = wait_for(SignalKind::terminate()) => number,
+        number = wait_for(SignalKind::hangup()) => number,
+        number = wait_for(SignalKind::quit()) => number,
     }
 }
 
-/// Hands what comes to the thread that writes it, until the end.
+/// Forwards output to the writer thread until the command exits.
 async fn receive(from: &mut Output) -> Result<Exit, Failure> {
     let (writer, written) = writer()?;
     let end = loop {
-        let Some(said) = from.next().await else {
-            let message = "the server ended the call before the end of the command was known";
+        let Some(received) = from.next().await else {
+            let message = "the server closed the stream before reporting the command's exit code";
             break Err(Error::new(Kind::Unavailable, message).into());
         };
-        let piece = match said {
-            Err(status) => break Err(broke(&status).into()),
+        let chunk = match received {
+            Err(status) => break Err(stream_error(&status).into()),
             Ok(v1::ExecOutput { kind: Some(exec_output::Kind::Stdout(bytes)) }) => (false, bytes),
             Ok(v1::ExecOutput { kind: Some(exec_output::Kind::Stderr(bytes)) }) => (true, bytes),
-            Ok(v1::ExecOutput { kind: Some(exec_output::Kind::End(end)) }) => break ended(end),
-            // A newer server may say what this version does not know.
+            Ok(v1::ExecOutput { kind: Some(exec_output::Kind::End(end)) }) => break exit_status(end),
+            // Ignore message kinds added by newer servers.
             Ok(v1::ExecOutput { kind: None }) => continue,
         };
-        if writer.send(piece).await.is_err() {
-            // It says below why it takes no more.
-            break Ok(Exit::DONE);
+        if writer.send(chunk).await.is_err() {
+            // The writer failed. Its error is returned below.
+            break Ok(Exit::SUCCESS);
         }
     };
     drop(writer);
@@ -230,17 +235,18 @@ async fn receive(from: &mut Output) -> Result<Exit, Failure> {
     }
 }
 
-type Pieces = mpsc::Sender<(bool, Bytes)>;
+type ChunkSender = mpsc::Sender<(bool, Bytes)>;
 
-/// Writes on a thread of its own: a reader of ours that stands still (a pager) must not keep the connection from being served.
-fn writer() -> Result<(Pieces, oneshot::Receiver<io::Result<()>>), Error> {
-    let (pieces, mut queue) = mpsc::channel::<(bool, Bytes)>(QUEUE_MESSAGES);
+/// Starts a thread that writes the output, so that a blocked reader such as a pager does not stall the
+/// connection.
+fn writer() -> Result<(ChunkSender, oneshot::Receiver<io::Result<()>>), Error> {
+    let (sender, mut queue) = mpsc::channel::<(bool, Bytes)>(QUEUE_MESSAGES);
     let (done, written) = oneshot::channel();
     let write = move || {
         let mut result = Ok(());
         while let (Ok(()), Some((is_stderr, bytes))) = (&result, queue.blocking_recv()) {
             if is_stderr {
-                // Nobody is left to complain to.
+                // A failure to write to standard error cannot be reported anywhere.
                 let _ = io::stderr().lock().write_all(&bytes);
             } else {
                 let mut stdout = io::stdout().lock();
@@ -251,68 +257,70 @@ fn writer() -> Result<(Pieces, oneshot::Receiver<io::Result<()>>), Error> {
         let _ = done.send(result);
     };
     let thread = std::thread::Builder::new().name("stdout".into()).spawn(write);
-    let none = |error| Error::new(Kind::Internal, format!("cannot write the output: {error}"));
-    thread.map(|_| (pieces, written)).map_err(none)
+    let spawn_error = |error| Error::new(Kind::Internal, format!("cannot write the output: {error}"));
+    thread.map(|_| (sender, written)).map_err(spawn_error)
 }
 
-fn broke(status: &Status) -> Error {
-    let error = api_client::refusal(status);
+fn stream_error(status: &Status) -> Error {
+    let error = api_client::stream_error(status);
     match status.code() {
         Code::Unavailable | Code::Unknown => {
-            error.hint("the command is hung up; run it again when the servers are there")
+            error.hint("the command was sent a hangup; run it again when the servers are reachable")
         }
         _ => error,
     }
 }
 
-fn ended(end: v1::ExecEnd) -> Result<Exit, Failure> {
+fn exit_status(end: v1::ExecEnd) -> Result<Exit, Failure> {
     let code = |number: u32| Exit(u8::try_from(number).unwrap_or(u8::MAX));
     match end.kind {
         Some(exec_end::Kind::Code(number)) => Ok(code(number)),
         Some(exec_end::Kind::Signal(number)) => Ok(code(128 + number)),
-        Some(exec_end::Kind::NotStarted(v1::NotStarted { code: number, why })) => {
-            let error = refusal(why.unwrap_or_default());
+        Some(exec_end::Kind::NotStarted(v1::NotStarted { code: number, error })) => {
+            let error = to_error(error.unwrap_or_default());
             match number {
                 0 => Err(error.into()),
-                number => Err(Failure::Ended(error, code(number))),
+                number => Err(Failure::WithExitCode(error, code(number))),
             }
         }
-        Some(exec_end::Kind::Broken(why)) => Err(refusal(why).into()),
-        None => {
-            Err(Error::new(Kind::Internal, "the command ended in a way that this version does not know")
-                .into())
-        }
+        Some(exec_end::Kind::Aborted(reason)) => Err(to_error(reason).into()),
+        None => Err(Error::new(
+            Kind::Internal,
+            "the command's exit status is not supported by this version of minijob",
+        )
+        .into()),
     }
 }
 
-fn refusal(why: v1::Refused) -> Error {
-    let kind = Kind::from_word(&why.kind).unwrap_or(Kind::Refused);
-    Error::new(kind, why.message).hint(why.hint)
+fn to_error(rejection: v1::AgentError) -> Error {
+    let kind = Kind::from_name(&rejection.kind).unwrap_or(Kind::Refused);
+    Error::new(kind, rejection.message).hint(rejection.hint)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn verdict(kind: exec_end::Kind) -> (Option<String>, u8) {
-        match ended(v1::ExecEnd { kind: Some(kind) }) {
+    fn message_and_code(kind: exec_end::Kind) -> (Option<String>, u8) {
+        match exit_status(v1::ExecEnd { kind: Some(kind) }) {
             Ok(exit) => (None, exit.0),
             Err(failure) => {
-                let (told, code) = failure.verdict();
-                (told.map(|error| error.message), code)
+                let (reported, code) = failure.error_and_exit_code();
+                (reported.map(|error| error.message), code)
             }
         }
     }
 
     #[test]
-    fn the_exit_code_is_the_commands_own_as_shells_have_it() {
-        assert_eq!(verdict(exec_end::Kind::Code(7)), (None, 7));
-        assert_eq!(verdict(exec_end::Kind::Signal(9)), (None, 137));
-        let why =
-            |kind: &str| Some(v1::Refused { kind: kind.into(), message: "no".into(), hint: String::new() });
-        let not = |code, kind| exec_end::Kind::NotStarted(v1::NotStarted { code, why: why(kind) });
-        assert_eq!(verdict(not(127, "refused")), (Some("no".into()), 127));
-        assert_eq!(verdict(not(0, "not_found")), (Some("no".into()), 3));
-        assert_eq!(verdict(not(0, "of the future")), (Some("no".into()), 1));
+    fn exit_codes_follow_shell_conventions() {
+        assert_eq!(message_and_code(exec_end::Kind::Code(7)), (None, 7));
+        assert_eq!(message_and_code(exec_end::Kind::Signal(9)), (None, 137));
+        let reason = |kind: &str| {
+            Some(v1::AgentError { kind: kind.into(), message: "no".into(), hint: String::new() })
+        };
+        let not = |code, kind| exec_end::Kind::NotStarted(v1::NotStarted { code, error: reason(kind) });
+        assert_eq!(message_and_code(not(127, "refused")), (Some("no".into()), 127));
+        assert_eq!(message_and_code(not(0, "not_found")), (Some("no".into()), 3));
+        assert_eq!(message_and_code(not(0, "of the future")), (Some("no".into()), 1));
     }
 }

@@ -1,10 +1,10 @@
-//! `minijob export`: a version of a job as a job file.
+//! `minijob export`: prints a version of a job as a job file.
 
 use jobspec::jobfile;
 use proto::view::Export;
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -16,23 +16,20 @@ Examples:
   minijob export web > web.yml
   minijob export web --version 3
 
-What goes without saying is left out; `minijob validate --explain FILE` shows it, as does --json.";
+Default values are omitted. To see them, use --json or run
+`minijob validate --explain FILE`.";
 
-/// What `export` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The job
+    /// Job name
     pub job: String,
-    /// Which version [default: the present one]
+    /// Version to export [default: the current version]
     #[arg(long, value_name = "N")]
     pub version: Option<u64>,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
     let request = v1::ExportJobRequest {
@@ -45,15 +42,19 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.export_job(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let export = understood::<Export>(document)?;
-    if out.json { out.passed_on(&export.raw) } else { out.bytes(brief(export.view.job_file).as_bytes()) }?;
-    Ok(Exit::DONE)
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let export = parse_document::<Export>(document)?;
+    if out.json {
+        out.write_raw_json(&export.raw)
+    } else {
+        out.bytes(strip_defaults(export.view.job_file).as_bytes())
+    }?;
+    Ok(Exit::SUCCESS)
 }
 
-/// Returns the job file of the server, which has every default, as briefly as it can be said. What this program does not understand, a
-/// newer server may have written: it is passed on as it is.
-fn brief(full: String) -> String {
+/// Removes default values from the server's job file. A file that cannot be parsed may come from a newer
+/// server, and is returned unchanged.
+fn strip_defaults(full: String) -> String {
     match jobfile::parse("", &full).as_deref() {
         Ok([job]) => jobfile::brief(job),
         _ => full,
@@ -65,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_with_every_default_is_said_briefly_and_one_of_a_newer_server_as_it_is() {
+    fn defaults_are_stripped_and_unknown_files_pass_through() {
         let job = jobfile::parse("", "name: web\ncommand: /bin/web\n").expect("valid").remove(0);
-        assert_eq!(brief(jobfile::explain(&job)), "name: web\ncommand: /bin/web\n");
+        assert_eq!(strip_defaults(jobfile::explain(&job)), "name: web\ncommand: /bin/web\n");
         let newer = "name: web\ncommand: /bin/web\nwhat_comes_later: 1\n";
-        assert_eq!(brief(newer.to_owned()), newer);
+        assert_eq!(strip_defaults(newer.to_owned()), newer);
     }
 }

@@ -1,10 +1,10 @@
-//! `minijob history`: the versions of a job that are kept.
+//! `minijob history`: lists the retained versions of a job.
 
 use proto::time::{Timestamp, now};
 use proto::view::{History, VersionView};
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -13,22 +13,18 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob history web                   what changed, when and by whom
-  minijob export web --version 3        one of them as a job file
-  minijob revert web 3                  makes it the present one again";
+  minijob history web             Show what changed, when and by whom
+  minijob export web --version 3  Print version 3 as a job file
+  minijob revert web 3            Roll back to version 3";
 
-/// What `history` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The job
+    /// Job name
     pub job: String,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
     let request = v1::JobHistoryRequest { namespace: namespace.to_owned(), name: name.to_owned() };
@@ -37,19 +33,19 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.job_history(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let history = understood::<History>(document)?;
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let history = parse_document::<History>(document)?;
     if out.json {
-        out.passed_on(&history.raw)?;
+        out.write_raw_json(&history.raw)?;
     } else {
         let table = table(&out, &history.view, now());
         out.line(&table.render())?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn table(out: &Out, history: &History, now: Timestamp) -> Table {
-    let mut table = Table::new(out, &["VERSION", "WHEN", "WHO", "CHANGED", "MESSAGE"]);
+    let mut table = Table::new(out, &["VERSION", "SUBMITTED", "BY", "CHANGED", "MESSAGE"]);
     for version in &history.items {
         let tone = if version.current { Tone::Strong } else { Tone::Plain };
         table.row(vec![
@@ -65,8 +61,8 @@ fn table(out: &Out, history: &History, now: Timestamp) -> Table {
 
 fn changed(version: &VersionView) -> String {
     let mut keys = version.changes.clone();
-    if version.changes_left_out > 0 {
-        keys.push(format!("and {} more", version.changes_left_out));
+    if version.changes_omitted > 0 {
+        keys.push(format!("and {} more", version.changes_omitted));
     }
     keys.join(", ")
 }

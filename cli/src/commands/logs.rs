@@ -1,8 +1,8 @@
-//! `minijob logs`: what tasks print, as they printed it.
+//! `minijob logs`: prints task output unmodified.
 
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
-use proto::model::EndReason;
+use proto::model::ExitReason;
 use proto::time::{Timestamp, now};
 use proto::view::{AllocView, JobStatus, TaskView};
 use proto::wire::v1;
@@ -19,49 +19,51 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob logs -f web                  all allocations of a job, merged, through replacements
-  minijob logs web.api.0 -n 100        the last lines of one allocation
-  minijob logs -t web                  with the time of each line
-  minijob logs web --since 10m         what was printed in the last ten minutes
-  minijob logs shop shipper --stderr   one task of a job, its errors only
+  minijob logs -f web                 Follow all allocations of a job
+  minijob logs web.api.0 -n 100       Show the last 100 lines of an allocation
+  minijob logs -t web                 Show timestamps
+  minijob logs web --since 10m        Show the last ten minutes
+  minijob logs shop shipper --stderr  Show the standard error of one task
 
-What is kept comes in the order of time, what is followed as it arrives. Of each slot that is wanted
-the newest allocation is shown, and the one that it replaced in the same version. Exit code 1 says
-that something could not be read. With --json every line is a document of its own.";
+Stored logs are sorted by time, and followed logs are printed as they arrive.
+For each active slot, the newest allocation is shown, along with the one it
+replaced within the same job version. --follow continues across replacements.
 
-/// What `logs` is asked.
+Exits with code 1 if some logs could not be read. --json prints one JSON
+document per line.";
+
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A job, an allocation (job.group.index), or the beginning of an allocation's id
+    /// Job or allocation (job.group.index or ID prefix)
     #[arg(value_name = "JOB or ALLOC")]
     pub target: String,
-    /// Only this task
+    /// Only show this task
     pub task: Option<String>,
-    /// Goes on with what is printed from now on
+    /// Follow new output
     #[arg(short, long)]
     pub follow: bool,
-    /// Begins with the last N lines of each task [default: all that is kept]
+    /// Start with the last N lines of each task [default: all]
     #[arg(short = 'n', long, value_name = "N")]
     pub tail: Option<u32>,
-    /// Begins where this was printed: so long ago (10m), or then (2026-11-21T09:30:00Z)
-    #[arg(long, value_name = "TIME", value_parser = Since::read)]
+    /// Show logs since a duration ago (10m) or a timestamp (2026-11-21T09:30:00Z)
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     pub since: Option<Since>,
-    /// Only standard error
+    /// Only show standard error
     #[arg(long)]
     pub stderr: bool,
-    /// Shows when each line was written, as far as its node knows
+    /// Show the approximate time of each line
     #[arg(short, long)]
     pub timestamps: bool,
-    /// Also older allocations, and those of slots that are no longer wanted
+    /// Include older allocations and slots that were scaled down
     #[arg(long)]
     pub all: bool,
 }
 
-/// One line of output as `--json` shows it.
+/// One log line in `--json` output.
 #[derive(Serialize)]
-struct LineDocument<'a> {
-    /// None where it is not known.
+struct JsonLine<'a> {
+    /// `None` if the time is unknown.
     time: Option<Timestamp>,
     alloc: AllocId,
     name: String,
@@ -74,16 +76,16 @@ struct LineDocument<'a> {
 /// Runs the command.
 ///
 /// # Errors
-/// The server's refusal; without `-f` also the end of the connection.
+/// Fails if the server rejects the request or, without `--follow`, if the connection is lost.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let (read, found) = runtime::small(async {
+    let (read, found) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let found = target::find(&servers, global, &args.target).await?;
         let (job, namespace, target, sources) = match &found {
             Target::Job(job) => {
                 let summary = &job.view.summary;
-                (&summary.name, &summary.namespace, summary.name.clone(), sources_of_job(&job.view))
+                (&summary.name, &summary.namespace, summary.name.clone(), count_sources(&job.view))
             }
             Target::Alloc(alloc) => {
                 (&alloc.view.job, &alloc.view.namespace, alloc.view.id.to_string(), alloc.view.tasks.len())
@@ -106,44 +108,44 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let read = stream(&servers, request, merger, &mut out, Stderr::new(global)).await?;
         Ok((read, found))
     })?;
-    if read == Read::Nothing && !args.follow {
-        Stderr::new(global).notice(&silence(args, &found));
+    if read == ReadOutcome::Empty && !args.follow {
+        Stderr::new(global).notice(&empty_notice(args, &found));
     }
     Ok(match read {
-        Read::All | Read::Nothing => Exit::DONE,
-        Read::NotAll => Exit::FAILED,
+        ReadOutcome::Complete | ReadOutcome::Empty => Exit::SUCCESS,
+        ReadOutcome::Partial => Exit::FAILED,
     })
 }
 
-/// Says why there is nothing to show.
-fn silence(args: &Args, found: &Target) -> String {
+/// Explains why there are no logs.
+fn empty_notice(args: &Args, found: &Target) -> String {
     let allocs = match found {
         Target::Job(job) => job.view.allocs.as_slice(),
         Target::Alloc(alloc) => std::slice::from_ref(&alloc.view),
     };
     let tasks = || allocs.iter().flat_map(|alloc| &alloc.tasks);
-    let has_run = |task: &TaskView| match &task.last_end {
-        Some(end) => !matches!(end.reason, EndReason::StartFailed { .. }),
+    let has_run = |task: &TaskView| match &task.last_exit {
+        Some(end) => !matches!(end.reason, ExitReason::StartFailed { .. }),
         None => task.started_at.is_some(),
     };
-    let who = &args.target;
+    let subject = &args.target;
     if !tasks().any(has_run) {
-        let why = tasks().find_map(|task| task.last_end.as_ref()).map(|end| end.reason.to_string());
-        return match why {
-            Some(why) => format!("{who} has never run: {why}"),
-            None => format!("{who} has never run; `minijob why {who}` says why"),
+        let reason = tasks().find_map(|task| task.last_exit.as_ref()).map(|end| end.reason.to_string());
+        return match reason {
+            Some(reason) => format!("{subject} has never run: {reason}"),
+            None => format!("{subject} has never run; run `minijob why {subject}` for details"),
         };
     }
-    let is_part = args.task.is_some() || args.tail.is_some() || args.since.is_some() || args.stderr;
-    if is_part {
-        format!("{who} has printed nothing of what was asked for")
+    let is_filtered = args.task.is_some() || args.tail.is_some() || args.since.is_some() || args.stderr;
+    if is_filtered {
+        format!("{subject} has no logs that match the filters")
     } else {
-        format!("{who} has printed nothing")
+        format!("{subject} has no logs")
     }
 }
 
-/// Tasks of slots: what was replaced is no other source than its replacement.
-fn sources_of_job(job: &JobStatus) -> usize {
+/// Counts the distinct slot and task pairs. An allocation and its replacement are one source.
+fn count_sources(job: &JobStatus) -> usize {
     let slots: std::collections::BTreeSet<(&str, u32, &str)> = job.allocs.iter().flat_map(slots_of).collect();
     slots.len()
 }
@@ -152,96 +154,99 @@ fn slots_of(alloc: &AllocView) -> impl Iterator<Item = (&str, u32, &str)> {
     alloc.tasks.iter().map(|task| (alloc.group.as_str(), alloc.index, task.name.as_str()))
 }
 
-/// Whether all that was asked for could be read.
+/// Whether all requested logs could be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Read {
-    /// All of it, and there was nothing.
-    Nothing,
-    /// All of it.
-    All,
-    /// Something is missing, and was told.
-    NotAll,
+pub enum ReadOutcome {
+    /// The read succeeded, but there was no output.
+    Empty,
+    Complete,
+    /// Some logs could not be read, and a notice was printed.
+    Partial,
 }
 
-/// Writes what comes until the server says that it is all. With `follow` a lost connection is made again, and said.
+/// Prints logs until the server ends the stream. When following, reconnects after a lost connection and
+/// prints a notice.
 ///
 /// # Errors
-/// The server's refusal; [`Kind::Unavailable`] without `follow`.
+/// Fails if the server rejects the request, or with [`Kind::Unavailable`] if the connection is lost while not
+/// following.
 pub async fn stream(
     servers: &Servers,
     mut request: v1::LogsRequest,
     mut merger: Merger,
     out: &mut Out,
     stderr: Stderr,
-) -> Result<Read, Failure> {
-    let (mut away, mut read) = (false, Read::Nothing);
+) -> Result<ReadOutcome, Failure> {
+    let (mut disconnected, mut read) = (false, ReadOutcome::Empty);
     loop {
-        let mut place = Place { merger: &mut merger, out, read: &mut read, away: &mut away };
-        let error = match once(servers, &request, &mut place, stderr).await {
+        let mut sink = LogSink { merger: &mut merger, out, read: &mut read, disconnected: &mut disconnected };
+        let error = match stream_once(servers, &request, &mut sink, stderr).await {
             Ok(()) => return Ok(read),
-            Err(Failure::Refused(error)) if request.follow && is_passing(&error) => error,
+            Err(Failure::Rejected(error)) if request.follow && is_transient(&error) => error,
             Err(failure) => return Err(failure),
         };
-        if !away {
-            stderr.notice(&format!("{}; connecting again", error.message));
-            // What was shown must not come twice; what is printed while nobody is connected is in the files.
+        if !disconnected {
+            stderr.notice(&format!("{}; reconnecting", error.message));
+            // Resume at the end to avoid duplicates. Output written while disconnected remains in the log
+            // files.
             (request.tail, request.last_ms) = (Some(0), None);
         }
-        away = true;
+        disconnected = true;
         tokio::time::sleep(RETRY_DELAY * 2).await;
     }
 }
 
-fn is_passing(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::NotLeader)
 }
 
-/// Where lines go, and what is remembered from one connection to the next.
-struct Place<'a> {
+/// The output destination and the state that survives a reconnect.
+struct LogSink<'a> {
     merger: &'a mut Merger,
     out: &'a mut Out,
-    read: &'a mut Read,
-    /// Whether the reader knows that the connection is lost.
-    away: &'a mut bool,
+    read: &'a mut ReadOutcome,
+    /// Whether the user has been notified of a lost connection.
+    disconnected: &'a mut bool,
 }
 
-async fn once(
+async fn stream_once(
     servers: &Servers,
     request: &v1::LogsRequest,
-    place: &mut Place<'_>,
+    sink: &mut LogSink<'_>,
     stderr: Stderr,
 ) -> Result<(), Failure> {
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.logs(request).await }
     };
-    let mut chunks = servers.ask(call).await?;
-    if std::mem::take(place.away) {
-        stderr.notice("connected again; `minijob logs --tail N` shows what was printed meanwhile");
+    let mut chunks = servers.call(call).await?;
+    if std::mem::take(sink.disconnected) {
+        stderr.notice("reconnected; run `minijob logs --tail N` to see missed output");
     }
-    while let Some(chunk) = chunks.message().await.map_err(|status| api_client::refusal(&status))? {
-        if *place.read == Read::Nothing {
-            *place.read = Read::All;
+    while let Some(chunk) = chunks.message().await.map_err(|status| api_client::stream_error(&status))? {
+        if *sink.read == ReadOutcome::Empty {
+            *sink.read = ReadOutcome::Complete;
         }
         if !chunk.notice.is_empty() {
             stderr.notice(&chunk.notice);
             if chunk.missing {
-                *place.read = Read::NotAll;
+                *sink.read = ReadOutcome::Partial;
             }
-        } else if place.out.json {
-            documents(&chunk, place.merger, place.out)?;
+        } else if sink.out.json {
+            write_json_lines(&chunk, sink.merger, sink.out)?;
         } else {
-            let time =
-                request.times.then(|| chunk.at_ms.map_or_else(|| "-".to_owned(), |at| local(Timestamp(at))));
-            let bytes = place.merger.take(source_of(&chunk), time.as_deref(), &chunk.data);
-            place.out.bytes(&bytes)?;
+            let time = request
+                .times
+                .then(|| chunk.at_ms.map_or_else(|| "-".to_owned(), |at| format_local(Timestamp(at))));
+            let bytes = sink.merger.push(source_of(&chunk), time.as_deref(), &chunk.data);
+            sink.out.bytes(&bytes)?;
         }
     }
     Ok(())
 }
 
-/// Shows a time on this machine's clock: `2026-11-21T09:30:00.250+01:00`.
-fn local(at: Timestamp) -> String {
+/// Formats a timestamp in the local time zone: `2026-11-21T09:30:00.250+01:00`.
+fn format_local(at: Timestamp) -> String {
     let zoned = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let zoned = zoned.map(|at| at.to_zoned(jiff::tz::TimeZone::system()));
     zoned.map_or_else(|| at.to_string(), |zoned| zoned.strftime("%Y-%m-%dT%H:%M:%S.%3f%:z").to_string())
@@ -251,12 +256,12 @@ fn source_of(chunk: &v1::LogChunk) -> Source {
     Source { group: chunk.group.clone(), index: chunk.index, task: chunk.task.clone() }
 }
 
-fn documents(chunk: &v1::LogChunk, merger: &Merger, out: &mut Out) -> Result<(), Failure> {
+fn write_json_lines(chunk: &v1::LogChunk, merger: &Merger, out: &mut Out) -> Result<(), Failure> {
     let lines = chunk.data.split(|byte| *byte == b'\n');
     let ended = chunk.data.ends_with(b"\n");
     let count = chunk.data.split(|byte| *byte == b'\n').count() - usize::from(ended);
     for line in lines.take(count) {
-        out.document(&LineDocument {
+        out.write_json(&JsonLine {
             time: chunk.at_ms.map(Timestamp),
             alloc: AllocId(chunk.alloc_id),
             node: &chunk.node,

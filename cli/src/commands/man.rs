@@ -1,4 +1,4 @@
-//! `minijob man`: the manual, made from the same words as `--help`.
+//! `minijob man`: generates man pages from the `--help` text.
 
 use std::path::{Path, PathBuf};
 
@@ -14,16 +14,15 @@ Examples:
   minijob man | man -l -
   minijob man --dir /usr/local/share/man/man1";
 
-/// What `man` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Writes one page per command into this directory, which is made if it is missing
+    /// Write one page per command to this directory, creating it if needed
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
 
-/// A page of the manual.
+/// A rendered man page.
 struct Page {
     file: String,
     text: Vec<u8>,
@@ -32,7 +31,7 @@ struct Page {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Kind::Refused`] when the directory cannot be written; [`Failure::Output`].
+/// [`Kind::Refused`] if the directory cannot be written, and [`Failure::Output`] if printing fails.
 pub fn main(args: &Args, global: &Global, program: Command) -> Result<Exit, Failure> {
     let pages = pages(program).map_err(Failure::Output)?;
     let mut out = Out::new(global);
@@ -40,13 +39,12 @@ pub fn main(args: &Args, global: &Global, program: Command) -> Result<Exit, Fail
         if let Some(first) = pages.first() {
             out.bytes(&first.text)?;
         }
-        return Ok(Exit::DONE);
+        return Ok(Exit::SUCCESS);
     };
-    write(dir, &pages).map_err(|cause| {
-        Error::new(Kind::Refused, format!("cannot write into {}: {cause}", dir.display()))
-    })?;
+    write(dir, &pages)
+        .map_err(|cause| Error::new(Kind::Refused, format!("cannot write to {}: {cause}", dir.display())))?;
     out.line(&format!("{} in {}", output::count(pages.len(), "page"), dir.display()))?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn write(dir: &Path, pages: &[Page]) -> std::io::Result<()> {
@@ -54,11 +52,11 @@ fn write(dir: &Path, pages: &[Page]) -> std::io::Result<()> {
     pages.iter().try_for_each(|page| std::fs::write(dir.join(&page.file), &page.text))
 }
 
-/// Makes the page of the program and those of its commands: `minijob.1`, `minijob-run.1`.
+/// Renders the main page and one page per subcommand: `minijob.1`, `minijob-run.1` and so on.
 fn pages(program: Command) -> std::io::Result<Vec<Page>> {
-    // `help` shows what these pages hold.
+    // The `help` subcommand needs no page.
     let mut program = program.disable_help_subcommand(true);
-    // What is shared by all commands becomes known to each of them.
+    // Propagate the global options to the subcommands.
     program.build();
     let mut pages = Vec::new();
     add(&program, "minijob", &mut pages)?;
@@ -81,7 +79,7 @@ mod tests {
 
     #[test]
     fn every_command_has_a_page_with_its_flags() {
-        let pages = pages(Cli::command()).expect("memory takes everything");
+        let pages = pages(Cli::command()).expect("writing to memory cannot fail");
         let page = |file: &str| {
             let page = pages.iter().find(|page| page.file == file).unwrap_or_else(|| panic!("no {file}"));
             String::from_utf8(page.text.clone()).expect("text")

@@ -1,4 +1,4 @@
-//! `minijob server members`: the servers of the cluster, and whether enough of them are there.
+//! `minijob server members`: lists the servers and reports on the quorum.
 
 use proto::view::ServerView;
 
@@ -8,35 +8,30 @@ use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
 use crate::runtime;
 
-/// What can be asked beside running a server.
+/// Subcommands of `minijob server`.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Shows the servers of the cluster, which of them leads, and whether enough are there
+pub enum ServerCommand {
+    /// List the servers with their roles and quorum status
     Members,
 }
 
-/// Runs the command.
-///
-/// It ends with 1 without a quorum: nothing can be changed then.
-///
-/// # Errors
-/// The server's refusal.
+/// Runs the command. Exits with code 1 if the cluster has no quorum.
 pub fn main(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let servers = runtime::small(async { Ok(read::servers(&Servers::new(global)?).await?) })?;
-    let danger = danger(&servers.view.items);
-    let exit = match danger {
+    let servers = runtime::single_threaded(async { Ok(read::servers(&Servers::new(global)?).await?) })?;
+    let warning = quorum_warning(&servers.view.items);
+    let exit = match warning {
         Some((Tone::Bad, _)) => Exit::FAILED,
-        _ => Exit::DONE,
+        _ => Exit::SUCCESS,
     };
     if out.json {
-        out.passed_on(&servers.raw)?;
+        out.write_raw_json(&servers.raw)?;
         return Ok(exit);
     }
-    let forms = servers.view.items.iter().all(|server| !server.voter);
+    let bootstrapping = servers.view.items.iter().all(|server| !server.voter);
     let mut table = Table::new(&out, &["SERVER", "ID", "ADDRESS", "ROLE", "LAG", "VERSION"]);
     for server in &servers.view.items {
-        let (tone, role) = role(server, forms);
+        let (tone, role) = role(server, bootstrapping);
         let version = server.version.as_ref().map_or_else(String::new, |version| version.version.clone());
         table.row(vec![
             Cell::toned(Tone::Strong, &server.name),
@@ -48,16 +43,16 @@ pub fn main(global: &Global) -> Result<Exit, Failure> {
         ]);
     }
     out.line(&table.render())?;
-    if let Some((tone, text)) = danger {
+    if let Some((tone, text)) = warning {
         out.toned(tone, &text)?;
     }
     Ok(exit)
 }
 
-/// What a server is; `forms`: nobody votes, because there is no cluster yet.
-fn role(server: &ServerView, forms: bool) -> (Tone, &'static str) {
+/// Returns a server's role. `bootstrapping` means that there are no voters yet.
+fn role(server: &ServerView, bootstrapping: bool) -> (Tone, &'static str) {
     match server {
-        _ if forms => (Tone::Warn, "forming"),
+        _ if bootstrapping => (Tone::Warn, "bootstrapping"),
         ServerView { reachable: false, .. } => (Tone::Bad, "unreachable"),
         ServerView { leader: true, .. } => (Tone::Good, "leader"),
         ServerView { voter: false, .. } => (Tone::Warn, "learner"),
@@ -65,31 +60,31 @@ fn role(server: &ServerView, forms: bool) -> (Tone, &'static str) {
     }
 }
 
-/// Says when one more loss would be one too many, or was.
-pub(super) fn danger(servers: &[ServerView]) -> Option<(Tone, String)> {
+/// Describes the state of the quorum if any voter is unreachable.
+pub(super) fn quorum_warning(servers: &[ServerView]) -> Option<(Tone, String)> {
     let voters: Vec<&ServerView> = servers.iter().filter(|server| server.voter).collect();
     let missing: Vec<&str> =
         voters.iter().filter(|server| !server.reachable).map(|server| server.name.as_str()).collect();
-    let (all, here) = (voters.len(), voters.len() - missing.len());
-    let majority = all / 2 + 1;
+    let (total, reachable) = (voters.len(), voters.len() - missing.len());
+    let majority = total / 2 + 1;
     if missing.is_empty() {
         return None;
     }
     let missing = missing.join(", ");
-    if here < majority {
+    if reachable < majority {
         let text = format!(
-            "NO QUORUM: {here} OF {all} SERVERS ANSWER AND {majority} ARE NEEDED; what runs runs on, nothing can be changed. Bring back {missing}."
+            "no quorum: {reachable} of {total} servers are reachable and {majority} are needed. Running tasks are not affected, but no changes are possible. Bring {missing} back online."
         );
         return Some((Tone::Bad, text));
     }
-    let spare = here - majority;
+    let spare = reachable - majority;
     let text = if spare == 0 {
         format!(
-            "QUORUM IN DANGER: {here} OF {all} SERVERS ANSWER AND ALL OF THEM ARE NEEDED. Bring back {missing}, or replace it: `minijob operator \
-             raft remove NAME`, then start an empty server with --join."
+            "quorum at risk: {reachable} of {total} servers are reachable, and the cluster cannot survive another failure. Bring {missing} back online, or run `minijob operator \
+             raft remove NAME` and start an empty replacement server with --join."
         )
     } else {
-        format!("{missing} does not answer; {spare} more may fail before nothing can be changed")
+        format!("cannot reach {missing}; the cluster keeps its quorum if up to {spare} more fail")
     };
     Some((Tone::Warn, text))
 }
@@ -98,7 +93,7 @@ pub(super) fn danger(servers: &[ServerView]) -> Option<(Tone, String)> {
 mod tests {
     use super::*;
 
-    fn servers(answer: &[bool]) -> Vec<ServerView> {
+    fn servers(reachability: &[bool]) -> Vec<ServerView> {
         let server = |(number, reachable): (usize, &bool)| ServerView {
             id: proto::ids::ServerId(number as u64),
             name: format!("s{number}"),
@@ -109,34 +104,36 @@ mod tests {
             lag: None,
             version: None,
             free_disk: None,
-            certificate_ends: None,
+            certificate_expires_at: None,
         };
-        answer.iter().enumerate().map(server).collect()
+        reachability.iter().enumerate().map(server).collect()
     }
 
     #[test]
-    fn it_is_said_in_capitals_when_quorum_is_lost_or_the_next_loss_loses_it() {
-        let said = |answer: &[bool]| danger(&servers(answer)).map(|(_, text)| text);
-        assert_eq!(said(&[true]), None);
-        assert_eq!(said(&[true, true, true]), None);
-        assert!(said(&[true, true, false]).is_some_and(|text| text.starts_with("QUORUM IN DANGER: 2 OF 3")));
-        assert!(said(&[true, false, false]).is_some_and(|text| text.starts_with("NO QUORUM: 1 OF 3")));
-        assert!(said(&[true, true, true, true, false]).is_some_and(|text| text.contains("1 more may fail")));
+    fn warns_when_quorum_is_lost_or_at_risk() {
+        let warning = |reachability: &[bool]| quorum_warning(&servers(reachability)).map(|(_, text)| text);
+        assert_eq!(warning(&[true]), None);
+        assert_eq!(warning(&[true, true, true]), None);
+        assert!(warning(&[true, true, false]).is_some_and(|text| text.starts_with("quorum at risk: 2 of 3")));
+        assert!(warning(&[true, false, false]).is_some_and(|text| text.starts_with("no quorum: 1 of 3")));
+        assert!(
+            warning(&[true, true, true, true, false]).is_some_and(|text| text.contains("up to 1 more fail"))
+        );
     }
 
     #[test]
-    fn a_server_that_waits_for_the_others_forms_a_cluster_and_learns_nothing() {
+    fn non_voter_is_bootstrapping_until_cluster_exists() {
         let mut list = servers(&[true, true]);
         list[0].voter = false;
         assert_eq!(role(&list[0], false).1, "learner");
-        assert_eq!(role(&list[0], true).1, "forming");
+        assert_eq!(role(&list[0], true).1, "bootstrapping");
         assert_eq!(role(&list[1], false).1, "follower");
     }
 
     #[test]
-    fn who_only_learns_is_not_needed() {
+    fn learners_do_not_count_toward_quorum() {
         let mut servers = servers(&[true, true, true, false]);
         servers[3].voter = false;
-        assert_eq!(danger(&servers), None);
+        assert_eq!(quorum_warning(&servers), None);
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! To add one, write its module, then declare it, add a variant to [`Command`] and add an arm to [`dispatch`], all in this file.
 
-mod adopt;
 mod agent;
 mod alert;
 mod alloc;
@@ -21,6 +20,7 @@ mod members;
 mod node;
 mod operator;
 mod plan;
+mod registrator;
 mod restart;
 mod revert;
 mod run;
@@ -44,7 +44,7 @@ mod why;
 mod placement;
 mod since;
 mod target;
-mod written;
+mod write_result;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
@@ -53,20 +53,27 @@ use crate::exit::{Exit, Failure};
 use crate::global::Global;
 
 const AFTER_HELP: &str = "\
-Begin with:
-  minijob dev hello.yml            try it out: server and agent in one process
-  minijob run hello.yml            submit a job and follow it until it is healthy
-  minijob status                   what runs, the unhealthy first
-  minijob logs -f hello            what it prints
+Getting started:
+  minijob dev hello.yml    Try a job on a local server and agent
+  minijob run hello.yml    Submit a job and wait until it is healthy
+  minijob status           List jobs, unhealthy ones first
+  minijob logs -f hello    Follow the logs of a job
 
-Exit codes: 0 done, 1 it failed, 2 wrong usage or invalid file, 3 not found, 4 no server reachable, 5 not permitted, 130 Ctrl-C.";
+Exit codes:
+  0    Success
+  1    Failure
+  2    Invalid usage or invalid file
+  3    Not found
+  4    No server reachable
+  5    Permission denied
+  130  Interrupted by Ctrl-C";
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "minijob",
     version,
-    about = "Puts work on the right machines, keeps it running, and tells when it does not"
+    about = "Schedule jobs on a cluster, keep them running, and alert on failures"
 )]
 #[command(after_help = AFTER_HELP, propagate_version = false)]
 pub struct Cli {
@@ -79,77 +86,77 @@ pub struct Cli {
 /// The commands, in the order in which a new user meets them.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Tries it out: server and agent in one process; Ctrl-C stops everything it started
+    /// Run a local server and agent for development
     Dev(dev::Args),
-    /// Submits job files and follows them until they are healthy or have failed
+    /// Submit jobs and wait until they are healthy or fail
     Run(run::Args),
-    /// Checks job files without a server
+    /// Validate job files without a server
     Validate(validate::Args),
-    /// Prints other tools' files as job files
+    /// Convert other tools' files to job files
     Convert(convert::Args),
-    /// Prints the JSON Schema of job files, by which editors check them
+    /// Print the JSON Schema for job files
     Schema(schema::Args),
-    /// Shows all jobs, the unhealthy first; or one job, or one allocation
+    /// Show the status of all jobs, a job or an allocation
     Status(status::Args),
-    /// Shows what tasks print
+    /// Show task logs
     Logs(logs::Args),
-    /// Runs a command beside a running task
+    /// Run a command in a running task
     Exec(exec::Args),
-    /// Sends a signal to a running task
+    /// Send a signal to a running task
     Signal(signal::Args),
-    /// Says what a running task adds to its services: tags, and texts by name
+    /// Set extra tags and metadata on a task's service
     Service(service::Args),
-    /// Stops a job
+    /// Stop jobs
     Stop(stop::Args),
-    /// Starts a stopped job again, as it was
+    /// Start a stopped job
     Start(start::Args),
-    /// Restarts a job, one allocation after the other, or one allocation
+    /// Restart a job or an allocation
     Restart(restart::Args),
-    /// Changes how many allocations a group wants
+    /// Change the number of allocations in a group
     Scale(scale::Args),
-    /// Shows what submitting job files would change, and where their work would go
+    /// Preview the changes and placements for job files
     Plan(plan::Args),
-    /// Shows the versions of a job: when, by whom, what changed
+    /// Show the version history of a job
     History(history::Args),
-    /// Makes an earlier version of a job a new one
+    /// Roll a job back to an earlier version
     Revert(revert::Args),
-    /// Prints a version of a job as a job file
+    /// Print a job as a job file
     Export(export::Args),
-    /// Shows what happened
+    /// Show job, node and cluster events
     Events(events::Args),
-    /// Runs jobs on this machine or in this container without servers
+    /// Run jobs on this host or in a container, without servers
     Supervise(supervise::Args),
-    /// Tells why a job, an allocation or a node is as it is
+    /// Explain the state of a job, an allocation or a node
     Why(why::Args),
-    /// Shows for how long jobs were healthy
+    /// Show the uptime of jobs
     Uptime(uptime::Args),
-    /// Says who is told when something goes wrong, and shows what they were told
+    /// Manage alerts and notification channels
     Alert(alert::Args),
-    /// Shows one allocation
+    /// List and inspect allocations
     Alloc(alloc::Args),
-    /// Shows nodes, and says whether they take work
+    /// List, inspect, cordon and drain nodes
     Node(node::Args),
-    /// Says where data is that is on one node alone, or gives it up
+    /// Move or release node-local volumes
     Volume(volume::Args),
-    /// Shows and changes what all servers go by
+    /// Manage the cluster: settings, backups, Raft peers, keys
     Operator(operator::Args),
-    /// Runs a server; `server members` shows those of the cluster
+    /// Run a server, or list the cluster's servers
     Server(server::Args),
-    /// Runs an agent, which runs tasks on this machine
+    /// Run an agent, which runs tasks on this node
     Agent(agent::Args),
-    /// Shows what an agent would change in Consul that announces containers as Registrator does
-    Adopt(adopt::Args),
-    /// Installs and starts server and agent as system services of this machine
+    /// Preview the Consul changes of registrator mode
+    Registrator(registrator::Args),
+    /// Install and start the server and agent as systemd services
     Up(up::Args),
-    /// Stops and removes the system services that `up` installed
+    /// Stop and remove the services installed by `up`
     Down(down::Args),
-    /// Shows the clusters that you work with, and chooses one
+    /// List and switch cluster contexts
     Context(context::Args),
-    /// Prints what lets a shell complete commands
+    /// Print a shell completion script
     Completion(completion::Args),
-    /// Prints the manual, or writes a page for every command
+    /// Print or install man pages
     Man(man::Args),
-    /// Shows the version of this program
+    /// Show the minijob version
     Version(version::Args),
 }
 
@@ -159,7 +166,7 @@ pub enum Command {
 /// The command's failure, or an invalid `contexts.yml` if the command sends requests to a cluster.
 pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
     // Only commands that send requests read the contexts. The others must work even if that file is invalid.
-    let in_context = || contexts::settle(global);
+    let in_context = || contexts::apply(global);
     match command {
         Command::Dev(args) => dev::main(&args, global),
         Command::Run(args) => run::main(&args, &in_context()?),
@@ -188,12 +195,12 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Node(args) => node::main(&args, &in_context()?),
         Command::Volume(args) => volume::main(&args, &in_context()?),
         Command::Operator(args) => operator::main(&args, &in_context()?),
-        Command::Server(server::Args { what: Some(members::What::Members), .. }) => {
+        Command::Server(server::Args { command: Some(members::ServerCommand::Members), .. }) => {
             members::main(&in_context()?)
         }
         Command::Server(args) => server::main(&args, global),
         Command::Agent(args) => agent::main(&args, global),
-        Command::Adopt(args) => adopt::main(&args, global),
+        Command::Registrator(args) => registrator::main(&args, global),
         Command::Up(args) => up::main(&args, global),
         Command::Down(args) => down::main(&args, global),
         Command::Context(args) => context::main(&args, global),

@@ -3,33 +3,33 @@
 use proto::ids::JobKey;
 use proto::view::GroupPlacement;
 
-use crate::follow::waits;
+use crate::follow::format_waiting;
 use crate::output::{Line, Tone};
 
-/// `web: 3 placed on n1 (2), n2 (1)`, of another namespace than the default one `dmz/web: ..`; or what of it is new or stops; and why the rest has no place.
-pub(super) fn placed(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
-    let who = if job.name == group { job.to_string() } else { format!("{job}.{group}") };
+/// Describes a group's placement, such as `web: 3 placed on n1 (2), n2 (1)`. Also reports stopped allocations
+/// and why any are waiting. Jobs outside the default namespace are shown as `dmz/web`.
+pub(super) fn placement_lines(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
+    let subject = if job.name == group { job.to_string() } else { format!("{job}.{group}") };
     let mut lines = Vec::new();
-    let parts: Vec<String> = stopping(placement).into_iter().chain(there(placement)).collect();
+    let parts: Vec<String> = stopping_text(placement).into_iter().chain(placed_text(placement)).collect();
     if !parts.is_empty() {
-        lines.push(Line::new(Tone::Plain, format!("{who}: {}", parts.join(", "))));
+        lines.push(Line::new(Tone::Plain, format!("{subject}: {}", parts.join(", "))));
     }
     if let Some(waiting) = &placement.waiting {
-        let text = waits(waiting, &format!("{} of {}", waiting.count, placement.wanted));
-        lines.push(Line::new(Tone::Warn, format!("{who}: {text}")));
+        let text = format_waiting(waiting, &format!("{} of {}", waiting.count, placement.desired));
+        lines.push(Line::new(Tone::Warn, format!("{subject}: {text}")));
     }
     lines
 }
 
-fn stopping(placement: &GroupPlacement) -> Option<String> {
-    match placement.stops {
+fn stopping_text(placement: &GroupPlacement) -> Option<String> {
+    match placement.stopped {
         0 => None,
-        1 => Some("1 stops".to_owned()),
-        stops => Some(format!("{stops} stop")),
+        stops => Some(format!("stopping {stops}")),
     }
 }
 
-fn there(placement: &GroupPlacement) -> Option<String> {
+fn placed_text(placement: &GroupPlacement) -> Option<String> {
     let total: u32 = placement.placed.values().sum();
     let names: Vec<&str> = placement.placed.keys().map(String::as_str).collect();
     let on = match names.as_slice() {
@@ -39,13 +39,12 @@ fn there(placement: &GroupPlacement) -> Option<String> {
             nodes.collect::<Vec<String>>().join(", ")
         }
     };
-    let new = total.saturating_sub(placement.stays);
+    let new = total.saturating_sub(placement.unchanged);
     match (total, new) {
         (0, _) => None,
-        (1, 0) if placement.stops > 0 => Some(format!("1 stays on {on}")),
-        (_, 0) if placement.stops > 0 => Some(format!("{total} stay on {on}")),
+        (_, 0) if placement.stopped > 0 => Some(format!("{total} unchanged on {on}")),
         (_, 0) => Some(format!("{total} placed on {on}")),
-        _ if placement.stays > 0 => Some(format!("{total} placed on {on}, {new} of them new")),
+        _ if placement.unchanged > 0 => Some(format!("{total} placed on {on}, {new} of them new")),
         _ => Some(format!("{total} placed on {on}")),
     }
 }
@@ -59,44 +58,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_said_where_things_were_placed_and_why_the_rest_was_not() {
+    fn reports_placed_nodes_and_waiting_reason() {
         let texts = |placement: &GroupPlacement| -> Vec<String> {
-            placed(&JobKey::new("default", "shop"), "api", placement)
+            placement_lines(&JobKey::new("default", "shop"), "api", placement)
                 .into_iter()
                 .map(|line| line.text)
                 .collect()
         };
         let one = BTreeMap::from([("n1".to_owned(), 3)]);
-        let mut placement = GroupPlacement { wanted: 3, placed: one, ..GroupPlacement::default() };
+        let mut placement = GroupPlacement { desired: 3, placed: one, ..GroupPlacement::default() };
         assert_eq!(texts(&placement), ["shop.api: 3 placed on n1"]);
-        let elsewhere = placed(&JobKey::new("dmz", "api"), "api", &placement);
+        let elsewhere = placement_lines(&JobKey::new("dmz", "api"), "api", &placement);
         assert_eq!(elsewhere[0].text, "dmz/api: 3 placed on n1");
         placement.placed.insert("n2".into(), 1);
-        placement.waiting =
-            Some(Waiting { count: 1, why: "2 of 2 nodes lack memory".into(), advice: "ask for less".into() });
-        placement.wanted = 5;
+        placement.waiting = Some(Waiting {
+            count: 1,
+            message: "2 of 2 nodes lack memory".into(),
+            advice: "ask for less".into(),
+        });
+        placement.desired = 5;
         assert_eq!(
             texts(&placement),
             [
                 "shop.api: 4 placed on n1 (3), n2 (1)",
-                "shop.api: 1 of 5 waits: 2 of 2 nodes lack memory; ask for less"
+                "shop.api: 1 of 5 waiting: 2 of 2 nodes lack memory; ask for less"
             ]
         );
     }
 
     #[test]
-    fn it_is_said_what_a_write_has_stopped_and_what_of_the_rest_is_new() {
-        let said = |on_n1: u32, stays: u32, stops: u32| {
+    fn reports_stopped_and_new_allocations() {
+        let text = |on_n1: u32, unchanged: u32, stopped: u32| {
             let nodes = (on_n1 > 0).then(|| ("n1".to_owned(), on_n1));
-            let placement =
-                GroupPlacement { placed: nodes.into_iter().collect(), stays, stops, ..Default::default() };
+            let placement = GroupPlacement {
+                placed: nodes.into_iter().collect(),
+                unchanged,
+                stopped,
+                ..Default::default()
+            };
             let key = JobKey::new("default", "web");
-            placed(&key, "web", &placement).into_iter().map(|line| line.text).collect::<Vec<_>>().join("\n")
+            placement_lines(&key, "web", &placement)
+                .into_iter()
+                .map(|line| line.text)
+                .collect::<Vec<_>>()
+                .join("\n")
         };
-        assert_eq!(said(1, 1, 2), "web: 2 stop, 1 stays on n1");
-        assert_eq!(said(0, 0, 1), "web: 1 stops");
-        assert_eq!(said(3, 1, 0), "web: 3 placed on n1, 2 of them new");
-        assert_eq!(said(3, 3, 0), "web: 3 placed on n1", "nothing has changed");
-        assert_eq!(said(2, 0, 2), "web: 2 stop, 2 placed on n1");
+        assert_eq!(text(1, 1, 2), "web: stopping 2, 1 unchanged on n1");
+        assert_eq!(text(0, 0, 1), "web: stopping 1");
+        assert_eq!(text(3, 1, 0), "web: 3 placed on n1, 2 of them new");
+        assert_eq!(text(3, 3, 0), "web: 3 placed on n1", "nothing has changed");
+        assert_eq!(text(2, 0, 2), "web: stopping 2, 2 placed on n1");
     }
 }

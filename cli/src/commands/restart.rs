@@ -1,12 +1,12 @@
-//! `minijob restart`: all work of a job by the same or with the newest images, or one allocation in its place.
+//! `minijob restart`: restarts a job, optionally with newer images, or one allocation in place.
 
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey};
-use proto::view::Written;
+use proto::view::WriteResult;
 use proto::wire::v1;
 
 use super::target::{self, Target};
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -15,74 +15,73 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob restart web              one allocation after the other, each when the one before is healthy
-  minijob restart web --at-once    all together
-  minijob restart web --pull       only if there is a newer image, and with that; `minijob revert` goes back
-  minijob restart web.api.0        one allocation, also one that had been given up
-  minijob restart backup           a batch job that is complete runs again";
+  minijob restart web            Restart one by one, waiting for health checks
+  minijob restart web --at-once  Restart all allocations at once
+  minijob restart web --pull     Update to newer images, if there are any
+  minijob restart web.api.0      Restart one allocation, even a failed one
+  minijob restart backup         Run a completed batch job again
 
-/// What `restart` is asked.
+To undo an image update, run `minijob revert`.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A job, an allocation (job.group.index), or the beginning of an allocation's id
+    /// Job or allocation (job.group.index or ID prefix)
     #[arg(value_name = "JOB or ALLOC")]
     pub target: String,
-    /// All allocations of the job together, not one by one
+    /// Restart all allocations at once instead of one by one
     #[arg(long)]
     pub at_once: bool,
-    /// Ask the registries what the job's tags mean now, and restart it only if that is something newer
+    /// Resolve the image tags again, and restart only if an image has changed
     #[arg(long)]
     pub pull: bool,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let (key, answer, said) = runtime::small(async {
+    let (key, result, summary) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         match target::find(&servers, global, &args.target).await? {
             Target::Job(job) => {
                 let summary = &job.view.summary;
                 let key = JobKey::new(&summary.namespace, &summary.name);
-                let answer = job_of(&servers, &key, args).await?;
+                let result = restart_job(&servers, &key, args).await?;
                 let pace = if args.at_once { "all at once" } else { "one by one" };
-                let what = if args.pull { "restarts with newer images" } else { "restarts" };
-                let said = match answer.changed {
+                let action = if args.pull { "restarting with newer images" } else { "restarting" };
+                let summary = match result.changed {
                     true => format!(
-                        "{key}: {what} {pace}, version {}; `minijob status {key}` shows how far it is",
-                        answer.version
+                        "{key}: {action} {pace}, version {}; run `minijob status {key}` to see progress",
+                        result.version
                     ),
-                    false => format!("{key}: nothing restarts, its images are the newest"),
+                    false => format!("{key}: not restarted, images are up to date"),
                 };
-                Ok((key, answer, said))
+                Ok((key, result, summary))
             }
             Target::Alloc(alloc) if args.pull => {
-                let message = format!("`--pull` is for a whole job: all of {} runs the same", alloc.view.job);
+                let message =
+                    format!("`--pull` applies to the whole job {}, not to one allocation", alloc.view.job);
                 let hint = format!("minijob restart {} --pull", alloc.view.job);
                 Err(Failure::from(Error::new(Kind::Invalid, message).hint(hint)))
             }
             Target::Alloc(alloc) => {
-                // By its id: what fills the slot when a lost answer is asked for again may be another one.
-                let answer = alloc_of(&servers, alloc.view.id).await?;
-                let said = match answer.changed {
-                    true => format!("{}: restarts on {}", alloc.view.name, alloc.view.node_name),
-                    false => format!("{}: nothing changed, it is on its way", alloc.view.name),
+                // Use the ID, because on a retry the slot may hold a different allocation.
+                let result = restart_alloc(&servers, alloc.view.id).await?;
+                let summary = match result.changed {
+                    true => format!("{}: restarting on {}", alloc.view.name, alloc.view.node_name),
+                    false => format!("{}: nothing changed, it is already starting", alloc.view.name),
                 };
                 let key = JobKey::new(&alloc.view.namespace, &alloc.view.job);
-                Ok((key, Written { placement: None, ..answer }, said))
+                Ok((key, WriteResult { placement: None, ..result }, summary))
             }
         }
     })?;
-    written::show(&mut out, &answer, Some(&key), &said)
+    write_result::show(&mut out, &result, Some(&key), &summary)
 }
 
-async fn job_of(servers: &Servers, job: &JobKey, args: &Args) -> Result<Written, Failure> {
+async fn restart_job(servers: &Servers, job: &JobKey, args: &Args) -> Result<WriteResult, Failure> {
     let request = v1::RestartJobRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: job.namespace.clone(),
         name: job.name.clone(),
         at_once: args.at_once,
@@ -92,16 +91,16 @@ async fn job_of(servers: &Servers, job: &JobKey, args: &Args) -> Result<Written,
         let request = request.clone();
         async move { client.restart_job(request).await }
     };
-    // Where its work is now says nothing: it is replaced bit by bit.
-    Ok(Written { placement: None, ..written::understood(&servers.ask(call).await?)? })
+    // Omit the placement, which changes as the allocations are replaced.
+    Ok(WriteResult { placement: None, ..write_result::parse_reply(&servers.call(call).await?)? })
 }
 
-async fn alloc_of(servers: &Servers, alloc: AllocId) -> Result<Written, Failure> {
-    let (request_id, namespace) = (written::request_id(), String::new());
+async fn restart_alloc(servers: &Servers, alloc: AllocId) -> Result<WriteResult, Failure> {
+    let (request_id, namespace) = (write_result::request_id(), String::new());
     let request = v1::RestartAllocRequest { request_id, alloc: alloc.to_string(), namespace };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.restart_alloc(request).await }
     };
-    Ok(written::understood(&servers.ask(call).await?)?)
+    Ok(write_result::parse_reply(&servers.call(call).await?)?)
 }

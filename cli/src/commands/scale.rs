@@ -1,10 +1,10 @@
-//! `minijob scale`: changes how many allocations a group wants.
+//! `minijob scale`: changes the desired count of a group.
 
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::wire::v1;
 
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -13,31 +13,28 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob scale web 5          a job of one group
-  minijob scale shop/api 5     one group of several
+  minijob scale web 5       Scale a job that has one group
+  minijob scale shop/api 5  Scale group api of job shop
 
-What runs is left alone; submitting the job's file again sets its count again.";
+Running allocations are not restarted. Submitting the job file again resets the
+count to the value in the file.";
 
-/// What `scale` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The job, and the group where it has several
+    /// Job name, and the group if the job has more than one
     #[arg(value_name = "JOB[/GROUP]")]
     pub target: String,
-    /// Allocations wanted
+    /// Desired number of allocations
     #[arg(value_name = "N")]
     pub count: u32,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, job, group) = parts(&args.target, global);
+    let (namespace, job, group) = split_target(&args.target, global);
     let request = v1::ScaleJobRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: namespace.to_owned(),
         name: job.to_owned(),
         group: group.to_owned(),
@@ -48,24 +45,24 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.scale_job(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
     let key = JobKey::new(if namespace.is_empty() { DEFAULT_NAMESPACE } else { namespace }, job);
-    let who = if group.is_empty() { key.to_string() } else { format!("{key}/{group}") };
-    let said = match answer.changed {
-        true => format!("{who}: wants {} now, version {}", args.count, answer.version),
-        false => format!("{who}: nothing changed, it wants {} already", args.count),
+    let subject = if group.is_empty() { key.to_string() } else { format!("{key}/{group}") };
+    let summary = match result.changed {
+        true => format!("{subject}: scaled to {}, version {}", args.count, result.version),
+        false => format!("{subject}: nothing changed, the count is already {}", args.count),
     };
-    written::show(&mut out, &answer, Some(&key), &said)
+    write_result::show(&mut out, &result, Some(&key), &summary)
 }
 
 /// Splits `job`, `job/group` or `namespace/job/group`.
-fn parts<'a>(text: &'a str, global: &'a Global) -> (&'a str, &'a str, &'a str) {
-    let own = global.namespace().unwrap_or_default();
+fn split_target<'a>(text: &'a str, global: &'a Global) -> (&'a str, &'a str, &'a str) {
+    let selected = global.namespace().unwrap_or_default();
     match text.splitn(3, '/').collect::<Vec<_>>().as_slice() {
         [namespace, job, group] => (namespace, job, group),
-        [job, group] => (own, job, group),
-        _ => (own, text, ""),
+        [job, group] => (selected, job, group),
+        _ => (selected, text, ""),
     }
 }
 
@@ -74,10 +71,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_follows_its_job() {
+    fn target_splits_into_namespace_job_and_group() {
         let global = Global { namespace: Some("dmz".into()), ..Global::default() };
-        assert_eq!(parts("web", &global), ("dmz", "web", ""));
-        assert_eq!(parts("web/api", &global), ("dmz", "web", "api"));
-        assert_eq!(parts("prod/web/api", &global), ("prod", "web", "api"));
+        assert_eq!(split_target("web", &global), ("dmz", "web", ""));
+        assert_eq!(split_target("web/api", &global), ("dmz", "web", "api"));
+        assert_eq!(split_target("prod/web/api", &global), ("prod", "web", "api"));
     }
 }

@@ -1,4 +1,4 @@
-//! `minijob server`: runs a server until it is told to end.
+//! `minijob server`: runs a server until it receives a termination signal.
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -9,7 +9,7 @@ use tracing::info;
 
 use crate::address::Address;
 use crate::config::server::{Config, Flags, load};
-use crate::daemon::signals::Asked;
+use crate::daemon::signals::SignalAction;
 use crate::daemon::{self, Signals, logging};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -20,88 +20,88 @@ const EXAMPLES: &str = "\
 Examples:
   minijob server
   minijob server --listen 10.0.0.1:4650 --key-file /etc/minijob/cluster.key
-  minijob server --listen 10.0.0.1:4650 --key-file /etc/minijob/cluster.key --join a,b,c --bootstrap-expect 3
+  minijob server --listen 10.0.0.1:4650 --key-file /etc/minijob/cluster.key \\
+    --join a,b,c --bootstrap-expect 3
   minijob server --config server.yml --print-config";
 
-/// What `server` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Args {
-    /// What to do instead of running a server
+    /// Without a subcommand, a server is started.
     #[command(subcommand)]
-    pub what: Option<super::members::What>,
-    /// What it goes by.
+    pub command: Option<super::members::ServerCommand>,
     #[command(flatten)]
     pub flags: Flags,
 }
 
-/// Runs the command.
+/// Runs the server.
 ///
 /// # Errors
-/// What keeps the server from serving.
+/// Fails if the configuration is invalid, or if the server cannot start or hits a fatal error.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let config = load(&args.flags)?;
     if args.flags.file.print_config {
-        config::show(&config.entries(), &mut Out::new(global))?;
-        return Ok(Exit::DONE);
+        config::print_entries(&config.entries(), &mut Out::new(global))?;
+        return Ok(Exit::SUCCESS);
     }
-    config.check_reach()?;
-    let keys = keys(&config)?;
+    config.check_network()?;
+    let keys = read_keys(&config)?;
     let levels = logging::init(&config.log_level.value, config.log_json.value, global)?;
     let data_dir = config.data_dir.value.clone();
     daemon::check_data_dir(&data_dir)?;
-    // With huge pages a thousand agents take 178 MB of the server instead of 106. Where the kernel has none it says so.
+    // Transparent huge pages raise memory use from 106 MB to 178 MB with 1000 agents. The call fails
+    // harmlessly on kernels without them.
     nix::sys::prctl::set_thp_disable(true).ok();
-    runtime::large(async {
-        let mut signals = Signals::new()?.rereading()?;
+    runtime::multi_threaded(async {
+        let mut signals = Signals::new()?.with_reload()?;
         let listener = listen(config.listen.value)?;
         let address = listener.local_addr().unwrap_or(config.listen.value);
         let mut serving = daemon::server::start(options(&config, listener, keys)).await?;
         let scheme = if config.key_file.value.is_some() { "https" } else { "http" };
         info!("serving at {scheme}://{address}, data in {}", data_dir.display());
         if serving.first_start {
-            info!("first start: the token for the command line is in {}", serving.token_file.display());
+            info!("first start: the CLI token is in {}", serving.token_file.display());
         }
-        let mut now = config.clone();
+        let mut active = config.clone();
         let ended = loop {
-            let asked = tokio::select! {
-                error = serving.running.ended() => break Err(error),
-                asked = signals.asked() => asked,
+            let signal = tokio::select! {
+                error = serving.running.unexpected_exit() => break Err(error),
+                signal = signals.next_action() => signal,
             };
-            match asked {
-                Asked::End => break Ok(()),
-                Asked::Reread => {
-                    reread(args, &mut now, &levels);
-                    rekey(&now, &serving.keys);
+            match signal {
+                SignalAction::Shutdown => break Ok(()),
+                SignalAction::Reload => {
+                    reload(args, &mut active, &levels);
+                    reload_keys(&active, &serving.keys);
                 }
             }
         };
-        info!("ending");
+        info!("shutting down");
         let stopped = tokio::select! {
             stopped = serving.running.stop() => stopped,
             () = signals.next() => return Ok(Exit::INTERRUPTED),
         };
         ended.and(stopped)?;
-        Ok(Exit::DONE)
+        Ok(Exit::SUCCESS)
     })
 }
 
-/// Reads the keys of the cluster, the newest first; none: there is no key file.
-fn keys(config: &Config) -> Result<Vec<ClusterKey>, Error> {
+/// Reads the cluster keys, newest first. Empty if no key file is configured.
+fn read_keys(config: &Config) -> Result<Vec<ClusterKey>, Error> {
     let keys = config.key_file.value.as_deref().map(ClusterKey::read_all).transpose();
     let keys = keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
     Ok(keys.unwrap_or_default())
 }
 
-/// Reads the key file again; one that cannot be read changes nothing.
-fn rekey(config: &Config, to: &watch::Sender<Vec<ClusterKey>>) {
-    match keys(config) {
+/// Reloads the key file. Keeps the current keys if it cannot be read.
+fn reload_keys(config: &Config, to: &watch::Sender<Vec<ClusterKey>>) {
+    match read_keys(config) {
         Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {
-            info!("going by {} of the cluster's keys", keys.len());
+            info!("reloaded the key file: {} cluster key(s)", keys.len());
             to.send_replace(keys);
         }
-        Err(error) => config::log_refused(&error),
+        Err(error) => config::log_reload_error(&error),
     }
 }
 
@@ -116,8 +116,8 @@ fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> dae
         advertise: config.advertise.value.clone(),
         timings: daemon::server::Timings {
             heartbeat: config.raft_heartbeat.value,
-            election_min: election.least,
-            election_max: election.most,
+            election_min: election.min,
+            election_max: election.max,
         },
         overrides: daemon::server::Overrides {
             heartbeat: config.heartbeat.value,
@@ -126,38 +126,39 @@ fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> dae
         key: keys.next(),
         old_key: keys.next(),
         join: config.join.value.iter().map(Address::host_and_port).collect(),
-        expect: if expect > 1 { expect } else { 0 },
-        snapshots: config.scheduled(),
+        bootstrap_expect: if expect > 1 { expect } else { 0 },
+        snapshots: config.snapshot_schedule(),
     }
 }
 
-/// Reads the file again: what is logged changes at once, the rest is told every time as waiting for a restart.
-fn reread(args: &Args, now: &mut Config, levels: &logging::Levels) {
+/// Reloads the configuration file. Only the log level is applied. Other changes are logged on every reload as
+/// needing a restart.
+fn reload(args: &Args, active: &mut Config, levels: &logging::LogLevelHandle) {
     match load(&args.flags) {
-        Ok(read) => {
-            config::log_changes(&config::changes(&now.entries(), &read.entries()));
-            levels.set(&read.log_level.value);
-            now.log_level = read.log_level;
+        Ok(loaded) => {
+            config::log_changes(&config::changes(&active.entries(), &loaded.entries()));
+            levels.set(&loaded.log_level.value);
+            active.log_level = loaded.log_level;
         }
-        Err(error) => config::log_refused(&error),
+        Err(error) => config::log_reload_error(&error),
     }
 }
 
-/// Takes an address to listen on.
+/// Binds a non-blocking TCP listener.
 ///
 /// # Errors
-/// [`Kind::Refused`] says who could be in the way.
+/// [`Kind::Refused`] if the address cannot be bound, with a hint on finding the process that uses it.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
     let refused = |cause: std::io::Error| {
         let hint = match cause.kind() {
             std::io::ErrorKind::AddrInUse => {
-                format!("`ss -ltnp 'sport = :{}'` shows who listens there", address.port())
+                format!("run `ss -ltnp 'sport = :{}'` to find the process using the port", address.port())
             }
-            _ => "give another one with --listen".to_owned(),
+            _ => "choose another address with --listen".to_owned(),
         };
         let cause = cause.to_string();
-        let words = cause.split(" (os error").next().unwrap_or(&cause).to_lowercase();
-        Error::new(Kind::Refused, format!("cannot listen on {address}: {words}")).hint(hint)
+        let reason = cause.split(" (os error").next().unwrap_or(&cause).to_lowercase();
+        Error::new(Kind::Refused, format!("cannot listen on {address}: {reason}")).hint(hint)
     };
     let listener = TcpListener::bind(address).map_err(refused)?;
     listener.set_nonblocking(true).map_err(refused)?;

@@ -1,14 +1,14 @@
-//! `minijob service`: what a running task adds to its services.
+//! `minijob service`: sets extra tags and metadata on a running task's service.
 
 use std::collections::BTreeMap;
 
 use proto::error::Error;
-use proto::model::Addition;
+use proto::model::ServiceOverlay;
 use proto::view::ServiceView;
 use proto::wire::v1;
 
-use super::written;
-use crate::api_client::read::{Document, understood};
+use super::write_result;
+use crate::api_client::read::{Document, parse_document};
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -17,61 +17,58 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob service set db.db.1 --tag primary            Consul shows it within a second, beside the tags of the job file
+  minijob service set db.db.1 --tag primary
   minijob service set db.db.1 postgres --tag primary --meta since=09:30
-  minijob service set db.db.1                          nothing is added any more
+  minijob service set db.db.1  Clear the extra tags and metadata
 
-It stays through restarts of the task, and goes with its allocation. A task says the same by `service.json` in its directory:
-{\"postgres\": {\"tags\": [\"primary\"], \"meta\": {\"since\": \"09:30\"}}}";
+The values are added to those in the job file and reach Consul within a second.
+They survive task restarts and are removed with the allocation.
 
-/// What `service` is asked.
+A task can also set them by writing `service.json` in its directory:
+  {\"postgres\": {\"tags\": [\"primary\"], \"meta\": {\"since\": \"09:30\"}}}";
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: ServiceCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Says what a running task adds to its service: in place of what it added before
+pub enum ServiceCommand {
+    /// Replace the extra tags and metadata of a service
     #[command(after_help = EXAMPLES)]
     Set {
-        /// An allocation (job.group.index, or the beginning of its id), or a job that has only one
+        /// Allocation (job.group.index or ID prefix), or a job with one allocation
         #[arg(value_name = "ALLOC")]
         alloc: String,
-        /// The service, as registries show it [default: the only one]
+        /// Registered service name [default: the only service]
         service: Option<String>,
-        /// A tag; may be given several times
+        /// Tag to add (repeatable)
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
-        /// A text by name; may be given several times
-        #[arg(long = "meta", value_name = "KEY=TEXT", value_parser = pair)]
+        /// Metadata to add (repeatable)
+        #[arg(long = "meta", value_name = "KEY=TEXT", value_parser = parse_key_value)]
         meta: Vec<(String, String)>,
     },
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+fn parse_key_value(text: &str) -> Result<(String, String), String> {
     let (key, text) = text.split_once('=').ok_or("expected KEY=TEXT, such as role=primary")?;
     Ok((key.to_owned(), text.to_owned()))
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal, or that of the agent.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let What::Set { alloc, service, tags, meta } = &args.what;
+    let ServiceCommand::Set { alloc, service, tags, meta } = &args.command;
     let (namespace, alloc) = global.qualify(alloc);
     let meta: BTreeMap<String, String> = meta.iter().cloned().collect();
-    let addition = Addition { tags: tags.clone(), meta };
-    if let Some(fault) = addition.fault() {
+    let addition = ServiceOverlay { tags: tags.clone(), meta };
+    if let Some(fault) = addition.error() {
         return Err(Error::new(proto::error::Kind::Invalid, fault).into());
     }
-    let Addition { tags, meta } = addition;
+    let ServiceOverlay { tags, meta } = addition;
     let request = v1::SetServiceRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: namespace.to_owned(),
         alloc: alloc.to_owned(),
         service: service.clone().unwrap_or_default(),
@@ -82,19 +79,19 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let request = request.clone();
         async move { client.set_service(request).await }
     };
-    let answer = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let Document { raw, view } = understood::<ServiceView>(answer)?;
+    let result = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let Document { raw, view } = parse_document::<ServiceView>(result)?;
     let mut out = Out::new(global);
     if out.json {
-        out.passed_on(&raw)?;
-        return Ok(Exit::DONE);
+        out.write_raw_json(&raw)?;
+        return Ok(Exit::SUCCESS);
     }
     let ServiceView { alloc, task, service, tags, meta } = view;
-    let of = format!("service {service} of task {task}, allocation {alloc}");
+    let subject = format!("service {service} of task {task}, allocation {alloc}");
     let added = tags.into_iter().chain(meta.into_iter().map(|(key, text)| format!("{key}={text}")));
     match added.collect::<Vec<_>>() {
-        added if added.is_empty() => out.line(&format!("{of}: as its job file says"))?,
-        added => out.line(&format!("{of}: {} beside what its job file says", added.join(", ")))?,
+        added if added.is_empty() => out.line(&format!("{subject}: no extra tags or metadata"))?,
+        added => out.line(&format!("{subject}: added {}", added.join(", ")))?,
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }

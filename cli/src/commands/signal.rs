@@ -1,11 +1,11 @@
-//! `minijob signal`: a signal to a running task.
+//! `minijob signal`: sends a signal to a running task.
 
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
-use proto::view::Signalled;
+use proto::view::SignalResult;
 use proto::wire::v1;
 
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -14,61 +14,59 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob signal web --signal SIGHUP          the only task of the only allocation of a job
-  minijob signal web.api.0 nginx -s USR1      one task of one allocation";
+  minijob signal web --signal SIGHUP      Signal a job's only task
+  minijob signal web.api.0 nginx -s USR1  Signal one task of an allocation";
 
-/// What `signal` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// An allocation (job.group.index, or the beginning of its id), or a job that has only one
+    /// Allocation (job.group.index or ID prefix), or a job with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
-    /// The task [default: the only one]
+    /// Task name [default: the only task]
     pub task: Option<String>,
-    /// The signal: SIGHUP, HUP or 1
-    #[arg(short, long, value_name = "SIGNAL", value_parser = signal)]
+    /// Signal to send, such as SIGHUP, HUP or 1
+    #[arg(short, long, value_name = "SIGNAL", value_parser = parse_signal)]
     pub signal: i32,
 }
 
-/// Reads a signal.
-fn signal(text: &str) -> Result<i32, String> {
+/// Parses a signal name or number.
+fn parse_signal(text: &str) -> Result<i32, String> {
     proto::signals::number(text)
-        .ok_or_else(|| "it is no signal: name one such as SIGHUP, or a number from 1 to 64".to_owned())
+        .ok_or_else(|| "expected a signal name such as SIGHUP, or a number from 1 to 64".to_owned())
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal, or that of the agent.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, alloc) = global.qualify(&args.alloc);
     let mut out = Out::new(global);
     let request = v1::SignalRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: namespace.to_owned(),
         alloc: alloc.to_owned(),
         task: args.task.clone().unwrap_or_default(),
         signal: args.signal.to_string(),
     };
-    let sent = runtime::small(async { Ok(send(&Servers::new(global)?, &request).await?) })?;
+    let sent = runtime::single_threaded(async { Ok(send(&Servers::new(global)?, &request).await?) })?;
     if out.json {
-        out.document(&sent)?;
+        out.write_json(&sent)?;
     } else {
-        out.line(&format!("{} was sent to task {} of allocation {}", sent.signal, sent.task, sent.alloc))?;
+        out.line(&format!("sent {} to task {} of allocation {}", sent.signal, sent.task, sent.alloc))?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// Sends it. The same request id again, while the agent remembers it, sends nothing.
-async fn send(servers: &Servers, request: &v1::SignalRequest) -> Result<Signalled, Error> {
+/// Sends the signal. The agent deduplicates recent request IDs, so a retry does not signal the task twice.
+async fn send(servers: &Servers, request: &v1::SignalRequest) -> Result<SignalResult, Error> {
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.signal(request).await }
     };
-    let reply = servers.ask(call).await.map_err(|error| match error.kind {
-        Kind::Unavailable if error.hint.is_empty() => error.hint("whether the signal was sent is not known"),
+    let reply = servers.call(call).await.map_err(|error| match error.kind {
+        Kind::Unavailable if error.hint.is_empty() => {
+            error.hint("the signal may or may not have been delivered")
+        }
         _ => error,
     })?;
-    Ok(Signalled { alloc: AllocId(reply.alloc_id), task: reply.task, signal: reply.signal })
+    Ok(SignalResult { alloc: AllocId(reply.alloc_id), task: reply.task, signal: reply.signal })
 }

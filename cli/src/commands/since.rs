@@ -5,21 +5,21 @@ use std::time::Duration;
 use proto::time::{Timestamp, millis};
 use proto::units::parse_duration;
 
-/// Where to begin in time.
+/// The start of a time range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// So long before now.
+    /// A duration before now.
     Ago(Duration),
-    /// At this time.
+    /// An absolute time.
     At(Timestamp),
 }
 
 impl Since {
-    /// Reads what a person typed.
+    /// Parses a duration or a timestamp.
     ///
     /// # Errors
-    /// What is right instead, when it is neither a duration nor a time.
-    pub fn read(text: &str) -> Result<Self, String> {
+    /// Returns a description of the accepted formats.
+    pub fn parse(text: &str) -> Result<Self, String> {
         if let Ok(ago) = parse_duration(text) {
             return Ok(Self::Ago(ago));
         }
@@ -29,7 +29,8 @@ impl Since {
         })
     }
 
-    /// Returns how many milliseconds ago it was. The clocks of machines differ: only that means the same on all.
+    /// Returns the age in milliseconds. Requests carry an age instead of a timestamp so that clock skew
+    /// between hosts does not matter.
     pub fn ago_ms(self, now: Timestamp) -> u64 {
         let ago = match self {
             Self::Ago(ago) => ago,

@@ -1,8 +1,8 @@
-//! `minijob start`: a stopped job starts again, as it was.
+//! `minijob start`: starts a stopped job with its existing definition.
 
 use proto::wire::v1;
 
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -11,24 +11,22 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob start web     with the description that it has; nothing happens when it is not stopped";
+  minijob start web
 
-/// What `start` is asked.
+The job keeps its existing definition. Starting a running job has no effect.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The job
+    /// Job name
     pub job: String,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
     let request = v1::StartJobRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: key.namespace.clone(),
         name: key.name.clone(),
     };
@@ -37,11 +35,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.start_job(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    let said = match answer.changed {
-        true => format!("{key}: starts again, version {}", answer.version),
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = match result.changed {
+        true => format!("{key}: starting, version {}", result.version),
         false => format!("{key}: nothing changed, it was not stopped"),
     };
-    written::show(&mut out, &answer, Some(&key), &said)
+    write_result::show(&mut out, &result, Some(&key), &summary)
 }

@@ -1,11 +1,11 @@
-//! `minijob stop`: servers order a job's allocations to end.
+//! `minijob stop`: stops all allocations of a job.
 
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, Revision};
-use proto::view::Written;
+use proto::view::WriteResult;
 use proto::wire::v1;
 
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -14,32 +14,31 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob stop web                        its tasks get their stop signal, then SIGKILL
-  minijob stop web db                     one after the other
-  minijob stop --purge --if-exists web    also forgets it; well also when there is none";
+  minijob stop web                      Stop a job
+  minijob stop web db                   Stop several jobs in order
+  minijob stop --purge --if-exists web  Stop and delete a job, if it exists
 
-/// What `stop` is asked.
+Tasks receive their stop signal, then SIGKILL if they do not exit in time.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The jobs
+    /// Jobs to stop
     #[arg(required = true, value_name = "JOB")]
     pub jobs: Vec<String>,
-    /// Also forgets the jobs and their history once everything has ended
+    /// Also delete the jobs and their history once all tasks have exited
     #[arg(long)]
     pub purge: bool,
-    /// No error when there is no such job
+    /// Do not fail if a job does not exist
     #[arg(long)]
     pub if_exists: bool,
 }
 
-/// Runs the command: one job after the other, to the first that cannot be stopped; what came before it is stopped and said.
-///
-/// # Errors
-/// The server's refusal.
+/// Stops the jobs in order and reports each one. Returns at the first error, leaving the earlier jobs
+/// stopped.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    runtime::small(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         for key in args.jobs.iter().map(|job| global.key(job)) {
             let written = match stop(&servers, &key.namespace, &key.name, args.purge).await {
@@ -47,22 +46,22 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 result => Some(result?),
             };
             if out.json {
-                out.document(&written.unwrap_or_default())?;
+                out.write_json(&written.unwrap_or_default())?;
             } else {
-                out.line(&said(&key, args.purge, written.as_ref()))?;
+                out.line(&stop_message(&key, args.purge, written.as_ref()))?;
             }
         }
-        Ok(Exit::DONE)
+        Ok(Exit::SUCCESS)
     })
 }
 
-/// Stops a job. A second call changes nothing.
+/// Stops a job. Idempotent.
 ///
 /// # Errors
-/// See [`Servers::ask`].
-pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -> Result<Written, Error> {
+/// See [`Servers::call`].
+pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -> Result<WriteResult, Error> {
     let request = v1::StopJobRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         namespace: namespace.to_owned(),
         name: name.to_owned(),
         purge,
@@ -71,16 +70,16 @@ pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -
         let request = request.clone();
         async move { client.stop_job(request).await }
     };
-    let reply = servers.ask(call).await?;
+    let reply = servers.call(call).await?;
     let (version, revision) = (JobVersion(reply.version), Revision(reply.revision));
-    Ok(Written { changed: reply.changed, version, revision, ..Written::default() })
+    Ok(WriteResult { changed: reply.changed, version, revision, ..WriteResult::default() })
 }
 
-fn said(job: &JobKey, purge: bool, written: Option<&Written>) -> String {
+fn stop_message(job: &JobKey, purge: bool, written: Option<&WriteResult>) -> String {
     match written {
-        None => format!("{job}: there is no such job"),
-        Some(written) if !written.changed => format!("{job}: was stopped already"),
-        Some(_) if purge => format!("{job}: stops now, and is forgotten when everything of it has ended"),
-        Some(_) => format!("{job}: stops now; `minijob status {job}` shows what still runs"),
+        None => format!("{job}: job not found"),
+        Some(written) if !written.changed => format!("{job}: already stopped"),
+        Some(_) if purge => format!("{job}: stopping; it will be purged once all tasks have exited"),
+        Some(_) => format!("{job}: stopping; run `minijob status {job}` to see progress"),
     }
 }

@@ -1,28 +1,27 @@
-//! A job or an allocation, by the text that names it.
+//! Resolves a command-line argument to a job or an allocation.
 
 use proto::error::{Error, Kind};
-use proto::ids::SHOWN_LEN;
+use proto::ids::ID_LEN;
 use proto::view::{AllocView, JobStatus};
 
 use crate::api_client::Servers;
 use crate::api_client::read::{self, Document};
 use crate::global::Global;
 
-/// What a text names.
+/// A job or an allocation named on the command line.
 pub enum Target {
-    /// A job.
     Job(Document<JobStatus>),
-    /// One allocation.
     Alloc(Document<AllocView>),
 }
 
-/// The least characters of an id that are looked up when no job has that name: fewer are a typing error in a job's name.
-const LEAST_PREFIX: usize = 4;
+/// Minimum length of an allocation ID prefix. A shorter unknown name is treated as a mistyped job name.
+const MIN_ID_PREFIX_LEN: usize = 4;
 
-/// Looks a text up: `job.group.index` is an allocation; else a job; else, if it could be one, an id or a prefix of one.
+/// Resolves `job.group.index` as an allocation. Any other name is tried as a job, then as an allocation ID or
+/// ID prefix.
 ///
 /// # Errors
-/// The server's refusal; [`Kind::NotFound`] speaks of a job where both were looked for.
+/// Fails if a request fails. If nothing matches, returns the job's [`Kind::NotFound`] error.
 pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Target, Error> {
     let (namespace, name) = global.qualify(text);
     if name.contains('.') {
@@ -41,7 +40,8 @@ pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Targ
 }
 
 fn may_be_id(text: &str) -> bool {
-    (LEAST_PREFIX..=SHOWN_LEN).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    (MIN_ID_PREFIX_LEN..=ID_LEN).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 #[cfg(test)]
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_could_be_an_id_is_looked_up_as_one() {
+    fn only_plausible_ids_are_looked_up() {
         assert!(may_be_id("0a1b") && may_be_id("0a1b2c3d4e5f6"));
         assert!(!may_be_id("web") && !may_be_id("my-job") && !may_be_id("0a1b2c3d4e5f67"));
     }

@@ -1,4 +1,4 @@
-//! `minijob uptime`: for how long jobs were healthy, so that nothing is dead for a week and nobody knows.
+//! `minijob uptime`: shows how much of the time jobs were healthy.
 
 use std::time::Duration;
 
@@ -7,36 +7,33 @@ use proto::time::{Timestamp, now};
 use proto::view::{UptimeList, UptimeView};
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, health, relative, span};
+use crate::output::{Cell, Out, Table, Tone, format_duration, health, relative_times};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob uptime            all jobs, the unhealthy first
-  minijob uptime web        how one was over the last 90 days
+  minijob uptime      Show all jobs, unhealthy ones first
+  minijob uptime web  Show a job's health over the last 90 days
 
-The percentages are of the time in which a job was wanted; a rollout counts as long as not everything is
-healthy. A job that fails again within ten minutes has not recovered: that is one line with a number.";
+Percentages cover only the time when a job was supposed to run. A deployment
+counts as downtime until all allocations are healthy. Failures less than ten
+minutes apart are shown as one entry with a count.";
 
-/// The times that are looked back on, as the servers name them.
-const SPANS: [&str; 4] = ["1h", "1d", "7d", "90d"];
+/// The reporting windows, named as in the server's response.
+const WINDOWS: [&str; 4] = ["1h", "1d", "7d", "90d"];
 
-/// What `uptime` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The job; none: all
+    /// Job name [default: all jobs]
     pub job: Option<String>,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = match &args.job {
         Some(job) => global.qualify(job),
@@ -48,75 +45,84 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.list_uptime(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let list = understood::<UptimeList>(document)?;
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let list = parse_document::<UptimeList>(document)?;
     if out.json {
-        out.passed_on(&list.raw)?;
+        out.write_raw_json(&list.raw)?;
     } else if args.job.is_some() {
-        list.view.items.iter().try_for_each(|one| history(&mut out, one, now()))?;
+        list.view.items.iter().try_for_each(|uptime| history(&mut out, uptime, now()))?;
     } else if list.view.items.is_empty() {
-        out.line("no jobs; `minijob run FILE` submits one")?;
+        out.line("no jobs; submit one with `minijob run FILE`")?;
     } else {
         let table = table(&out, &list.view, now());
         out.line(&table.render())?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn table(out: &Out, list: &UptimeList, now: Timestamp) -> Table {
-    let headings = ["JOB", "HEALTH", "FOR", "LAST HOUR", "DAY", "WEEK", "90 DAYS", "WHY"];
+    let headings = ["JOB", "HEALTH", "FOR", "LAST HOUR", "DAY", "WEEK", "90 DAYS", "REASON"];
     let mut table = Table::new(out, &headings);
-    for one in &list.items {
-        let key = proto::ids::JobKey::new(&one.namespace, &one.name);
-        let mut cells =
-            vec![Cell::from(key.to_string()), health(one.health), span(now.since(one.since)).into()];
-        cells.extend(SPANS.map(|span| Cell::from(percent(one, span))));
-        cells.push(one.intervals.first().map_or_else(String::new, |present| why(present, now)).into());
+    for uptime in &list.items {
+        let key = proto::ids::JobKey::new(&uptime.namespace, &uptime.name);
+        let mut cells = vec![
+            Cell::from(key.to_string()),
+            health(uptime.health),
+            format_duration(now.since(uptime.since)).into(),
+        ];
+        cells.extend(WINDOWS.map(|span| Cell::from(percent(uptime, span))));
+        cells.push(
+            uptime
+                .intervals
+                .first()
+                .map_or_else(String::new, |current| describe_interval(current, now))
+                .into(),
+        );
         table.row(cells);
     }
     table
 }
 
-fn history(out: &mut Out, one: &UptimeView, now: Timestamp) -> Result<(), Failure> {
+fn history(out: &mut Out, uptime: &UptimeView, now: Timestamp) -> Result<(), Failure> {
     let names = ["hour", "day", "week", "90 days"];
-    let known = names.iter().zip(SPANS).filter(|(_, span)| one.healthy_percent.contains_key(*span));
+    let known = names.iter().zip(WINDOWS).filter(|(_, span)| uptime.healthy_percent.contains_key(*span));
     let parts: Vec<String> =
-        known.map(|(name, span)| format!("{} of the last {name}", percent(one, span))).collect();
+        known.map(|(name, span)| format!("{} of the last {name}", percent(uptime, span))).collect();
     if !parts.is_empty() {
-        out.toned(Tone::Strong, &format!("{} was healthy: {}", one.name, parts.join(", ")))?;
+        out.toned(Tone::Strong, &format!("{} was healthy: {}", uptime.name, parts.join(", ")))?;
     }
-    let mut table = Table::new(out, &["SINCE", "FOR", "HEALTH", "WHY"]);
+    let mut table = Table::new(out, &["SINCE", "FOR", "HEALTH", "REASON"]);
     let mut end = now;
-    for (at, interval) in one.intervals.iter().enumerate() {
-        // What was to come next is over in all but the newest.
+    for (at, interval) in uptime.intervals.iter().enumerate() {
+        // In past intervals, show times relative to the start of the interval.
         let moment = if at == 0 { now } else { interval.since };
         table.row(vec![
             interval.since.to_string().into(),
-            span(end.since(interval.since)).into(),
+            format_duration(end.since(interval.since)).into(),
             health(interval.health),
-            why(interval, moment).into(),
+            describe_interval(interval, moment).into(),
         ]);
         end = interval.since;
     }
     out.line(&table.render())
 }
 
-/// What happened often is said first: it is why there is one line.
-fn why(interval: &HealthInterval, moment: Timestamp) -> String {
-    let why = relative(&interval.why, moment);
+/// Describes an interval. If it merges repeated failures, their count comes first.
+fn describe_interval(interval: &HealthInterval, moment: Timestamp) -> String {
+    let reason = relative_times(&interval.message, moment);
     if interval.times < 2 {
-        return why;
+        return reason;
     }
     let text = match interval.breaks_ms {
         0 => format!("{} times", interval.times),
         breaks => {
-            let well = span(Duration::from_millis(breaks));
-            format!("{} times, in between well for {well} together", interval.times)
+            let healthy_time = format_duration(Duration::from_millis(breaks));
+            format!("{} times, healthy in between for a total of {healthy_time}", interval.times)
         }
     };
-    if why.is_empty() { text } else { format!("{text}; the last: {why}") }
+    if reason.is_empty() { text } else { format!("{text}; most recently: {reason}") }
 }
 
-fn percent(one: &UptimeView, span: &str) -> String {
-    one.healthy_percent.get(span).map_or_else(|| "-".to_owned(), |part| format!("{part}%"))
+fn percent(uptime: &UptimeView, span: &str) -> String {
+    uptime.healthy_percent.get(span).map_or_else(|| "-".to_owned(), |part| format!("{part}%"))
 }

@@ -1,4 +1,4 @@
-//! `minijob validate`: checks job files without a server.
+//! `minijob validate`: validates job files without a server.
 
 use std::path::PathBuf;
 
@@ -8,54 +8,52 @@ use proto::model::Job;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
-use crate::files::{self, Checked, Wrong};
+use crate::files::{self, CheckedFile, FileError};
 use crate::global::Global;
 use crate::output::{Out, Stderr, count};
 
 const EXAMPLES: &str = "\
 Examples:
   minijob validate web.yml
-  minijob validate --explain web.yml    the full form, with every default filled in
-  minijob validate --var tag=1.5 shop/  every *.yml and *.yaml of a directory, with a variable";
+  minijob validate --explain web.yml    Print the job with all defaults
+  minijob validate --var tag=1.5 shop/  Validate a directory with a variable";
 
-/// What `validate` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job files; a directory means its *.yml and *.yaml, `-` is standard input
-    #[arg(required_unless_present = "over", value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Prints the full form instead, with every default filled in; it is a job file itself
+    /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
+    #[arg(required_unless_present = "files", value_name = "FILE")]
+    pub paths: Vec<PathBuf>,
+    /// Print the equivalent job file with all defaults filled in
     #[arg(long)]
     pub explain: bool,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: files::Reading,
+    pub reading: files::ReadOptions,
 }
 
-/// The document of `--json`: valid files and their jobs, and every fault of the others.
+/// The `--json` output: the jobs of each valid file and the errors of each invalid one.
 #[derive(Serialize)]
-struct Document<'a> {
+struct JsonOutput<'a> {
     valid: bool,
-    files: Vec<FileDocument<'a>>,
+    files: Vec<FileReport<'a>>,
 }
 
 #[derive(Serialize)]
-struct FileDocument<'a> {
+struct FileReport<'a> {
     file: &'a str,
     valid: bool,
     format: &'static str,
-    jobs: Vec<JobDocument>,
-    faults: &'a [Diagnostic],
-    /// What of another tool's file has no counterpart.
+    jobs: Vec<JobReport>,
+    errors: &'a [Diagnostic],
+    /// Features of another tool's file that minijob does not support.
     notes: &'a [Note],
-    /// Why it cannot be read at all.
+    /// The reason that the file could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct JobDocument {
+struct JobReport {
     namespace: String,
     name: String,
     groups: usize,
@@ -67,61 +65,61 @@ struct JobDocument {
 /// Runs the command.
 ///
 /// # Errors
-/// [`proto::error::Kind::Invalid`] with every fault of every file.
+/// [`proto::error::Kind::Invalid`] with all errors of all files.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let checked = files::check(&args.files, &args.reading, global.namespace());
+    let checked = files::check(&args.paths, &args.reading, global.namespace());
     let mut out = Out::new(global);
     if out.json {
-        out.document(&document(&checked, args.explain))?;
+        out.write_json(&json_output(&checked, args.explain))?;
     } else if args.explain {
-        out.bytes(as_file(&checked, jobspec::jobfile::explain).as_bytes())?;
+        out.bytes(to_job_file(&checked, jobspec::jobfile::explain).as_bytes())?;
     } else {
         for file in &checked {
             if let Ok(jobs) = &file.result {
-                out.line(&said(&file.name, file.format, jobs))?;
+                out.line(&summary_line(&file.name, file.format, jobs))?;
             }
         }
     }
-    files::tell_notes(&checked, Stderr::new(global));
-    match files::refusal(&checked) {
+    files::print_notes(&checked, Stderr::new(global));
+    match files::combined_error(&checked) {
         Some(error) => Err(error.into()),
-        None => Ok(Exit::DONE),
+        None => Ok(Exit::SUCCESS),
     }
 }
 
-fn said(name: &str, format: Format, jobs: &[Job]) -> String {
+fn summary_line(name: &str, format: Format, jobs: &[Job]) -> String {
     let groups = jobs.iter().map(|job| job.groups.len()).sum();
     let allocations = jobs.iter().map(allocations).sum::<u64>();
     let mut sizes = vec![count(jobs.len(), "job"), count(groups, "group")];
-    let everywhere = jobs.iter().any(|job| job.groups.values().any(|group| group.kind.is_per_node()));
-    if allocations > 0 || !everywhere {
+    let has_system_group = jobs.iter().any(|job| job.groups.values().any(|group| group.kind.is_per_node()));
+    if allocations > 0 || !has_system_group {
         sizes.push(count(usize::try_from(allocations).unwrap_or(usize::MAX), "allocation"));
     }
-    if everywhere {
+    if has_system_group {
         sizes.push("one on every node".to_owned());
     }
     let format = match format {
         Format::Job => "",
-        Format::Monexec => ", a file of monexec",
-        Format::Compose => ", a file of docker-compose",
+        Format::Monexec => ", monexec format",
+        Format::Compose => ", docker-compose format",
     };
     format!("{name}: ok{format} ({})", sizes.join(", "))
 }
 
-/// Allocations of the groups that have a count.
+/// Counts a job's allocations, excluding groups that run on every node.
 fn allocations(job: &Job) -> u64 {
     job.groups.values().filter(|group| !group.kind.is_per_node()).map(|group| u64::from(group.count)).sum()
 }
 
-/// All jobs of all valid files as one file: YAML documents, each as `write` has it.
-pub(super) fn as_file(checked: &[Checked], write: impl Fn(&Job) -> String) -> String {
+/// Renders the jobs of all valid files with `write` and joins them into one multi-document YAML file.
+pub(super) fn to_job_file(checked: &[CheckedFile], write: impl Fn(&Job) -> String) -> String {
     let jobs = checked.iter().filter_map(|file| file.result.as_ref().ok()).flatten();
     let texts: Vec<String> = jobs.map(write).collect();
     texts.join("---\n")
 }
 
-fn document(checked: &[Checked], explain: bool) -> Document<'_> {
-    let job = |job: &Job| JobDocument {
+fn json_output(checked: &[CheckedFile], explain: bool) -> JsonOutput<'_> {
+    let job = |job: &Job| JobReport {
         namespace: job.key.namespace.clone(),
         name: job.key.name.clone(),
         groups: job.groups.len(),
@@ -130,10 +128,10 @@ fn document(checked: &[Checked], explain: bool) -> Document<'_> {
     };
     let files = checked.iter().map(|checked| {
         let jobs = checked.result.iter().flatten().map(job).collect();
-        let (faults, unreadable) = match &checked.result {
+        let (diagnostics, unreadable) = match &checked.result {
             Ok(_) => (&[][..], None),
-            Err(Wrong::Diagnostics(faults)) => (faults.as_slice(), None),
-            Err(Wrong::Unreadable(why)) => (&[][..], Some(why.as_str())),
+            Err(FileError::Diagnostics(diagnostics)) => (diagnostics.as_slice(), None),
+            Err(FileError::Unreadable(reason)) => (&[][..], Some(reason.as_str())),
         };
         let format = match checked.format {
             Format::Job => "job",
@@ -141,8 +139,16 @@ fn document(checked: &[Checked], explain: bool) -> Document<'_> {
             Format::Compose => "compose",
         };
         let valid = checked.result.is_ok();
-        FileDocument { file: &checked.name, valid, format, jobs, faults, notes: &checked.notes, unreadable }
+        FileReport {
+            file: &checked.name,
+            valid,
+            format,
+            jobs,
+            errors: diagnostics,
+            notes: &checked.notes,
+            unreadable,
+        }
     });
-    let files: Vec<FileDocument<'_>> = files.collect();
-    Document { valid: files.iter().all(|file| file.valid), files }
+    let files: Vec<FileReport<'_>> = files.collect();
+    JsonOutput { valid: files.iter().all(|file| file.valid), files }
 }

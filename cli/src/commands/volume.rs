@@ -1,11 +1,11 @@
-//! `minijob volume`: data that is on one node.
+//! `minijob volume`: manages the bindings of allocations to node-local volumes.
 
 use proto::ids::JobKey;
-use proto::view::{VolumeList, Written};
+use proto::view::{VolumeList, WriteResult};
 use proto::wire::v1;
 
-use super::written;
-use crate::api_client::read::understood;
+use super::write_result;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -14,68 +14,64 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob volume list               which data is on one node alone, and who uses it
-  minijob volume forget db          what of this job waits for a node that has its data begins elsewhere, without it
-  minijob volume move db n2         its data was copied to n2: what waits for it begins there
-  minijob volume forget db.db.0     one allocation alone
+  minijob volume list             List local volumes and their allocations
+  minijob volume release db       Let job db start elsewhere without its data
+  minijob volume release db.db.0  Release the volumes of one allocation
+  minijob volume move db n2       Start db on n2 after copying its data there
 
-What runs keeps its data. Nothing is copied and nothing deleted: what a node has stays there.";
+These commands never copy or delete data, and do not affect running allocations.";
 
-/// What `volume` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: VolumeCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Lists the data that is on one node alone, and who uses it
+pub enum VolumeCommand {
+    /// List node-local volumes and their allocations
     List,
-    /// Gives up data that is on one node, so that what waits for it begins elsewhere
-    Forget {
-        /// A job, or an allocation (job.group.index)
+    /// Let waiting allocations start elsewhere without their data
+    Release {
+        /// Job or allocation (job.group.index)
         #[arg(value_name = "JOB or ALLOC")]
         target: String,
     },
-    /// Says that data is on another node by now, so that what waits for it begins there
+    /// Bind waiting allocations to the node that now has the data
     Move {
-        /// A job, or an allocation (job.group.index)
+        /// Job or allocation (job.group.index)
         #[arg(value_name = "JOB or ALLOC")]
         target: String,
-        /// The node that has it
+        /// Node that the data was copied to
         node: String,
     },
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (target, node) = match &args.what {
-        What::List => return list(global),
-        What::Forget { target } => (target, None),
-        What::Move { target, node } => (target, Some(node)),
+    let (target, node) = match &args.command {
+        VolumeCommand::List => return list(global),
+        VolumeCommand::Release { target } => (target, None),
+        VolumeCommand::Move { target, node } => (target, Some(node)),
     };
     let (namespace, name) = global.qualify(target);
-    let answer = runtime::small(async {
+    let result = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         match node {
-            None => forget(&servers, namespace, name).await,
+            None => release(&servers, namespace, name).await,
             Some(node) => relocate(&servers, namespace, name, node).await,
         }
     })?;
-    let said = match node {
-        _ if !answer.changed => format!("{target}: nothing changed, nothing of it waits for data elsewhere"),
-        None => format!("{target}: may begin anywhere, without the data that it had"),
-        Some(node) => format!("{target}: begins on {node}, where its data is"),
+    let summary = match node {
+        _ if !result.changed => {
+            format!("{target}: nothing changed, no allocation is waiting for a volume on another node")
+        }
+        None => format!("{target}: volumes released; it can start on any node without its previous data"),
+        Some(node) => format!("{target}: volumes are now bound to {node}; it will start there"),
     };
     let job = JobKey::new(namespace, name.split('.').next().unwrap_or(name));
-    written::show(&mut Out::new(global), &answer, Some(&job), &said)
+    write_result::show(&mut Out::new(global), &result, Some(&job), &summary)
 }
 
 fn list(global: &Global) -> Result<Exit, Failure> {
@@ -85,19 +81,19 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         async move { client.list_volumes(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let volumes = understood::<VolumeList>(document)?;
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let volumes = parse_document::<VolumeList>(document)?;
     if out.json {
-        out.passed_on(&volumes.raw)?;
-        return Ok(Exit::DONE);
+        out.write_raw_json(&volumes.raw)?;
+        return Ok(Exit::SUCCESS);
     }
     if volumes.view.items.is_empty() {
-        return out.line("no job has data on one node alone").map(|()| Exit::DONE);
+        return out.line("no node-local volumes").map(|()| Exit::SUCCESS);
     }
     let mut table = Table::new(&out, &["ALLOC", "NODE", "STATE", "VOLUMES"]);
     for volume in &volumes.view.items {
         let job = JobKey::new(&volume.namespace, &volume.name);
-        let tone = if volume.state == "awaited" { Tone::Warn } else { Tone::Plain };
+        let tone = if volume.state == "pending" { Tone::Warn } else { Tone::Plain };
         table.row(vec![
             Cell::toned(Tone::Strong, job.to_string()),
             volume.node_name.as_str().into(),
@@ -105,25 +101,30 @@ fn list(global: &Global) -> Result<Exit, Failure> {
             volume.volumes.join(", ").into(),
         ]);
     }
-    out.line(&table.render()).map(|()| Exit::DONE)
+    out.line(&table.render()).map(|()| Exit::SUCCESS)
 }
 
-async fn forget(servers: &Servers, namespace: &str, target: &str) -> Result<Written, Failure> {
-    let request = v1::ForgetVolumeRequest {
-        request_id: written::request_id(),
+async fn release(servers: &Servers, namespace: &str, target: &str) -> Result<WriteResult, Failure> {
+    let request = v1::ReleaseVolumeRequest {
+        request_id: write_result::request_id(),
         target: target.to_owned(),
         namespace: namespace.to_owned(),
     };
     let call = |mut client: Client| {
         let request = request.clone();
-        async move { client.forget_volume(request).await }
+        async move { client.release_volume(request).await }
     };
-    Ok(written::understood(&servers.ask(call).await?)?)
+    Ok(write_result::parse_reply(&servers.call(call).await?)?)
 }
 
-async fn relocate(servers: &Servers, namespace: &str, target: &str, node: &str) -> Result<Written, Failure> {
+async fn relocate(
+    servers: &Servers,
+    namespace: &str,
+    target: &str,
+    node: &str,
+) -> Result<WriteResult, Failure> {
     let request = v1::MoveVolumeRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         target: target.to_owned(),
         namespace: namespace.to_owned(),
         node: node.to_owned(),
@@ -132,5 +133,5 @@ async fn relocate(servers: &Servers, namespace: &str, target: &str, node: &str) 
         let request = request.clone();
         async move { client.move_volume(request).await }
     };
-    Ok(written::understood(&servers.ask(call).await?)?)
+    Ok(write_result::parse_reply(&servers.call(call).await?)?)
 }

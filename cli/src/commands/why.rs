@@ -1,35 +1,31 @@
-//! `minijob why`: the story of a job or an allocation, in sentences.
+//! `minijob why`: explains the history and state of a job, an allocation or a node.
 
 use proto::time::{Timestamp, now};
-use proto::view::{Sentence, Story};
+use proto::view::{Explanation, ExplanationLine};
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, relative, until};
+use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, relative_times, until};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob why web            why it is not placed, was restarted, moved, stopped
-  minijob why web.api.0      why it is where it is, how it ended, what comes next
-  minijob why n2             what became of a machine and its work";
+  minijob why web        Explain why a job is waiting, restarted or stopped
+  minijob why web.api.0  Explain an allocation's placement and last exit
+  minijob why n2         Explain what happened to a node and its allocations";
 
-/// What `why` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A job, an allocation (job.group.index), the beginning of an allocation's id, or a node
+    /// Job, allocation (job.group.index or ID prefix) or node
     #[arg(value_name = "JOB, ALLOC or NODE")]
     pub target: String,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, target) = global.qualify(&args.target);
     let request = v1::WhyRequest { namespace: namespace.to_owned(), target: target.to_owned() };
@@ -38,35 +34,38 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.why(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let story = understood::<Story>(document)?;
-    if out.json { out.passed_on(&story.raw) } else { show(&mut out, &story.view, now()) }?;
-    Ok(Exit::DONE)
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let explanation = parse_document::<Explanation>(document)?;
+    if out.json { out.write_raw_json(&explanation.raw) } else { show(&mut out, &explanation.view, now()) }?;
+    Ok(Exit::SUCCESS)
 }
 
-fn show(out: &mut Out, story: &Story, now: Timestamp) -> Result<(), Failure> {
-    out.toned(Tone::Strong, &relative(&story.headline, now))?;
-    let parts =
-        [("what happened", &story.past), ("how it is", &story.present), ("what comes next", &story.next)];
+fn show(out: &mut Out, explanation: &Explanation, now: Timestamp) -> Result<(), Failure> {
+    out.toned(Tone::Strong, &relative_times(&explanation.headline, now))?;
+    let parts = [
+        ("history", &explanation.past),
+        ("current state", &explanation.present),
+        ("next", &explanation.next),
+    ];
     for (heading, sentences) in parts {
         if sentences.is_empty() {
             continue;
         }
         out.toned(Tone::Dim, heading)?;
-        sentences.iter().try_for_each(|sentence| tell(out, sentence, now))?;
+        sentences.iter().try_for_each(|sentence| print_entry(out, sentence, now))?;
     }
     Ok(())
 }
 
-fn tell(out: &mut Out, sentence: &Sentence, now: Timestamp) -> Result<(), Failure> {
+fn print_entry(out: &mut Out, sentence: &ExplanationLine, now: Timestamp) -> Result<(), Failure> {
     let when = match sentence.at {
         None => String::new(),
         Some(at) if at > now => until(now, at),
         Some(at) => ago(now, at),
     };
-    // What was said in the past is told from then: the next try that it speaks of is long over.
+    // Times in a past entry, such as the next attempt, are shown relative to that entry.
     let moment = sentence.at.map_or(now, |at| at.min(now));
-    out.line(&format!("  {when:>10}  {}", relative(&sentence.text, moment)))?;
+    out.line(&format!("  {when:>10}  {}", relative_times(&sentence.text, moment)))?;
     for line in last_lines(&sentence.tail, ATTEMPT_TAIL_LINES) {
         out.line(&format!("              | {line}"))?;
     }

@@ -1,4 +1,4 @@
-//! The clusters that a person works with: `~/.config/minijob/contexts.yml`.
+//! Named clusters in `~/.config/minijob/contexts.yml`, similar to kubectl contexts.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -8,70 +8,77 @@ use jobspec::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 use proto::error::{Error, Kind};
 
 use super::entry;
-use super::table::{Key, Table, acted};
+use super::table::{Key, Table, supported};
 use super::values;
 use crate::global::{Context, Credential, Global};
 
-/// The key that names the context which holds when none is named.
+/// The top-level key that names the default context.
 const CURRENT: &str = "current";
 
-const KEYS: &[Key] =
-    &[acted("address"), acted("token"), acted("token_file"), acted("namespace"), acted("ca")];
+const KEYS: &[Key] = &[
+    supported("address"),
+    supported("token"),
+    supported("token_file"),
+    supported("namespace"),
+    supported("ca"),
+];
 
-/// All contexts of a person.
+/// The contents of `contexts.yml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contexts {
-    /// By name.
-    pub all: BTreeMap<String, Context>,
-    /// The one that holds when none is named, and the line that says so.
+    pub by_name: BTreeMap<String, Context>,
+    /// The name of the default context and the number of the line that sets it.
     pub current: Option<(String, u32)>,
 }
 
 impl Contexts {
-    /// Returns the context that was named, else the current one; none where there is neither. An empty name is none.
+    /// Returns the named context, or the current one if the name is missing or empty. Returns `None` if there
+    /// is no current context either.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] for a name that no context has, with the nearest one.
-    pub fn choose(&self, named: Option<&str>) -> Result<Option<&Context>, Error> {
+    /// [`Kind::Invalid`] if the context does not exist.
+    pub fn select(&self, named: Option<&str>) -> Result<Option<&Context>, Error> {
         let current = || self.current.as_ref().map(|(name, _)| name.as_str());
         let Some(name) = named.filter(|name| !name.is_empty()).or_else(current) else { return Ok(None) };
         self.find(name).map(Some)
     }
 
-    /// Returns the context of this name.
+    /// Looks up a context by name.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] for a name that no context has, with the nearest one.
+    /// [`Kind::Invalid`] if the context does not exist. The hint suggests a similar name.
     pub fn find(&self, name: &str) -> Result<&Context, Error> {
-        self.all.get(name).ok_or_else(|| {
-            let names = || self.all.keys().map(String::as_str);
+        self.by_name.get(name).ok_or_else(|| {
+            let names = || self.by_name.keys().map(String::as_str);
             let hint = match nearest(name, names()) {
                 Some(near) => did_you_mean(near),
-                None if self.all.is_empty() => format!("there is none; write one into {}", shown()),
-                None => format!("there is {}", names().collect::<Vec<_>>().join(", ")),
+                None if self.by_name.is_empty() => {
+                    format!("no contexts are defined; add one to {}", display_path())
+                }
+                None => format!("available contexts: {}", names().collect::<Vec<_>>().join(", ")),
             };
             Error::new(Kind::Invalid, format!("no context {}", quote(name))).hint(hint)
         })
     }
 }
 
-/// Fills in what the chosen context says: its servers and its namespace. Without one, and where an address was given and no
-/// context, everything stays as it is.
+/// Returns the global options with the selected context and its namespace applied. Changes nothing if an
+/// address is given without a context name.
 ///
 /// # Errors
-/// [`Kind::Invalid`] with all that is wrong in the file, and for a name that no context has.
-pub fn settle(global: &Global) -> Result<Global, Error> {
+/// [`Kind::Invalid`] if the file is invalid or the context does not exist.
+pub fn apply(global: &Global) -> Result<Global, Error> {
     let named = global.context.as_deref().filter(|name| !name.is_empty());
     if named.is_none() && global.addr().is_some() {
         return Ok(global.clone());
     }
-    let chosen = load()?.choose(named)?.cloned();
-    let theirs = chosen.as_ref().and_then(|context| context.namespace.clone());
-    let namespace = global.namespace().map(str::to_owned).or(theirs);
-    Ok(Global { chosen, namespace, ..global.clone() })
+    let resolved_context = load()?.select(named)?.cloned();
+    let context_namespace = resolved_context.as_ref().and_then(|context| context.namespace.clone());
+    let namespace = global.namespace().map(str::to_owned).or(context_namespace);
+    Ok(Global { resolved_context, namespace, ..global.clone() })
 }
 
-/// Returns where the contexts of this user are; none without a home.
+/// Returns the path of this user's `contexts.yml`, or `None` if the user has no home directory.
 #[must_use]
 pub fn path() -> Option<PathBuf> {
     let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -79,16 +86,16 @@ pub fn path() -> Option<PathBuf> {
     Some(base.join("minijob/contexts.yml"))
 }
 
-/// Returns where the contexts are, for people.
+/// Returns the path of `contexts.yml` for use in messages.
 #[must_use]
-pub fn shown() -> String {
+pub fn display_path() -> String {
     path().map_or_else(|| "~/.config/minijob/contexts.yml".to_owned(), |path| path.display().to_string())
 }
 
-/// Reads the contexts of this user; without a file there are none.
+/// Loads this user's contexts. A missing file counts as empty.
 ///
 /// # Errors
-/// [`Kind::Invalid`] with all that is wrong in the file.
+/// [`Kind::Invalid`] if the file is unreadable or invalid. The details list every error.
 pub fn load() -> Result<Contexts, Error> {
     match path() {
         Some(path) => super::file::read(None, &path, decode),
@@ -103,21 +110,21 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
         let Some(name) = reader.text(key, "the name of a context") else { continue };
         if name == CURRENT {
             current = reader.text(value, CURRENT).map(|named| (named, key.at.line, value));
-        } else if let Some(context) = context(reader, path, name, value) {
-            contexts.all.insert(name.to_owned(), context);
+        } else if let Some(context) = decode_context(reader, path, name, value) {
+            contexts.by_name.insert(name.to_owned(), context);
         }
     }
     if let Some((named, line, node)) = current {
-        if !contexts.all.contains_key(named) {
-            let hint = nearest(named, contexts.all.keys().map(String::as_str)).map(did_you_mean);
-            reader.fault(node.at, format!("no context {}", quote(named)), hint.unwrap_or_default());
+        if !contexts.by_name.contains_key(named) {
+            let hint = nearest(named, contexts.by_name.keys().map(String::as_str)).map(did_you_mean);
+            reader.error(node.at, format!("no context {}", quote(named)), hint.unwrap_or_default());
         }
         contexts.current = Some((named.to_owned(), line));
     }
     contexts
 }
 
-fn context(reader: &mut Reader<'_>, path: &str, name: &str, node: &Node) -> Option<Context> {
+fn decode_context(reader: &mut Reader<'_>, path: &str, name: &str, node: &Node) -> Option<Context> {
     if !matches!(node.value, Value::Map(_)) {
         let hint = "write `NAME: {address: 10.0.0.1:4650, token_file: FILE}`";
         return reader.expected(node, name, "a context", hint);
@@ -129,10 +136,10 @@ fn context(reader: &mut Reader<'_>, path: &str, name: &str, node: &Node) -> Opti
     };
     let token = text(reader, "token");
     let file = table.get(reader, "token_file", |reader, node| {
-        values::parsed(reader, node, "token_file", |text| values::absolute(&at_home(text)))
+        values::parse_with(reader, node, "token_file", |text| values::parse_absolute_path(&expand_home(text)))
     });
     let ca = table.get(reader, "ca", |reader, node| {
-        values::parsed(reader, node, "ca", |text| values::absolute(&at_home(text)))
+        values::parse_with(reader, node, "ca", |text| values::parse_absolute_path(&expand_home(text)))
     });
     let namespace = table.get(reader, "namespace", |reader, node| reader.name(node, "namespace"));
     if table.node("address").is_none() {
@@ -144,14 +151,14 @@ fn context(reader: &mut Reader<'_>, path: &str, name: &str, node: &Node) -> Opti
     }
     let token = match (token, file) {
         (Some(_), Some(_)) => {
-            reader.fault(
+            reader.error(
                 node.at,
                 format!("{} has `token` and `token_file`", quote(name)),
                 "remove one of them",
             );
             Credential::None
         }
-        (Some(token), None) => Credential::Given(token.value),
+        (Some(token), None) => Credential::Inline(token.value),
         (None, Some(file)) => Credential::File(file.value),
         (None, None) => Credential::None,
     };
@@ -160,64 +167,64 @@ fn context(reader: &mut Reader<'_>, path: &str, name: &str, node: &Node) -> Opti
     Some(Context { name: name.to_owned(), addresses, token, ca, namespace })
 }
 
-/// Puts the home of this user where a path begins with `~/`.
-fn at_home(text: &str) -> String {
+/// Expands a leading `~/` to the user's home directory.
+fn expand_home(text: &str) -> String {
     match (text.strip_prefix("~/"), std::env::var("HOME")) {
         (Some(rest), Ok(home)) => format!("{home}/{rest}"),
         _ => text.to_owned(),
     }
 }
 
-/// Makes a context the current one, and leaves the rest of the file as it is. Returns whether that changed anything.
+/// Sets the current context and leaves the rest of the file untouched. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a name that no context has; [`Kind::Refused`] when the file cannot be written.
-pub fn make_current(contexts: &Contexts, name: &str) -> Result<bool, Error> {
+/// [`Kind::Invalid`] if the context does not exist; [`Kind::Refused`] if the file cannot be written.
+pub fn set_current(contexts: &Contexts, name: &str) -> Result<bool, Error> {
     contexts.find(name)?;
     if contexts.current.as_ref().is_some_and(|(current, _)| current == name) {
         return Ok(false);
     }
-    let path = path().ok_or_else(|| Error::new(Kind::Refused, "there is no home to keep contexts in"))?;
-    let text = super::file::text_of(&path).map_err(|cause| super::file::unreadable(&path, &cause))?;
+    let path = path().ok_or_else(|| Error::new(Kind::Refused, "cannot save contexts: HOME is not set"))?;
+    let text = super::file::read_text(&path).map_err(|cause| super::file::read_error(&path, &cause))?;
     let text = with_current(&text, contexts.current.as_ref().map(|(_, line)| *line), name);
     replace(&path, &text)
         .map_err(|cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display())))?;
     Ok(true)
 }
 
-/// Adds a context, and makes it the current one where there is none; the rest of the file stays as it is. One that is there already
-/// stays, whatever it says. Returns whether that changed anything.
+/// Appends a context and makes it current if there is no current context. An existing context of the same
+/// name is never modified. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a file with faults; [`Kind::Refused`] when it cannot be written.
+/// [`Kind::Invalid`] if the file is invalid; [`Kind::Refused`] if it cannot be written.
 pub fn add(name: &str, servers: &[String], token_file: &Path, ca: &Path) -> Result<bool, Error> {
     let contexts = load()?;
-    if contexts.all.contains_key(name) {
+    if contexts.by_name.contains_key(name) {
         return Ok(false);
     }
-    let path = path().ok_or_else(|| Error::new(Kind::Refused, "there is no home to keep contexts in"))?;
-    let refused = |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display()));
-    let there = match super::file::text_of(&path) {
+    let path = path().ok_or_else(|| Error::new(Kind::Refused, "cannot save contexts: HOME is not set"))?;
+    let write_error = |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display()));
+    let existing = match super::file::read_text(&path) {
         Ok(text) => text,
         Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
-            let folder = path.parent().unwrap_or(Path::new("."));
-            std::fs::create_dir_all(folder).map_err(refused)?;
+            let dir = path.parent().unwrap_or(Path::new("."));
+            std::fs::create_dir_all(dir).map_err(write_error)?;
             std::fs::OpenOptions::new()
                 .write(true)
                 .create_new(true)
                 .mode(0o600)
                 .open(&path)
-                .map_err(refused)?;
+                .map_err(write_error)?;
             String::new()
         }
-        Err(cause) => return Err(super::file::unreadable(&path, &cause)),
+        Err(cause) => return Err(super::file::read_error(&path, &cause)),
     };
-    replace(&path, &with_context(&there, contexts.current.is_some(), name, servers, (token_file, ca)))
-        .map_err(refused)?;
+    replace(&path, &with_context(&existing, contexts.current.is_some(), name, servers, (token_file, ca)))
+        .map_err(write_error)?;
     Ok(true)
 }
 
-/// Returns the text with one more context at its end, by its token and its CA.
+/// Returns the file contents with a new context appended.
 fn with_context(
     text: &str,
     has_current: bool,
@@ -226,21 +233,21 @@ fn with_context(
     (token, ca): (&Path, &Path),
 ) -> String {
     let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    let (name_text, servers) = (entry::text(name), entry::list(servers.iter().map(String::as_str)));
+    let (name_text, servers) = (entry::scalar(name), entry::list(servers.iter().map(String::as_str)));
     let (token, ca) = (entry::path(token), entry::path(ca));
     let text = format!("{text}{gap}{name_text}: {{address: {servers}, token_file: {token}, ca: {ca}}}\n");
     if has_current { text } else { with_current(&text, None, name) }
 }
 
-/// Returns the text with its line `current: ...` changed, or with one before all others.
+/// Returns the file contents with the `current:` entry at `line` replaced, or with a new entry prepended.
 fn with_current(text: &str, line: Option<u32>, name: &str) -> String {
-    let new = format!("{CURRENT}: {}", entry::text(name));
+    let new = format!("{CURRENT}: {}", entry::scalar(name));
     let Some(line) = line else { return format!("{new}\n{text}") };
     let changed = text.lines().zip(1..).map(|(old, number)| if number == line { new.as_str() } else { old });
     changed.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Replaces a file at once, with the permissions that it had.
+/// Replaces a file atomically and preserves its permissions.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let mode = std::fs::metadata(path)?.permissions().mode() & 0o777;
     proto::fs::write_atomic(path, text.as_bytes(), mode)
@@ -251,24 +258,24 @@ mod tests {
     use super::*;
     use crate::config::testing;
 
-    const TWO: &str = "# mine\ncurrent: prod\nprod: {address: [10.0.0.1:4650, 10.0.0.2], token_file: /p.token, namespace: dmz}\n\
+    const TWO_CONTEXTS: &str = "# mine\ncurrent: prod\nprod: {address: [10.0.0.1:4650, 10.0.0.2], token_file: /p.token, namespace: dmz}\n\
         lab: {address: 127.0.0.1:4650, token: s3cret}\n";
 
     #[test]
     fn a_named_context_wins_over_the_current_one() {
-        let contexts = testing::contexts(TWO).expect("valid");
-        let prod = contexts.choose(None).expect("there").expect("current");
+        let contexts = testing::contexts(TWO_CONTEXTS).expect("valid");
+        let prod = contexts.select(None).expect("there").expect("current");
         assert_eq!((prod.addresses.len(), prod.namespace.as_deref()), (2, Some("dmz")));
         assert_eq!(prod.token, Credential::File("/p.token".into()));
-        let lab = contexts.choose(Some("lab")).expect("there").expect("named");
-        assert_eq!(lab.token, Credential::Given("s3cret".into()));
-        assert!(!format!("{contexts:?}").contains("s3cret"), "no secret in any log");
-        assert_eq!(contexts.choose(Some("prd")).expect_err("none").hint, "did you mean `prod`?");
-        assert_eq!(Contexts::default().choose(None), Ok(None));
+        let lab = contexts.select(Some("lab")).expect("there").expect("named");
+        assert_eq!(lab.token, Credential::Inline("s3cret".into()));
+        assert!(!format!("{contexts:?}").contains("s3cret"), "debug output must not contain the token");
+        assert_eq!(contexts.select(Some("prd")).expect_err("none").hint, "did you mean `prod`?");
+        assert_eq!(Contexts::default().select(None), Ok(None));
     }
 
     #[test]
-    fn a_context_names_the_ca_of_its_servers() {
+    fn context_sets_the_ca_file() {
         let contexts = testing::contexts("prod: {address: https://a, ca: /c.pem}\n").expect("valid");
         let prod = contexts.find("prod").expect("there");
         assert_eq!(
@@ -278,10 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
-        let wrong = "current: prd\nprod: {adress: x}\nlab: {address: https://a, token: a, token_file: /b}\nx: 1\nca: {address: a, ca: c}\n";
-        let error = testing::contexts(wrong).expect_err("wrong");
-        let told = error.details.join("\n");
+    fn all_errors_in_the_file_are_reported() {
+        let invalid = "current: prd\nprod: {adress: x}\nlab: {address: https://a, token: a, token_file: /b}\nx: 1\nca: {address: a, ca: c}\n";
+        let error = testing::contexts(invalid).expect_err("wrong");
+        let details = error.details.join("\n");
         for part in [
             "no context `prd`",
             "unknown key `adress`",
@@ -290,12 +297,12 @@ mod tests {
             "expected a context",
             "`ca`",
         ] {
-            assert!(told.contains(part), "{part}: {told}");
+            assert!(details.contains(part), "{part}: {details}");
         }
     }
 
     #[test]
-    fn a_context_that_is_added_leaves_the_rest_of_the_file_as_it_is() {
+    fn adding_a_context_preserves_the_rest_of_the_file() {
         let servers = ["10.0.0.1:4650".to_owned(), "[::1]:4650".to_owned()];
         let added = |text: &str, has_current| {
             let text = with_context(
@@ -308,18 +315,25 @@ mod tests {
             (testing::contexts(&text).expect("valid"), text)
         };
         let (first, _) = added("", false);
-        assert_eq!(first.choose(None).expect("there").expect("current").addresses.len(), 2);
-        let cluster = &first.all["cluster"];
+        assert_eq!(first.select(None).expect("there").expect("current").addresses.len(), 2);
+        let cluster = &first.by_name["cluster"];
         assert_eq!(cluster.token, Credential::File("/a b/token".into()));
         assert_eq!(cluster.ca.as_deref(), Some(Path::new("/ca.pem")));
-        let (third, text) = added(TWO.trim_end(), true);
-        assert!(text.starts_with(TWO) && third.all.len() == 3, "{text}");
-        assert_eq!(third.current.as_ref().map(|(name, _)| name.as_str()), Some("prod"), "whose it was");
+        let (third, text) = added(TWO_CONTEXTS.trim_end(), true);
+        assert!(text.starts_with(TWO_CONTEXTS) && third.by_name.len() == 3, "{text}");
+        assert_eq!(
+            third.current.as_ref().map(|(name, _)| name.as_str()),
+            Some("prod"),
+            "the current context is unchanged"
+        );
     }
 
     #[test]
-    fn another_current_context_leaves_the_rest_of_the_file_as_it_is() {
-        assert_eq!(with_current(TWO, Some(2), "lab"), TWO.replace("current: prod", "current: lab"));
+    fn switching_context_preserves_the_rest_of_the_file() {
+        assert_eq!(
+            with_current(TWO_CONTEXTS, Some(2), "lab"),
+            TWO_CONTEXTS.replace("current: prod", "current: lab")
+        );
         assert_eq!(
             with_current("# mine\na: {address: b}\n", None, "a"),
             "current: a\n# mine\na: {address: b}\n"

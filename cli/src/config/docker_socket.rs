@@ -4,31 +4,31 @@ use std::path::PathBuf;
 
 use client::drivers::docker::DEFAULT_SOCKET;
 
-use super::values::engine_socket;
+use super::values::parse_docker_socket;
 
-/// Where it listens.
 #[derive(Debug, Default, clap::Args)]
-// Commands have groups of their own.
+// Avoids a name clash with the argument group of the enclosing command.
 #[group(skip)]
 pub struct DockerSocket {
-    /// Where the container engine listens [default: DOCKER_HOST where that is a socket, or /var/run/docker.sock]
-    #[arg(long, env = "MINIJOB_DOCKER_SOCKET", value_name = "FILE", value_parser = engine_socket, hide_env_values = true)]
+    /// Path of the Docker socket [default: DOCKER_HOST if it is a Unix socket, else /var/run/docker.sock]
+    #[arg(long, env = "MINIJOB_DOCKER_SOCKET", value_name = "FILE", value_parser = parse_docker_socket, hide_env_values = true)]
     docker_socket: Option<PathBuf>,
 }
 
 impl DockerSocket {
-    /// Returns what was given, else what `DOCKER_HOST` says; an engine elsewhere than on this machine is none of this machine.
+    /// Returns the socket path from the flag, from `DOCKER_HOST`, or the default. A `DOCKER_HOST` that is not
+    /// a Unix socket is ignored.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         let given = self.docker_socket.clone();
         given
-            .or_else(|| of_docker(std::env::var("DOCKER_HOST").ok().as_deref()))
+            .or_else(|| socket_from_docker_host(std::env::var("DOCKER_HOST").ok().as_deref()))
             .unwrap_or_else(|| DEFAULT_SOCKET.into())
     }
 }
 
-fn of_docker(host: Option<&str>) -> Option<PathBuf> {
-    host?.strip_prefix("unix://").and_then(|path| engine_socket(path).ok())
+fn socket_from_docker_host(host: Option<&str>) -> Option<PathBuf> {
+    host?.strip_prefix("unix://").and_then(|path| parse_docker_socket(path).ok())
 }
 
 #[cfg(test)]
@@ -36,14 +36,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_given_comes_before_what_docker_s_commands_use() {
+    fn flag_and_docker_host_select_the_socket() {
         let given = DockerSocket { docker_socket: Some("/run/a.sock".into()) };
         assert_eq!(given.path(), PathBuf::from("/run/a.sock"));
         assert_eq!(
-            of_docker(Some("unix:///run/user/1000/docker.sock")),
+            socket_from_docker_host(Some("unix:///run/user/1000/docker.sock")),
             Some("/run/user/1000/docker.sock".into())
         );
-        assert_eq!(of_docker(Some("tcp://10.0.0.7:2376")), None);
-        assert_eq!(of_docker(None), None);
+        assert_eq!(socket_from_docker_host(Some("tcp://10.0.0.7:2376")), None);
+        assert_eq!(socket_from_docker_host(None), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A key with its value and where it came from: what `--print-config` shows, and what tells two readings apart.
+//! A flat list of settings with their origins, used for `--print-config` and to detect changes on reload.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -11,56 +11,59 @@ use crate::output::Out;
 
 use super::origin::{Origin, Setting};
 
-/// A key as it holds.
+/// The effective value of one configuration key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The key; of one within a mapping `mapping.key`.
+    /// The key. A nested key is written as `mapping.key`.
     pub key: &'static str,
-    /// Its value as YAML on one line; none where it is not set and nothing stands for it.
+    /// The value as single-line YAML, or `None` if the key is unset and has no default.
     pub value: Option<String>,
-    /// Who said so.
     pub origin: Origin,
-    /// Whether a change of it is taken over by SIGHUP.
-    pub live: bool,
-    /// Whether it is there and never shown.
+    /// Whether SIGHUP applies a change of this key without a restart.
+    pub reloadable: bool,
+    /// Whether the key is set to a secret, which is never printed.
     pub secret: bool,
 }
 
 impl Entry {
-    /// Makes the entry of a setting whose change needs a restart; `show` gives its value as YAML.
+    /// Creates an entry for a setting that requires a restart to change. `to_yaml` formats its value.
     pub(super) fn new<T>(
         key: &'static str,
         setting: &Setting<T>,
-        show: impl FnOnce(&T) -> Option<String>,
+        to_yaml: impl FnOnce(&T) -> Option<String>,
     ) -> Self {
-        Self { key, value: show(&setting.value), origin: setting.origin.clone(), live: false, secret: false }
+        Self {
+            key,
+            value: to_yaml(&setting.value),
+            origin: setting.origin.clone(),
+            reloadable: false,
+            secret: false,
+        }
     }
 
-    /// Makes the entry of a secret: that it is there, and never what it is.
+    /// Creates an entry that records the presence of a secret but not its value.
     pub(super) fn secret(key: &'static str, origin: &Origin) -> Self {
-        Self { key, value: None, origin: origin.clone(), live: false, secret: true }
+        Self { key, value: None, origin: origin.clone(), reloadable: false, secret: true }
     }
 
-    /// The same of a setting whose change SIGHUP takes over.
-    pub(super) fn live(self) -> Self {
-        Self { live: true, ..self }
+    /// Marks the setting as reloadable on SIGHUP.
+    pub(super) fn reloadable(self) -> Self {
+        Self { reloadable: true, ..self }
     }
 }
 
-/// A key that has another value than before.
+/// A key whose value changed on reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Which.
     pub key: &'static str,
-    /// What it was; none: not set.
+    /// The previous value, or `None` if the key was unset.
     pub before: Option<String>,
-    /// What it is.
     pub after: Option<String>,
-    /// Whether it was taken over, or waits for a restart.
-    pub live: bool,
+    /// Whether the change takes effect without a restart.
+    pub reloadable: bool,
 }
 
-/// Returns what differs between two readings of the same keys.
+/// Returns the keys whose values differ between two configurations.
 #[must_use]
 pub fn changes(before: &[Entry], after: &[Entry]) -> Vec<Change> {
     let pairs = after.iter().filter_map(|new| Some((before.iter().find(|old| old.key == new.key)?, new)));
@@ -69,56 +72,56 @@ pub fn changes(before: &[Entry], after: &[Entry]) -> Vec<Change> {
         key: new.key,
         before: old.value.clone(),
         after: new.value.clone(),
-        live: new.live,
+        reloadable: new.reloadable,
     };
     changed.map(change).collect()
 }
 
-/// Says what a reading on SIGHUP changed, and what of it waits for a restart.
+/// Logs the changes from a reload, with a warning for each one that requires a restart.
 pub fn log_changes(changes: &[Change]) {
     let shown = |value: &Option<String>| value.clone().unwrap_or_else(|| "not set".to_owned());
     if changes.is_empty() {
-        tracing::info!("configuration read again: nothing changed");
+        tracing::info!("configuration reloaded: nothing changed");
     }
-    for Change { key, before, after, live } in changes {
+    for Change { key, before, after, reloadable } in changes {
         let (before, after) = (shown(before), shown(after));
-        if *live {
+        if *reloadable {
             tracing::info!("configuration: {key} is now {after}, was {before}");
         } else {
-            tracing::warn!("configuration: {key} is to be {after} and stays {before} until a restart");
+            tracing::warn!("configuration: changing {key} from {before} to {after} requires a restart");
         }
     }
 }
 
-/// Says that a file was read again and is not followed.
-pub fn log_refused(error: &Error) {
+/// Logs that a reload failed and the previous configuration stays in effect.
+pub fn log_reload_error(error: &Error) {
     let details = error.details.join("\n");
     tracing::error!(
-        "configuration stays as it was: {}{}{details}",
+        "cannot reload the configuration, keeping the previous one: {}{}{details}",
         error.message,
         if details.is_empty() { "" } else { "\n" }
     );
 }
 
-/// Shows entries on standard output: as a file, or as a document whose values are YAML on one line.
+/// Prints the entries to standard output as YAML or, with `--json`, as a JSON document.
 ///
 /// # Errors
-/// [`Failure::Output`].
-pub fn show(entries: &[Entry], out: &mut Out) -> Result<(), Failure> {
+/// [`Failure::Output`] if writing fails.
+pub fn print_entries(entries: &[Entry], out: &mut Out) -> Result<(), Failure> {
     if !out.json {
-        return out.bytes(print(entries).as_bytes());
+        return out.bytes(render(entries).as_bytes());
     }
     let item = |entry: &Entry| {
         let origin = entry.origin.to_string();
         serde_json::json!({"key": entry.key, "value": entry.value, "origin": origin})
     };
-    out.document(&serde_json::json!({"items": entries.iter().map(item).collect::<Vec<_>>()}))
+    out.write_json(&serde_json::json!({"items": entries.iter().map(item).collect::<Vec<_>>()}))
 }
 
-/// Writes entries as a file of their own, each line with a comment that says where its value came from. What is not set is a
-/// comment as a whole.
+/// Formats the entries as a valid configuration file, with the origin of each value in a trailing comment.
+/// Unset keys are commented out.
 #[must_use]
-pub fn print(entries: &[Entry]) -> String {
+pub fn render(entries: &[Entry]) -> String {
     let mut lines: Vec<(String, Option<&Origin>)> = Vec::new();
     let mut section = "";
     for entry in entries {
@@ -127,19 +130,23 @@ pub fn print(entries: &[Entry]) -> String {
             lines.push((format!("{outer}:"), None));
         }
         section = outer;
-        let lead = if outer.is_empty() { "" } else { "  " };
+        let indent = if outer.is_empty() { "" } else { "  " };
         let text = match &entry.value {
-            Some(value) => format!("{lead}{key}: {value}"),
-            None if entry.secret => format!("{lead}# {key}: (not shown)"),
-            None => format!("{lead}# {key}: not set"),
+            Some(value) => format!("{indent}{key}: {value}"),
+            None if entry.secret => format!("{indent}# {key}: (not shown)"),
+            None => format!("{indent}# {key}: not set"),
         };
         lines.push((text, Some(&entry.origin)));
     }
-    // Short lines have their comments in one column; a long one does not push all others away.
-    const WIDEST: usize = 48;
+    // Align the comments of short lines only, so that one long line does not push all comments to the right.
+    const MAX_ALIGNED_WIDTH: usize = 48;
     let width = |text: &str| text.chars().count();
-    let column =
-        lines.iter().map(|(text, _)| width(text)).filter(|width| *width <= WIDEST).max().unwrap_or(0);
+    let column = lines
+        .iter()
+        .map(|(text, _)| width(text))
+        .filter(|width| *width <= MAX_ALIGNED_WIDTH)
+        .max()
+        .unwrap_or(0);
     let mut out = String::new();
     for (text, origin) in lines {
         let _ = match origin {
@@ -150,45 +157,45 @@ pub fn print(entries: &[Entry]) -> String {
     out
 }
 
-/// Writes a text as YAML, also within `[ ]` and `{ }`: plain where nothing can mistake it, else in quotes.
-pub(super) fn text(text: &str) -> Cow<'_, str> {
-    let harmless = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
-    let inner = |c: char| harmless(c) || c == ':';
+/// Formats a string as a YAML scalar that is also valid inside `[ ]` and `{ }`, quoting it if necessary.
+pub(super) fn scalar(text: &str) -> Cow<'_, str> {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
+    let inner = |c: char| is_safe(c) || c == ':';
     let plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
-        && text.ends_with(harmless)
+        && text.ends_with(is_safe)
         && text.chars().all(inner)
         && !matches!(text, "null" | "Null" | "NULL");
     if plain {
         return Cow::Borrowed(text);
     }
-    // Every JSON string is YAML, and writing one cannot fail.
+    // Every JSON string is valid YAML, and serializing a string cannot fail.
     Cow::Owned(serde_json::to_string(text).unwrap_or_default())
 }
 
-/// Writes a text that may be missing.
+/// Formats an optional string as a YAML scalar.
 pub(super) fn optional(given: Option<&str>) -> Option<String> {
-    given.map(|given| text(given).into_owned())
+    given.map(|given| scalar(given).into_owned())
 }
 
-/// Writes a path as a file may hold it: a flag's is relative to where this was started, which a file's is not.
+/// Formats a path as an absolute path, because flags accept relative paths but configuration files do not.
 pub(super) fn path(path: &Path) -> String {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let climbs = absolute.components().any(|part| part == Component::ParentDir);
-    // What is above a link is not what is above its name, so that only the system can tell.
-    let plain = if climbs { absolute.canonicalize().unwrap_or(absolute) } else { absolute };
-    text(&plain.display().to_string()).into_owned()
+    let has_parent_dir = absolute.components().any(|part| part == Component::ParentDir);
+    // `..` after a symbolic link cannot be resolved lexically, so ask the file system.
+    let plain = if has_parent_dir { absolute.canonicalize().unwrap_or(absolute) } else { absolute };
+    scalar(&plain.display().to_string()).into_owned()
 }
 
-/// Writes a list of texts on one line.
+/// Formats strings as a single-line YAML list.
 pub(super) fn list<'t>(texts: impl IntoIterator<Item = &'t str>) -> String {
-    let texts: Vec<Cow<'_, str>> = texts.into_iter().map(text).collect();
+    let texts: Vec<Cow<'_, str>> = texts.into_iter().map(scalar).collect();
     format!("[{}]", texts.join(", "))
 }
 
-/// Writes a mapping on one line.
+/// Formats pairs as a single-line YAML mapping.
 pub(super) fn mapping<'t>(pairs: impl IntoIterator<Item = (&'t str, String)>) -> String {
     let pairs: Vec<String> =
-        pairs.into_iter().map(|(key, value)| format!("{}: {value}", text(key))).collect();
+        pairs.into_iter().map(|(key, value)| format!("{}: {value}", scalar(key))).collect();
     format!("{{{}}}", pairs.join(", "))
 }
 
@@ -196,33 +203,33 @@ pub(super) fn mapping<'t>(pairs: impl IntoIterator<Item = (&'t str, String)>) ->
 mod tests {
     use super::*;
 
-    fn entry(key: &'static str, value: &str, live: bool) -> Entry {
+    fn entry(key: &'static str, value: &str, reloadable: bool) -> Entry {
         let value = Some(value.to_owned()).filter(|value| !value.is_empty());
-        Entry { key, value, origin: Origin::Default, live, secret: false }
+        Entry { key, value, origin: Origin::Default, reloadable, secret: false }
     }
 
     #[test]
-    fn only_what_differs_is_a_change_and_says_whether_it_waits() {
+    fn changes_lists_only_modified_keys() {
         let before = [entry("name", "a", false), entry("meta", "{}", true), entry("http", "", false)];
         let after = [entry("name", "b", false), entry("meta", "{}", true), entry("http", "x", false)];
         let changes = changes(&before, &after);
-        let keys: Vec<_> = changes.iter().map(|change| (change.key, change.live)).collect();
+        let keys: Vec<_> = changes.iter().map(|change| (change.key, change.reloadable)).collect();
         assert_eq!(keys, [("name", false), ("http", false)]);
         assert_eq!(changes[1].before, None);
     }
 
     #[test]
-    fn texts_are_quoted_where_yaml_could_mistake_them() {
+    fn ambiguous_strings_are_quoted() {
         for plain in ["a", "/srv/pg", "10.0.0.1:4650", "500m", "1s..2s", "a@b"] {
-            assert_eq!(text(plain), plain);
+            assert_eq!(scalar(plain), plain);
         }
         for quoted in ["", "a: b", "a:", "null", "~", "#a", "a b", "[a", "- a", "*a", "a,b", "ä", "\n"] {
-            assert!(text(quoted).starts_with('"'), "{quoted}");
+            assert!(scalar(quoted).starts_with('"'), "{quoted}");
         }
     }
 
     #[test]
-    fn keys_of_a_mapping_stand_below_it() {
+    fn nested_keys_are_indented() {
         let entries =
             [entry("name", "a", false), entry("raft.heartbeat", "1s", false), entry("http", "", false)];
         let lines = [
@@ -231,6 +238,6 @@ mod tests {
             "  heartbeat: 1s  # default",
             "# http: not set  # default",
         ];
-        assert_eq!(print(&entries).lines().collect::<Vec<_>>(), lines);
+        assert_eq!(render(&entries).lines().collect::<Vec<_>>(), lines);
     }
 }

@@ -8,52 +8,54 @@ use jobspec::yaml::JOB_FILE_BYTES;
 use jobspec::yaml::{self, Node, Reader};
 use proto::error::{Error, Kind};
 
-/// Reads the file that was named, else the usual one where there is one, else none: `decode` is then given no root.
+/// Reads the `explicit` file if there is one, otherwise the `default` file. If the default file is missing,
+/// `decode` is called without a root node.
 ///
 /// # Errors
-/// [`Kind::Invalid`]: a named file that is missing, one that cannot be read, and all that is wrong in it, each with its place.
+/// [`Kind::Invalid`] if the explicit file is missing, or if the file is unreadable or invalid. The details
+/// list every error with its position.
 pub(super) fn read<T>(
-    named: Option<&Path>,
-    usual: &Path,
+    explicit: Option<&Path>,
+    default: &Path,
     decode: impl FnOnce(&mut Reader<'_>, &str, Option<&Node>) -> T,
 ) -> Result<T, Error> {
-    let path = named.unwrap_or(usual);
-    let text = match text_of(path) {
+    let path = explicit.unwrap_or(default);
+    let text = match read_text(path) {
         Ok(text) => text,
-        Err(cause) if cause.kind() == ErrorKind::NotFound && named.is_none() => String::new(),
-        Err(cause) => return Err(unreadable(path, &cause)),
+        Err(cause) if cause.kind() == ErrorKind::NotFound && explicit.is_none() => String::new(),
+        Err(cause) => return Err(read_error(path, &cause)),
     };
     let shown = path.display().to_string();
     let decoded = yaml::read(&shown, &text, |reader, root| decode(reader, &shown, root));
-    decoded.map_err(|faults| {
-        let count = crate::output::count(faults.0.len(), "error");
-        let details = faults.0.iter().map(ToString::to_string).collect();
+    decoded.map_err(|errors| {
+        let count = crate::output::count(errors.0.len(), "error");
+        let details = errors.0.iter().map(ToString::to_string).collect();
         Error::new(Kind::Invalid, format!("{shown}: {count}")).details(details)
     })
 }
 
-/// Returns what a file holds, at most one byte more than is allowed.
-pub(super) fn text_of(path: &Path) -> std::io::Result<String> {
+/// Reads a file, up to one byte beyond the size limit so that the parser can detect an oversized file.
+pub(super) fn read_text(path: &Path) -> std::io::Result<String> {
     let mut text = String::new();
     File::open(path)?.take(JOB_FILE_BYTES as u64 + 1).read_to_string(&mut text)?;
     Ok(text)
 }
 
-/// Says why a file cannot be read.
-pub(super) fn unreadable(path: &Path, cause: &std::io::Error) -> Error {
+/// Converts an I/O error into an error with a hint.
+pub(super) fn read_error(path: &Path, cause: &std::io::Error) -> Error {
     let words = cause.to_string();
     let words = words.split(" (os error").next().unwrap_or(&words).to_lowercase();
     let message = format!("cannot read {}: {words}", path.display());
     let hint = match cause.kind() {
-        ErrorKind::NotFound => "name a file that is there with --config, or make this one",
-        ErrorKind::PermissionDenied => "run as a user who may read it",
-        ErrorKind::InvalidData => "it is not text",
+        ErrorKind::NotFound => "create the file, or pass an existing one with --config",
+        ErrorKind::PermissionDenied => "run as a user with permission to read the file",
+        ErrorKind::InvalidData => "the file is not valid UTF-8",
         _ => "",
     };
     Error::new(Kind::Invalid, message).hint(hint)
 }
 
-/// Returns the usual place of a daemon's file.
-pub(super) fn usual(name: &str) -> PathBuf {
+/// Returns the default path of a daemon's configuration file.
+pub(super) fn default_path(name: &str) -> PathBuf {
     Path::new(super::SYSTEM_DIR).join(name)
 }

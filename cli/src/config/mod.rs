@@ -1,47 +1,48 @@
-//! The files of the daemons and of people, and what flags and variables make of them: flag over variable over file over default.
+//! Configuration of the daemons and of the CLI. The order of precedence is flag, environment variable, file,
+//! default.
 
-pub mod agent; // agent.yml
-pub mod contexts; // ~/.config/minijob/contexts.yml
+pub mod agent;
+pub mod contexts;
 pub mod docker_socket;
 pub mod logging;
-pub mod server; // server.yml
+pub mod server;
 
-mod adopt; // `adopt` of agent.yml
-mod entry; // a key with its value and where it came from; what differs between two readings
-mod file; // finding and reading a file
+mod entry;
+mod file;
 mod flags;
-pub mod networks; // `networks` of agent.yml
-mod origin; // where a value came from
-mod registries; // `registries` of agent.yml
-mod table; // a mapping whose keys are checked
-mod values; // paths, addresses, amounts
-mod watch; // `watch` of agent.yml
+pub mod networks;
+mod origin;
+mod registrator;
+mod registries;
+mod table;
+mod values;
+mod watch;
 
 #[cfg(test)]
-pub(crate) mod testing; // a file and flags, as a person gives both
+pub(crate) mod testing;
 
-pub use adopt::Adopt;
 #[cfg(test)]
-pub use entry::print;
-pub use entry::{changes, log_changes, log_refused, show};
+pub use entry::render;
+pub use entry::{changes, log_changes, log_reload_error, print_entries};
 pub use flags::parse_flags;
-pub use origin::{Given, Origin};
-pub use registries::address as consul_address;
-pub use values::Amounts;
+pub use origin::{ArgOrigins, Origin};
+pub use registrator::RegistratorConfig;
+pub use registries::parse_consul_address as consul_address;
+pub use values::ResourceAmounts;
 
 use std::path::PathBuf;
 
-/// The directory of the machine's own files.
+/// The directory of the system-wide configuration files.
 pub const SYSTEM_DIR: &str = "/etc/minijob";
 
-/// Which file, and whether only to show what would hold.
+/// Flags that select or print a daemon's configuration.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(skip)]
 pub struct Args {
-    /// The file that the rest comes from [default: the one in /etc/minijob, where there is one]
+    /// Read the configuration from this file [default: the daemon's file in /etc/minijob, if it exists]
     #[arg(long, env = "MINIJOB_CONFIG", value_name = "FILE", hide_env_values = true)]
     pub config: Option<PathBuf>,
-    /// Shows what would hold and where each value came from, and ends
+    /// Print the effective configuration with the source of each value, then exit
     #[arg(long)]
     pub print_config: bool,
 }

@@ -1,4 +1,4 @@
-//! Which addresses of a machine are meant by `private` and `public`: `networks` of agent.yml.
+//! The `networks` section of agent.yml, which selects the node's `private` and `public` addresses.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use jobspec::yaml::{Node, Reader};
 use proto::error::{Error, Kind};
 
 use super::entry;
-use super::table::{Key, Table, acted};
+use super::table::{Key, Table, supported};
 
-/// The names that there can be.
+/// The allowed network names.
 const NAMES: [&str; 2] = ["private", "public"];
 
-/// An interface, a network or an address by name.
+/// Maps a network name to its selector: an interface name, a CIDR block or an IP address.
 pub type Networks = BTreeMap<String, String>;
 
-/// Reads `{private: eth1, public: eth0}`.
-pub(super) fn networks(reader: &mut Reader<'_>, node: &Node) -> Option<Networks> {
-    const KEYS: &[Key] = &[acted(NAMES[0]), acted(NAMES[1])];
+/// Decodes `{private: eth1, public: eth0}`.
+pub(super) fn decode(reader: &mut Reader<'_>, node: &Node) -> Option<Networks> {
+    const KEYS: &[Key] = &[supported(NAMES[0]), supported(NAMES[1])];
     let table = Table::read(reader, "", Some(node), KEYS, "networks");
     let named = NAMES.into_iter().filter_map(|name| {
         let text = reader.text(table.node(name)?, name)?;
@@ -26,30 +26,30 @@ pub(super) fn networks(reader: &mut Reader<'_>, node: &Node) -> Option<Networks>
     Some(named.collect())
 }
 
-/// Reads `public=eth0`.
+/// Parses a flag value such as `public=eth0`.
 ///
 /// # Errors
-/// What is missing.
-pub fn network(text: &str) -> Result<(String, String), String> {
+/// Returns a message that shows the expected form.
+pub fn parse_flag(text: &str) -> Result<(String, String), String> {
     let named = text.split_once('=').filter(|(name, _)| NAMES.contains(name));
-    let (name, meant) = named.ok_or("expected public=WHAT or private=WHAT, such as public=eth0")?;
-    Ok((name.to_owned(), meant.to_owned()))
+    let (name, selector) = named.ok_or("expected public=ADDR or private=ADDR, such as public=eth0")?;
+    Ok((name.to_owned(), selector.to_owned()))
 }
 
-/// Returns the addresses that are meant on this machine, by their names.
+/// Resolves each selector to an address of this host.
 ///
 /// # Errors
-/// [`Kind::Invalid`] where this machine has none: says what it has.
+/// [`Kind::Invalid`] if a selector matches no address. The message lists the available ones.
 pub fn resolve(networks: &Networks) -> Result<BTreeMap<String, String>, Error> {
-    let resolved = networks.iter().map(|(name, meant)| match address(meant) {
+    let resolved = networks.iter().map(|(name, selector)| match address(selector) {
         Ok(address) => Ok((name.clone(), address.to_string())),
-        Err(why) => Err(Error::new(Kind::Invalid, format!("`networks`, `{name}`: {why}"))),
+        Err(reason) => Err(Error::new(Kind::Invalid, format!("`networks`, `{name}`: {reason}"))),
     });
     resolved.collect()
 }
 
-/// Shows them as they would be written.
-pub(super) fn show(networks: &Networks) -> Option<String> {
-    let pairs = networks.iter().map(|(name, meant)| (name.as_str(), entry::text(meant).into_owned()));
+/// Formats the section as YAML. Returns `None` if it is empty.
+pub(super) fn to_yaml(networks: &Networks) -> Option<String> {
+    let pairs = networks.iter().map(|(name, selector)| (name.as_str(), entry::scalar(selector).into_owned()));
     (!networks.is_empty()).then(|| entry::mapping(pairs))
 }

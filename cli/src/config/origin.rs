@@ -1,4 +1,4 @@
-//! Where a value came from.
+//! Tracks whether a configuration value came from a flag, an environment variable, a file or the default.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,21 +6,19 @@ use std::fmt;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
-/// Where a value came from, the strongest last.
+/// The source of a configuration value. The variants are in order of increasing precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody said anything.
     Default,
-    /// A file, from this line on.
+    /// A configuration file.
     File {
-        /// Its path as it was given.
         path: String,
-        /// From 1.
+        /// The line number of the key, starting at 1.
         line: u32,
     },
-    /// An environment variable.
+    /// An environment variable, by name.
     Variable(String),
-    /// A flag.
+    /// A command-line flag, by name.
     Flag(String),
 }
 
@@ -34,30 +32,28 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value, and where it came from.
+/// A configuration value together with its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting<T> {
-    /// What holds.
     pub value: T,
-    /// Who said so.
     pub origin: Origin,
 }
 
 impl<T> Setting<T> {
-    /// Returns the value that nobody chose.
     pub const fn default(value: T) -> Self {
         Self { value, origin: Origin::Default }
     }
 }
 
-/// Which arguments of a command were given, and how. The grammar itself knows values only.
+/// Records for each argument whether a flag or an environment variable set it. The structs that clap fills in
+/// contain only the values.
 #[derive(Clone, Debug, Default)]
-pub struct Given(BTreeMap<String, Origin>);
+pub struct ArgOrigins(BTreeMap<String, Origin>);
 
-impl Given {
-    /// Notes what of a command's own arguments was given by flag or variable.
+impl ArgOrigins {
+    /// Collects the origins of a command's own arguments.
     #[must_use]
-    pub fn of(command: &Command, matches: &ArgMatches) -> Self {
+    pub fn from_matches(command: &Command, matches: &ArgMatches) -> Self {
         let origin = |arg: &clap::Arg| match matches.value_source(arg.get_id().as_str())? {
             ValueSource::CommandLine => Some(Origin::Flag(format!("--{}", arg.get_long()?))),
             ValueSource::EnvVariable => Some(Origin::Variable(arg.get_env()?.to_string_lossy().into_owned())),
@@ -68,14 +64,15 @@ impl Given {
         Self(given.filter_map(|arg| Some((arg.get_id().to_string(), origin(arg)?))).collect())
     }
 
-    /// Returns how an argument was given; none if it was not.
+    /// Returns the origin of an argument, or `None` if it was not set.
     #[must_use]
     pub fn origin(&self, argument: &str) -> Option<&Origin> {
         self.0.get(argument)
     }
 
-    /// Chooses between what an argument says, what the file says and the default.
-    pub fn choose<T>(
+    /// Returns the argument's value if a flag or variable set it, otherwise the value from the file,
+    /// otherwise the default.
+    pub fn resolve<T>(
         &self,
         argument: &str,
         given: Option<T>,
@@ -100,20 +97,20 @@ mod tests {
         let given = |args: &[&str]| {
             let mut command = command();
             let matches = command.try_get_matches_from_mut(args).expect("valid");
-            (Given::of(&command, &matches), matches.get_one::<String>("the_name").cloned())
+            (ArgOrigins::from_matches(&command, &matches), matches.get_one::<String>("the_name").cloned())
         };
         let file =
             || Some(Setting { value: "file".to_owned(), origin: Origin::File { path: "f".into(), line: 3 } });
         let chosen = |args: &[&str], file| {
             let (given, value) = given(args);
-            let chosen = given.choose("the_name", value, file, "default".to_owned());
+            let chosen = given.resolve("the_name", value, file, "default".to_owned());
             format!("{} {}", chosen.value, chosen.origin)
         };
         assert_eq!(chosen(&["x", "--the-name", "flag"], file()), "flag --the-name");
         // Cargo sets it for every test.
         assert_eq!(chosen(&["x"], file()), "minijob CARGO_PKG_NAME");
-        let nothing = Given::default();
-        let from = |file| nothing.choose("the_name", None, file, "default".to_owned()).origin.to_string();
+        let nothing = ArgOrigins::default();
+        let from = |file| nothing.resolve("the_name", None, file, "default".to_owned()).origin.to_string();
         assert_eq!((from(file()), from(None)), ("f:3".into(), "default".into()));
     }
 }

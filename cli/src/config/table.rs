@@ -1,4 +1,4 @@
-//! A mapping of a configuration file whose keys are checked: unknown ones, and those that a later version acts on, are faults.
+//! Reads a mapping of a configuration file and reports unknown or unsupported keys.
 
 use std::collections::BTreeMap;
 
@@ -6,74 +6,73 @@ use jobspec::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
 use super::origin::{Origin, Setting};
 
-/// A key of a file.
+/// A key that may appear in a mapping.
 pub(super) struct Key {
-    /// As it is written.
     pub name: &'static str,
-    /// Why it is refused where it says more than leaving it out; none if it is acted on.
-    pub later: Option<&'static str>,
-    /// The text that says the same as leaving it out; empty if there is none.
+    /// If the key is not supported yet, the hint to show when it is set.
+    pub unsupported_hint: Option<&'static str>,
+    /// The only value that is accepted for an unsupported key. Empty if there is none.
     pub default: &'static str,
 }
 
-/// A key that is acted on.
-pub(super) const fn acted(name: &'static str) -> Key {
-    Key { name, later: None, default: "" }
+/// Declares a supported key.
+pub(super) const fn supported(name: &'static str) -> Key {
+    Key { name, unsupported_hint: None, default: "" }
 }
 
-/// A key that a later version acts on.
-pub(super) const fn later(name: &'static str, why: &'static str) -> Key {
-    Key { name, later: Some(why), default: "" }
+/// Declares a key that is reserved for a later version.
+pub(super) const fn unsupported(name: &'static str, hint: &'static str) -> Key {
+    Key { name, unsupported_hint: Some(hint), default: "" }
 }
 
-/// A key that a later version acts on, with the value that holds until then.
-pub(super) const fn later_unless(name: &'static str, default: &'static str, why: &'static str) -> Key {
-    Key { name, later: Some(why), default }
+/// Declares a key that is reserved for a later version and currently accepts only `default`.
+pub(super) const fn fixed_value(name: &'static str, default: &'static str, hint: &'static str) -> Key {
+    Key { name, unsupported_hint: Some(hint), default }
 }
 
-/// The entries of a mapping that are acted on.
+/// The supported entries of a mapping.
 pub(super) struct Table<'n> {
     path: &'n str,
     entries: BTreeMap<&'static str, (&'n Node, &'n Node)>,
 }
 
 impl<'n> Table<'n> {
-    /// Checks a mapping's keys. `path` names the file in origins.
+    /// Validates the keys of a mapping. `path` is the file name to record as the origin of each value.
     pub fn read(
         reader: &mut Reader<'_>,
         path: &'n str,
         node: Option<&'n Node>,
         keys: &'static [Key],
-        what: &str,
+        section: &str,
     ) -> Self {
         let mut table = Self { path, entries: BTreeMap::new() };
         let Some(node) = node else { return table };
-        for (key, value) in pairs(reader, node, what, "") {
+        for (key, value) in pairs(reader, node, section, "") {
             let name = match &key.value {
                 Value::Text { text, .. } => text.as_str(),
                 _ => "",
             };
             match keys.iter().find(|known| known.name == name) {
-                Some(Key { later: Some(why), default, .. }) => {
-                    if !says_nothing(value, default) {
-                        reader.fault(key.at, format!("`{name}` is not supported yet"), *why);
+                Some(Key { unsupported_hint: Some(hint), default, .. }) => {
+                    if !is_empty_or_default(value, default) {
+                        reader.error(key.at, format!("`{name}` is not supported yet"), *hint);
                     }
                 }
                 Some(known) => {
                     table.entries.insert(known.name, (key, value));
                 }
-                None => unknown(reader, key, name, keys),
+                None => report_unknown_key(reader, key, name, keys),
             }
         }
         table
     }
 
-    /// Returns the value of a key; one without a value counts as left out.
+    /// Returns the value of a key. A null value counts as missing.
     pub fn node(&self, name: &str) -> Option<&'n Node> {
         self.entries.get(name).map(|(_, value)| *value).filter(|node| !matches!(node.value, Value::Null))
     }
 
-    /// Reads the value of a key, if it is there; what cannot be read is a fault and counts as left out.
+    /// Decodes the value of a key, if present. An invalid value is reported to `reader` and yields `None`.
     pub fn get<T>(
         &self,
         reader: &mut Reader<'_>,
@@ -86,7 +85,7 @@ impl<'n> Table<'n> {
     }
 }
 
-fn says_nothing(value: &Node, default: &str) -> bool {
+fn is_empty_or_default(value: &Node, default: &str) -> bool {
     match &value.value {
         Value::Null => true,
         Value::Text { text, .. } => !default.is_empty() && text == default,
@@ -95,14 +94,14 @@ fn says_nothing(value: &Node, default: &str) -> bool {
     }
 }
 
-fn unknown(reader: &mut Reader<'_>, key: &Node, name: &str, keys: &[Key]) {
+fn report_unknown_key(reader: &mut Reader<'_>, key: &Node, name: &str, keys: &[Key]) {
     let hint = match nearest(name, keys.iter().map(|key| key.name)) {
         Some(word) => did_you_mean(word),
         None => {
             let names: Vec<&str> =
-                keys.iter().filter(|key| key.later.is_none()).map(|key| key.name).collect();
-            format!("keys that can stand here: {}", names.join(", "))
+                keys.iter().filter(|key| key.unsupported_hint.is_none()).map(|key| key.name).collect();
+            format!("valid keys: {}", names.join(", "))
         }
     };
-    reader.fault(key.at, format!("unknown key {}", quote(name)), hint);
+    reader.error(key.at, format!("unknown key {}", quote(name)), hint);
 }

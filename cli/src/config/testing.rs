@@ -3,12 +3,12 @@
 use clap::Args;
 use proto::error::Error;
 
-use super::flags::{grammar, parse_flags};
-use super::origin::Given;
+use super::flags::{command_with, parse_flags};
+use super::origin::ArgOrigins;
 use super::{agent, contexts, server};
 use crate::global::Global;
 
-fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Global, Given) {
+fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Global, ArgOrigins) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), text).expect("written");
     let path = file.path().display().to_string();
@@ -18,14 +18,14 @@ fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Gl
 
 /// Reads a server's configuration.
 pub(super) fn server(text: &str, flags: &[&str]) -> Result<server::Config, Error> {
-    let (_file, flags, _, given) = parse(text, flags);
-    server::load(&server::Flags { given, ..flags })
+    let (_file, flags, _, origins) = parse(text, flags);
+    server::load(&server::Flags { origins, ..flags })
 }
 
 /// Reads an agent's configuration.
 pub(super) fn agent(text: &str, flags: &[&str]) -> Result<agent::Config, Error> {
-    let (_file, flags, global, given) = parse(text, flags);
-    agent::load(&agent::Flags { given, ..flags }, &global)
+    let (_file, flags, global, origins) = parse(text, flags);
+    agent::load(&agent::Flags { origins, ..flags }, &global)
 }
 
 /// Reads a `contexts.yml`.
@@ -55,7 +55,7 @@ fn every_file_in_the_document_is_valid() {
             "# server.yml" => check("server", snippet),
             "# agent.yml" => check("agent", snippet),
             "# contexts.yml" => drop(contexts(snippet).expect("valid")),
-            other => panic!("which file is {other}?"),
+            other => panic!("unknown file in snippet header: {other}"),
         }
         seen.push(name);
     }
@@ -63,10 +63,10 @@ fn every_file_in_the_document_is_valid() {
 }
 
 #[test]
-fn the_document_has_every_key_with_its_flag_and_variable_and_whether_sighup_takes_it_over() {
+fn docs_list_every_key_with_flag_variable_and_reload() {
     let entries = [
-        ("server", grammar::<server::Flags>(), server("", &[]).expect("valid").entries()),
-        ("agent", grammar::<agent::Flags>(), agent("", &[]).expect("valid").entries()),
+        ("server", command_with::<server::Flags>(), server("", &[]).expect("valid").entries()),
+        ("agent", command_with::<agent::Flags>(), agent("", &[]).expect("valid").entries()),
     ];
     for (daemon, command, entries) in entries {
         let title = format!("## The {daemon}");
@@ -76,11 +76,11 @@ fn the_document_has_every_key_with_its_flag_and_variable_and_whether_sighup_take
             let begin = format!("| `{}` |", entry.key);
             let line = section.lines().find(|line| line.starts_with(&begin));
             let line = line.unwrap_or_else(|| panic!("{daemon}: no {}", entry.key));
-            assert_eq!(line.contains("**SIGHUP**"), entry.live, "{line}");
+            assert_eq!(line.contains("**SIGHUP**"), entry.reloadable, "{line}");
             let argument = entry.key.replace('.', "_");
-            // Of a mapping some keys alone have a flag: `docker_socket`.
-            let is_of = |id: &str| id == argument || id.starts_with(&format!("{argument}_"));
-            let argument = command.get_arguments().find(|known| is_of(known.get_id().as_str()));
+            // For a nested section, only some keys have a flag, such as `docker_socket`.
+            let matches_key = |id: &str| id == argument || id.starts_with(&format!("{argument}_"));
+            let argument = command.get_arguments().find(|known| matches_key(known.get_id().as_str()));
             let argument = argument.unwrap_or_else(|| panic!("{daemon}: {} has no flag", entry.key));
             let flag = format!("`--{}", argument.get_long().expect("a flag"));
             let variable = argument.get_env().expect("a variable").to_string_lossy().into_owned();

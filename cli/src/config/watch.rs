@@ -1,35 +1,36 @@
-//! What of this machine is looked at without being run by minijob: `watch` of agent.yml.
+//! The `watch` section of agent.yml, which lists the systemd units that the agent monitors.
 
 use jobspec::yaml::{Node, Reader};
 
 use super::entry;
-use super::table::{Key, Table, acted};
-use super::values::{parsed, texts};
+use super::table::{Key, Table, supported};
+use super::values::{list_items, parse_with};
 
-/// Reads `{systemd: [nginx.service]}`.
-pub(super) fn watch(reader: &mut Reader<'_>, node: &Node) -> Option<Vec<String>> {
-    const KEYS: &[Key] = &[acted("systemd")];
+/// Decodes `{systemd: [nginx.service]}`.
+pub(super) fn decode(reader: &mut Reader<'_>, node: &Node) -> Option<Vec<String>> {
+    const KEYS: &[Key] = &[supported("systemd")];
     let table = Table::read(reader, "", Some(node), KEYS, "watch");
-    let units = texts(reader, table.node("systemd")?, "systemd")?.into_iter();
-    let units = units.map(|node| parsed(reader, node, "systemd", unit)).collect::<Option<Vec<_>>>()?;
+    let units = list_items(reader, table.node("systemd")?, "systemd")?.into_iter();
+    let units =
+        units.map(|node| parse_with(reader, node, "systemd", parse_unit)).collect::<Option<Vec<_>>>()?;
     Some(units)
 }
 
-/// Reads the name of a unit; one without a kind is a service, as `systemctl` has it.
+/// Parses a systemd unit name. Like `systemctl`, appends `.service` if the name has no suffix.
 ///
 /// # Errors
-/// What is no name of a unit.
-pub fn unit(text: &str) -> Result<String, String> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
-    match !text.is_empty() && !text.starts_with('-') && text.chars().all(fits) {
+/// Returns a message if the name is invalid.
+pub fn parse_unit(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
+    match !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed) {
         true if text.contains('.') => Ok(text.to_owned()),
         true => Ok(format!("{text}.service")),
-        false => Err(format!("`{text}`: expected a unit of systemd such as `nginx.service`")),
+        false => Err(format!("`{text}`: expected a systemd unit such as `nginx.service`")),
     }
 }
 
-/// Shows it as it would be written.
-pub(super) fn show(units: &[String]) -> Option<String> {
+/// Formats the section as YAML. Returns `None` if it is empty.
+pub(super) fn to_yaml(units: &[String]) -> Option<String> {
     let list = entry::list(units.iter().map(String::as_str));
     (!units.is_empty()).then(|| entry::mapping([("systemd", list)]))
 }
@@ -39,11 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_without_a_kind_is_a_service() {
-        assert_eq!(unit("nginx").as_deref(), Ok("nginx.service"));
-        assert_eq!(unit("getty@tty1.service").as_deref(), Ok("getty@tty1.service"));
+    fn unit_without_suffix_is_a_service() {
+        assert_eq!(parse_unit("nginx").as_deref(), Ok("nginx.service"));
+        assert_eq!(parse_unit("getty@tty1.service").as_deref(), Ok("getty@tty1.service"));
         for text in ["", "--all", "a b", "a;b"] {
-            assert!(unit(text).is_err(), "{text}");
+            assert!(parse_unit(text).is_err(), "{text}");
         }
     }
 }

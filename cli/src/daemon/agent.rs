@@ -1,4 +1,4 @@
-//! Assembles the agent.
+//! Starts the agent with its drivers, applies configuration changes, and shuts it down.
 
 use std::collections::BTreeMap;
 use std::net::{TcpListener, ToSocketAddrs as _, UdpSocket};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use client::config::Config;
 use client::discovery;
 use client::drivers::docker;
-use client::drivers::process::{Processes, Status};
+use client::drivers::process::{ProcessDriver, Status};
 use client::drivers::router::DriverRouter;
 use client::probes;
 use client::runner::tasks::user::DefaultUser;
@@ -23,63 +23,64 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Running;
-use crate::config::agent::Rules;
-use crate::config::{Adopt, Amounts};
+use crate::config::agent::ReloadableSettings;
+use crate::config::{RegistratorConfig, ResourceAmounts};
 use crate::install;
 
-/// How long the keeper may stay away before the agent ends. A keeper whose guard lives is back within milliseconds, on a busy
-/// machine within a second or two; one that stays away can only be made by a new agent process, and until then no task starts,
-/// stops or is seen to end.
-const KEEPER_AWAY_MAX: Duration = Duration::from_secs(10);
+/// How long the executor may be unreachable before the agent exits. The reaper normally restarts the executor
+/// within milliseconds, or within seconds on a busy host. If that fails, only a new agent process can create
+/// an executor, and until then no task can be started, stopped or observed.
+const EXECUTOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a container engine or a registry may be away before servers are told: an update of it takes some seconds.
-const AWAY_MAX: Duration = Duration::from_secs(15);
+/// How long the Docker daemon or a service registry may be down before the agent reports it to the servers.
+/// This covers a restart during an upgrade.
+const OUTAGE_GRACE: Duration = Duration::from_secs(15);
 
-/// How long an agent that starts waits for the first word of the engine.
-const ENGINE_FIRST_WORD: Duration = Duration::from_secs(1);
+/// How long a starting agent waits for the first status of the Docker daemon.
+const DOCKER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What an agent is given.
+/// The parameters for starting an agent.
 pub struct Options {
-    /// Its node's name.
+    /// The node name.
     pub name: String,
-    /// Where it keeps its allocations and its node id; made if missing.
+    /// The directory for allocations and the node ID. It is created if missing.
     pub data_dir: PathBuf,
-    /// The parent of its tasks, which runs already.
-    pub keeper: Connector,
-    /// Servers as `host:port`, tried in turn.
+    /// The connection to the executor, which must already be running.
+    pub executor: Connector,
+    /// Server addresses as `host:port`, tried in order.
     pub servers: Vec<String>,
-    /// What lets it in, where servers speak without TLS.
+    /// The token for servers that do not use TLS.
     pub token: Option<String>,
-    /// The cluster's key, to enrol with.
+    /// The cluster key, used for enrollment.
     pub key: Option<ClusterKey>,
-    /// The address that others reach this machine's tasks at; none: the one that reaches the servers.
+    /// The address of this node's tasks. `None` means the local address that connects to the servers.
     pub advertise: Option<String>,
-    /// Its addresses by name, as services choose among them.
+    /// The node's addresses by network name. Each service selects one of them.
     pub networks: BTreeMap<String, String>,
-    /// What may change while it runs.
-    pub rules: Rules,
-    /// Its container engine.
+    /// The settings that can change at run time.
+    pub settings: ReloadableSettings,
     pub docker: docker::Config,
-    /// Where others learn what its tasks offer.
+    /// The registries in which the agent registers services.
     pub registries: Vec<discovery::Config>,
-    /// Which containers of others they learn of too.
-    pub adopt: Adopt,
-    /// Units of systemd that it looks at.
+    /// Settings for registering unmanaged containers.
+    pub registrator: RegistratorConfig,
+    /// The systemd units to monitor.
     pub watch: Vec<String>,
-    /// Where it answers probes, bound already; none: nowhere.
+    /// A bound listener for `/health` and `/metrics`. `None` disables them.
     pub http: Option<TcpListener>,
-    /// A developer's own: tasks run as who started it, and are ended, and waited for, when it ends; else they run on.
-    pub personal: bool,
+    /// Development mode: tasks run as the agent's user, and the agent stops them before it exits. Otherwise
+    /// tasks outlive the agent.
+    pub dev_mode: bool,
 }
 
-impl Rules {
-    fn put_into(self, config: &mut Config) {
-        let given = |amounts: Amounts, rest: Resources| Resources {
-            cpu_millis: amounts.cpu.map_or(rest.cpu_millis, u64::from),
-            memory_bytes: amounts.memory.unwrap_or(rest.memory_bytes),
+impl ReloadableSettings {
+    fn apply_to(self, config: &mut Config) {
+        let with_overrides = |amounts: ResourceAmounts, base: Resources| Resources {
+            cpu_millis: amounts.cpu.map_or(base.cpu_millis, u64::from),
+            memory_bytes: amounts.memory.unwrap_or(base.memory_bytes),
         };
-        config.capacity = Some(given(self.capacity, client::node::fingerprint::read().capacity));
-        config.reserve = given(self.reserve, Resources::default());
+        config.capacity = Some(with_overrides(self.capacity, client::node::fingerprint::read().capacity));
+        config.reserve = with_overrides(self.reserve, Resources::default());
         config.meta = self.meta;
         config.failure_domain = self.failure_domain;
         config.volumes = VolumePolicy { named: self.volumes, allowed: self.allow_paths };
@@ -88,179 +89,188 @@ impl Rules {
     }
 }
 
-/// An agent that runs.
+/// A handle to a running agent.
 pub struct Agent {
-    /// The agent itself.
     pub running: Running,
-    rules: watch::Sender<Rules>,
+    settings: watch::Sender<ReloadableSettings>,
 }
 
 impl Agent {
-    /// Lets it go by other rules from now on. Tasks that run are left alone.
-    pub fn follow(&self, rules: Rules) {
-        self.rules.send_replace(rules);
+    /// Applies new settings. Running tasks are not affected.
+    pub fn reload(&self, settings: ReloadableSettings) {
+        self.settings.send_replace(settings);
     }
 }
 
-/// Starts an agent. It goes on trying while no server answers.
+/// Starts an agent, which keeps retrying while no server is reachable. If the executor is later unreachable
+/// for 10 s, the agent exits with an error so that its supervisor restarts it and a new executor is created.
 ///
 /// # Errors
-/// What keeps it from running tasks. Later it ends by itself, and says so, when the keeper stays away for 10 s: whoever
-/// supervises it starts it again, which makes a new keeper.
+/// [`Kind::Refused`] if the agent or its HTTP listener cannot start; [`Kind::Unavailable`] if the executor is
+/// lost during startup.
 pub async fn start(options: Options) -> Result<Agent, Error> {
-    let mut config = config_of(&options);
-    let Options { personal, data_dir, keeper, .. } = options;
-    let Drivers { driver, containers, keeper: status, mut engine } =
-        drivers(&keeper, &options.docker, &data_dir);
-    config.engine = Some(first_word(&mut engine).await);
+    let mut config = build_config(&options);
+    let Options { dev_mode, data_dir, executor, .. } = options;
+    let Drivers { driver, containers, executor_status: status, mut docker_status } =
+        drivers(&executor, &options.docker, &data_dir);
+    config.docker_attribute = Some(initial_docker_status(&mut docker_status).await);
     let agent = tokio::select! {
         agent = client::agent::Agent::start(config.clone(), driver) => agent,
-        why = keeper_is_gone(status.clone()) => return Err(gone(&data_dir, &why)),
+        reason = wait_for_executor_loss(status.clone()) => return Err(executor_lost_error(&data_dir, &reason)),
     };
-    let agent = agent.map_err(|error| Error::new(Kind::Refused, super::chain(&error)))?;
+    let agent = agent.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
     let stop = CancellationToken::new();
-    let asked = stop.clone();
+    let stop_requested = stop.clone();
     if let Some(listener) = options.http {
-        answer_probes(listener, &agent, config.token.clone(), stop.clone()).await?;
+        serve_probes(listener, &agent, config.token.clone(), stop.clone()).await?;
     }
-    let mut drain = options.rules.drain_on_shutdown;
-    let (rules, mut changed) = watch::channel(options.rules);
-    let mut announced = agent.announced();
+    let mut drain = options.settings.drain_on_shutdown;
+    let (settings, mut changed) = watch::channel(options.settings);
+    let mut registry_status = agent.registry_status();
     let running = Running::spawn("agent", stop, async move {
-        let follow = async {
+        let apply_changes = async {
             loop {
                 tokio::select! {
                     change = changed.changed() => {
                         if change.is_err() {
                             std::future::pending::<()>().await;
                         }
-                        let rules = changed.borrow_and_update().clone();
-                        drain = rules.drain_on_shutdown;
-                        rules.put_into(&mut config);
+                        let settings = changed.borrow_and_update().clone();
+                        drain = settings.drain_on_shutdown;
+                        settings.apply_to(&mut config);
                     }
-                    status = settled(&mut engine, config.engine.clone(), engine_is_up) => {
-                        config.engine = Some(status);
+                    status = status_change(&mut docker_status, config.docker_attribute.clone(), is_docker_up) => {
+                        config.docker_attribute = Some(status);
                     }
-                    status = registry_settled(announced.as_mut(), config.announced.clone()) => {
-                        config.announced = status;
+                    status = registry_status_change(registry_status.as_mut(), config.registry_status.clone()) => {
+                        config.registry_status = status;
                     }
                 }
-                agent.adopt(&config);
+                agent.reload(&config);
             }
         };
         tokio::select! {
-            () = asked.cancelled() => {}
-            () = follow => {}
-            why = keeper_is_gone(status) => {
-                // Its tasks cannot be asked to end, not even a developer's own.
+            () = stop_requested.cancelled() => {}
+            () = apply_changes => {}
+            reason = wait_for_executor_loss(status) => {
+                // Without the executor, tasks cannot be stopped, even in development mode.
                 agent.stop().await;
-                return Err(gone(&data_dir, &why));
+                return Err(executor_lost_error(&data_dir, &reason));
             }
         }
-        if let Some(within) = drain {
-            leave(&agent, within).await;
+        if let Some(timeout) = drain {
+            drain_node(&agent, timeout).await;
         }
-        part(&agent, personal, drain.is_some()).await;
+        stop_tasks_if_needed(&agent, dev_mode, drain.is_some()).await;
         agent.stop().await;
-        if personal {
+        if dev_mode {
             containers.sweep(true).await;
         }
-        // It would find out by itself that nobody needs it, some time later. One that holds anything stays.
-        tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
+        // Let an idle executor exit now instead of after its idle timeout. An executor that still has tasks
+        // keeps running.
+        tokio::task::spawn_blocking(move || executor::shut_down(&executor)).await.ok();
         Ok(())
     });
-    Ok(Agent { running, rules })
+    Ok(Agent { running, settings })
 }
 
-/// Returns what the agent is told, but for its engine.
-fn config_of(options: &Options) -> Config {
+/// Builds the agent's configuration, except for the Docker status.
+fn build_config(options: &Options) -> Config {
     let mut config = Config::new(options.data_dir.clone());
     config.name = Some(options.name.clone());
-    config.address = options.advertise.clone().unwrap_or_else(|| address_towards(&options.servers));
+    config.address = options.advertise.clone().unwrap_or_else(|| local_address_for(&options.servers));
     config.servers = options.servers.clone();
     (config.token, config.key) = (options.token.clone(), options.key.clone());
     config.registries = options.registries.clone();
     config.networks = options.networks.clone();
-    let adopt =
-        options.adopt.containers.then(|| options.adopt.resolve(&options.docker.socket, &config.address));
-    config.adopt = adopt;
+    let registrator = options
+        .registrator
+        .containers
+        .then(|| options.registrator.resolve(&options.docker.socket, &config.address));
+    config.registrator_config = registrator;
     config.watch = options.watch.clone();
-    options.rules.clone().put_into(&mut config);
-    if options.personal {
+    options.settings.clone().apply_to(&mut config);
+    if options.dev_mode {
         config.default_user = DefaultUser::SameAsAgent;
         config.allow_root = true;
     }
     config
 }
 
-/// Lets probes see how the agent is until it stops.
-async fn answer_probes(
+/// Serves `/health` and `/metrics` until the agent stops.
+async fn serve_probes(
     listener: TcpListener,
     agent: &client::agent::Handle,
     token: Option<String>,
     stop: CancellationToken,
 ) -> Result<(), Error> {
     let serve = probes::serve(listener, agent.observer(), token, stop).await;
-    serve.map_err(|cause| Error::new(Kind::Refused, format!("cannot answer probes: {cause}")))
+    serve.map_err(|cause| Error::new(Kind::Refused, format!("cannot serve /health and /metrics: {cause}")))
 }
 
-/// What runs tasks, and how it is.
+/// The task drivers of a node and their status channels.
 pub struct Drivers {
-    /// The drivers of a node, put together.
+    /// Routes each task to its driver.
     pub driver: Arc<DriverRouter>,
-    /// The one of containers.
-    pub containers: Arc<docker::Containers>,
-    /// Whether the keeper can be reached.
-    pub keeper: watch::Receiver<Status>,
-    /// Whether the container engine can be.
-    pub engine: watch::Receiver<docker::Status>,
+    pub containers: Arc<docker::DockerDriver>,
+    /// The status of the connection to the executor.
+    pub executor_status: watch::Receiver<Status>,
+    /// The status of the Docker daemon.
+    pub docker_status: watch::Receiver<docker::Status>,
 }
 
-/// Returns the drivers of a node, whose containers are known by its data directory.
+/// Creates the drivers of a node. The data directory identifies which containers belong to it.
 #[must_use]
-pub fn drivers(keeper: &Connector, engine: &docker::Config, data_dir: &Path) -> Drivers {
-    let processes = Processes::new(keeper);
-    let containers = Arc::new(docker::Containers::new(&processes, engine, data_dir));
-    let (keeper, engine) = (processes.status(), containers.status());
-    Drivers { driver: Arc::new(DriverRouter::new(processes, containers.clone())), containers, keeper, engine }
+pub fn drivers(executor: &Connector, docker_config: &docker::Config, data_dir: &Path) -> Drivers {
+    let processes = ProcessDriver::new(executor);
+    let containers = Arc::new(docker::DockerDriver::new(&processes, docker_config, data_dir));
+    let (executor, docker_status) = (processes.status(), containers.status());
+    Drivers {
+        driver: Arc::new(DriverRouter::new(processes, containers.clone())),
+        containers,
+        executor_status: executor,
+        docker_status,
+    }
 }
 
-/// Waits for what is known first of the engine, for a moment: servers need not be told twice.
-async fn first_word(engine: &mut watch::Receiver<docker::Status>) -> docker::Status {
-    let _ = tokio::time::timeout(ENGINE_FIRST_WORD, engine.changed()).await;
-    engine.borrow_and_update().clone()
+/// Waits briefly for the first status of the Docker daemon, so that the node does not have to register twice.
+async fn initial_docker_status(status: &mut watch::Receiver<docker::Status>) -> docker::Status {
+    let _ = tokio::time::timeout(DOCKER_STATUS_TIMEOUT, status.changed()).await;
+    status.borrow_and_update().clone()
 }
 
-const fn engine_is_up(status: &docker::Status) -> bool {
+const fn is_docker_up(status: &docker::Status) -> bool {
     matches!(status, docker::Status::Up { .. })
 }
 
-/// Waits until the registry is otherwise than servers were told; for ever where there is none.
-async fn registry_settled(
+/// Waits until the registry status differs from the reported one. Never returns if no registry is configured.
+async fn registry_status_change(
     registry: Option<&mut watch::Receiver<discovery::Status>>,
-    told: discovery::Status,
+    reported: discovery::Status,
 ) -> discovery::Status {
     match registry {
-        Some(registry) => settled(registry, Some(told), |status| *status == discovery::Status::Up).await,
+        Some(registry) => {
+            status_change(registry, Some(reported), |status| *status == discovery::Status::Up).await
+        }
         None => std::future::pending().await,
     }
 }
 
-/// Waits until what the node needs is otherwise than servers were told. What has gone may be back in a moment: while the engine is updated, what
-/// runs once on every node must not be taken from this one.
-async fn settled<T: Clone + PartialEq>(
+/// Waits until the status differs from the one reported to the servers. An outage counts only after a grace
+/// period, so that a Docker upgrade does not remove system jobs from this node.
+async fn status_change<T: Clone + PartialEq>(
     status: &mut watch::Receiver<T>,
-    told: Option<T>,
+    reported: Option<T>,
     is_up: impl Fn(&T) -> bool,
 ) -> T {
     loop {
         let now = status.borrow_and_update().clone();
-        if Some(&now) != told.as_ref() {
-            if is_up(&now) || !told.as_ref().is_some_and(&is_up) {
+        if Some(&now) != reported.as_ref() {
+            if is_up(&now) || !reported.as_ref().is_some_and(&is_up) {
                 return now;
             }
-            let back = async { status.wait_for(&is_up).await.is_ok() };
-            if tokio::time::timeout(AWAY_MAX, back).await.is_err() {
+            let recovered = async { status.wait_for(&is_up).await.is_ok() };
+            if tokio::time::timeout(OUTAGE_GRACE, recovered).await.is_err() {
                 return status.borrow_and_update().clone();
             }
             continue;
@@ -271,74 +281,75 @@ async fn settled<T: Clone + PartialEq>(
     }
 }
 
-/// Waits until the node's work runs elsewhere, and says what becomes of it.
-async fn leave(agent: &client::agent::Handle, within: Duration) {
+/// Drains the node and logs the result.
+async fn drain_node(agent: &client::agent::Handle, timeout: Duration) {
     tracing::info!(
-        "the node is drained first, within {}; a second signal ends it at once",
-        show_duration(within)
+        "draining the node for up to {}; send a second signal to exit immediately",
+        show_duration(timeout)
     );
-    match agent.leave(within).await {
-        Ok(0) => tracing::info!("nothing is left on the node"),
-        Ok(left) => tracing::warn!(left, "the time is over; what is left runs on"),
-        // Without its manager there is nothing to wait for.
+    match agent.leave(timeout).await {
+        Ok(0) => tracing::info!("the node is drained"),
+        Ok(remaining) => tracing::warn!(remaining, "drain timed out; the remaining allocations keep running"),
+        // The allocation manager has already stopped, so there is nothing to wait for.
         Err(_) => {}
     }
 }
 
-/// Lets tasks run on, unless they are a developer's own, or the machine goes down: whoever ends them then knows neither their order nor their
-/// signals, nor how long they may take.
-async fn part(agent: &client::agent::Handle, personal: bool, was_drained: bool) {
-    // Without its manager there is nothing left to end.
-    if personal {
+/// Stops the tasks in development mode and when the host shuts down, and otherwise leaves them running. On
+/// shutdown, systemd would kill them without regard to their order, stop signals and timeouts.
+async fn stop_tasks_if_needed(agent: &client::agent::Handle, dev_mode: bool, was_drained: bool) {
+    // Errors are ignored: they mean that the allocation manager has already stopped.
+    if dev_mode {
         agent.stop_tasks().await.ok();
-    } else if tokio::task::spawn_blocking(install::goes_down).await.unwrap_or(false) {
-        tracing::info!("the machine goes down: tasks are stopped first, and start again when it is back");
+    } else if tokio::task::spawn_blocking(install::is_shutting_down).await.unwrap_or(false) {
+        tracing::info!("the host is shutting down: stopping tasks, which will restart after boot");
         agent.halt().await.ok();
     } else if !was_drained {
-        tracing::info!("ending; tasks run on");
+        tracing::info!("exiting; tasks keep running");
     }
 }
 
-/// Waits until the keeper has been away for [`KEEPER_AWAY_MAX`], and returns what the last try to reach it met.
-pub async fn keeper_is_gone(mut status: watch::Receiver<Status>) -> String {
-    let is_here = |status: &Status| matches!(status, Status::Connected { .. });
+/// Waits until the executor has been unreachable for [`EXECUTOR_TIMEOUT`], and returns the last connection
+/// error.
+pub async fn wait_for_executor_loss(mut status: watch::Receiver<Status>) -> String {
+    let is_connected = |status: &Status| matches!(status, Status::Connected { .. });
     loop {
-        if status.wait_for(|status| !is_here(status)).await.is_err() {
+        if status.wait_for(|status| !is_connected(status)).await.is_err() {
             break;
         }
-        let back = async { status.wait_for(is_here).await.is_ok() };
-        match tokio::time::timeout(KEEPER_AWAY_MAX, back).await {
+        let recovered = async { status.wait_for(is_connected).await.is_ok() };
+        match tokio::time::timeout(EXECUTOR_TIMEOUT, recovered).await {
             Ok(true) => {}
             Ok(false) => break,
             Err(_) => {
-                if let Status::Away { why } = &*status.borrow() {
-                    return why.clone();
+                if let Status::Unavailable { message: reason } = &*status.borrow() {
+                    return reason.clone();
                 }
             }
         }
     }
-    // The driver was dropped, with the agent: somebody ends it already.
+    // The driver was dropped, so the agent is already shutting down.
     std::future::pending().await
 }
 
-/// Returns what is said of a keeper that is gone.
+/// Builds the error for a lost executor.
 #[must_use]
-pub fn gone(data_dir: &Path, why: &str) -> Error {
+pub fn executor_lost_error(data_dir: &Path, reason: &str) -> Error {
     let data_dir = data_dir.display();
     let message =
-        format!("the keeper of {data_dir} is gone: {why}; a new start of the agent makes a new one");
+        format!("lost the executor of {data_dir}: {reason}; restart the agent to start a new executor");
     Error::new(Kind::Unavailable, message)
 }
 
-/// Returns the address of this machine that packets to the servers come from; loopback when none can be reached.
+/// Returns the local address that is used to reach the servers, or loopback if there is no route.
 ///
-/// Connecting a datagram socket sends nothing: it asks the kernel which way it would go.
-fn address_towards(servers: &[String]) -> String {
+/// Connecting a UDP socket sends no packets; it only makes the kernel choose a route.
+fn local_address_for(servers: &[String]) -> String {
     let towards = |server: &String| {
-        let there = server.to_socket_addrs().ok()?.next()?;
-        let here = if there.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(here).ok()?;
-        socket.connect(there).ok()?;
+        let remote = server.to_socket_addrs().ok()?.next()?;
+        let local = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(local).ok()?;
+        socket.connect(remote).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())
     };
     servers.iter().find_map(towards).unwrap_or_else(|| "127.0.0.1".to_owned())
@@ -348,35 +359,35 @@ fn address_towards(servers: &[String]) -> String {
 mod tests {
     use super::*;
 
-    const HERE: Status = Status::Connected { executor_pid: 7, deaths: 0 };
+    const CONNECTED: Status = Status::Connected { executor_pid: 7, deaths: 0 };
 
-    fn away(why: &str) -> Status {
-        Status::Away { why: why.to_owned() }
+    fn disconnected(reason: &str) -> Status {
+        Status::Unavailable { message: reason.to_owned() }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_keeper_that_stays_away_is_gone() {
-        let (sender, status) = watch::channel(HERE);
-        let begun = tokio::time::Instant::now();
-        let moves = async {
+    async fn executor_is_lost_only_after_the_timeout() {
+        let (sender, status) = watch::channel(CONNECTED);
+        let started = tokio::time::Instant::now();
+        let scenario = async {
             tokio::time::sleep(Duration::from_secs(100)).await;
-            sender.send_replace(away("refused"));
+            sender.send_replace(disconnected("refused"));
             tokio::time::sleep(Duration::from_secs(9)).await;
-            sender.send_replace(HERE);
+            sender.send_replace(CONNECTED);
             tokio::time::sleep(Duration::from_secs(100)).await;
-            sender.send_replace(away("refused"));
+            sender.send_replace(disconnected("refused"));
             tokio::time::sleep(Duration::from_secs(5)).await;
-            // Another failed try is no sign of life.
-            sender.send_replace(away("no such file"));
+            // Another failed attempt does not reset the timeout.
+            sender.send_replace(disconnected("no such file"));
             std::future::pending::<()>().await;
         };
-        let why = tokio::select! {
-            why = keeper_is_gone(status) => why,
-            () = moves => panic!("it has no end"),
+        let reason = tokio::select! {
+            reason = wait_for_executor_loss(status) => reason,
+            () = scenario => panic!("the scenario never finishes"),
         };
-        assert_eq!(why, "no such file");
-        assert_eq!(begun.elapsed().as_secs(), 219);
-        let error = gone(Path::new("/data"), &why);
-        assert!(error.message.starts_with("the keeper of /data is gone: no such file"), "{}", error.message);
+        assert_eq!(reason, "no such file");
+        assert_eq!(started.elapsed().as_secs(), 219);
+        let error = executor_lost_error(Path::new("/data"), &reason);
+        assert!(error.message.starts_with("lost the executor of /data: no such file"), "{}", error.message);
     }
 }

@@ -1,4 +1,5 @@
-//! What daemons say where the journal keeps it: it knows the time by itself, and a line's level by a number before it, as sd-daemon(3) has it.
+//! Log output for journald. The journal adds timestamps itself and reads each line's priority from a prefix;
+//! see sd-daemon(3).
 
 use std::io::{self, StderrLock, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -6,14 +7,15 @@ use std::os::unix::fs::MetadataExt as _;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Whether standard error leads straight into the journal.
+/// Returns whether standard error is connected directly to the journal.
 #[must_use]
 pub fn is_stderr() -> bool {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     std::fs::metadata("/proc/self/fd/2").is_ok_and(|own| is_stream(&stream, own.dev(), own.ino()))
 }
 
-/// Whether what systemd says of a stream is said of this file: whoever started us may have led it elsewhere since.
+/// Returns whether `JOURNAL_STREAM` refers to this device and inode. The parent process may have redirected
+/// standard error after systemd set the variable.
 fn is_stream(stream: &str, dev: u64, ino: u64) -> bool {
     stream == format!("{dev}:{ino}")
 }
@@ -22,10 +24,10 @@ fn is_stream(stream: &str, dev: u64, ino: u64) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub struct Journal;
 
-/// One event on its way. Nobody else writes until it is dropped.
+/// The writer for one log event. It holds the lock on standard error until it is dropped.
 pub struct Line {
     stderr: StderrLock<'static>,
-    /// What has still to come before the event.
+    /// The priority prefix, until it has been written.
     level: &'static str,
 }
 
@@ -37,12 +39,12 @@ impl<'w> MakeWriter<'w> for Journal {
     }
 
     fn make_writer_for(&'w self, meta: &Metadata<'_>) -> Line {
-        Line { level: number(*meta.level()), ..self.make_writer() }
+        Line { level: priority_prefix(*meta.level()), ..self.make_writer() }
     }
 }
 
-/// A level as syslog(3) counts them.
-fn number(level: Level) -> &'static str {
+/// Returns the syslog(3) priority prefix for a level.
+fn priority_prefix(level: Level) -> &'static str {
     match level {
         Level::ERROR => "<3>",
         Level::WARN => "<4>",
@@ -53,7 +55,7 @@ fn number(level: Level) -> &'static str {
 
 impl Write for Line {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // In one piece: the keeper writes there, too.
+        // Use a single write, because the executor writes to the same stream.
         let level = std::mem::take(&mut self.level);
         self.stderr.write_all(&[level.as_bytes(), bytes].concat())?;
         Ok(bytes.len())
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_stream_that_systemd_made_is_the_journal() {
+    fn journal_stream_must_match_device_and_inode() {
         assert!(is_stream("8:15", 8, 15));
         assert!(!is_stream("", 8, 15) && !is_stream("8:16", 8, 15) && !is_stream("8:15 ", 8, 15));
     }

@@ -1,4 +1,4 @@
-//! What daemons say, on standard error.
+//! Sets up logging to standard error for the daemons.
 
 use std::io::IsTerminal;
 
@@ -10,45 +10,45 @@ use crate::config::logging::filter;
 use crate::global::{Color, Global};
 use crate::output::Paint;
 
-/// Changes what is logged by the running process.
-pub struct Levels(Box<dyn Fn(EnvFilter) -> bool + Send + Sync>);
+/// A handle for changing the log level at run time.
+pub struct LogLevelHandle(Box<dyn Fn(EnvFilter) -> bool + Send + Sync>);
 
-impl Levels {
-    /// Logs by this level from now on; one that is none changes nothing.
+impl LogLevelHandle {
+    /// Sets the log level. An invalid level is ignored with a warning.
     pub fn set(&self, level: &str) {
         let changed = filter(level).is_ok_and(&self.0);
         if !changed {
-            tracing::warn!("what is logged stays as it was: `{level}` cannot be taken over");
+            tracing::warn!("cannot apply log level `{level}`; keeping the previous level");
         }
     }
 }
 
-/// Begins to log. A second call changes nothing.
+/// Initializes logging. A second call has no effect.
 ///
 /// # Errors
-/// When the log level is invalid.
-pub fn init(level: &str, json: bool, global: &Global) -> Result<Levels, Error> {
+/// Fails if the log level is invalid.
+pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, Error> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?).with_writer(std::io::stderr);
-    // A second subscriber in one process (tests) is refused by the library, and the first one is as good.
+    // `try_init` fails if a subscriber is already installed, as happens in tests. That is harmless.
     if json {
         let builder = builder.json().with_filter_reloading();
         let handle = builder.reload_handle();
         let _ = builder.try_init();
-        return Ok(Levels(Box::new(move |filter| handle.reload(filter).is_ok())));
+        return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
     }
     if journal::is_stderr() {
         let builder = builder.without_time().with_ansi(false).with_writer(Journal).with_filter_reloading();
         let handle = builder.reload_handle();
         let _ = builder.try_init();
-        return Ok(Levels(Box::new(move |filter| handle.reload(filter).is_ok())));
+        return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
     }
-    let builder = builder.with_ansi(coloured(global.color)).with_filter_reloading();
+    let builder = builder.with_ansi(use_color(global.color)).with_filter_reloading();
     let handle = builder.reload_handle();
     let _ = builder.try_init();
-    Ok(Levels(Box::new(move |filter| handle.reload(filter).is_ok())))
+    Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())))
 }
 
-fn coloured(wish: Color) -> bool {
+fn use_color(choice: Color) -> bool {
     let stderr = std::io::stderr();
-    Paint::of(wish, &stderr).0 && (wish == Color::Always || stderr.is_terminal())
+    Paint::detect(choice, &stderr).0 && (choice == Color::Always || stderr.is_terminal())
 }

@@ -1,14 +1,14 @@
-//! The daemons as commands see them: what each is given, what it says when it serves, and how it is ended.
+//! Runs the server and the agent in this process: startup, logging, signal handling and shutdown.
 
-pub mod agent; // assembles the agent
-mod journal; // what the journal is told beside their words
-pub mod keeper; // what must exist before any thread
-pub mod logging; // what daemons say, on standard error
+pub mod agent;
+pub mod executor_process;
+mod journal;
+pub mod logging;
 pub mod sd_notify;
-pub mod server; // assembles the server
+pub mod server;
 
-mod running; // a daemon in this process
-pub mod signals; // SIGTERM, Ctrl-C, SIGHUP
+mod running;
+pub mod signals;
 
 use std::path::Path;
 
@@ -17,22 +17,23 @@ use proto::error::{Error, Kind};
 pub use running::Running;
 pub use signals::Signals;
 
-/// Checks that a data directory can be one: neither it nor what it would lie in is a file.
+/// Checks that `path` is a directory or could be created as one.
 ///
 /// # Errors
-/// [`Kind::Invalid`] names the file.
+/// [`Kind::Invalid`] if the path or one of its ancestors is a file.
 pub fn check_data_dir(path: &Path) -> Result<(), Error> {
     let file = path.ancestors().find(|part| part.exists()).filter(|part| !part.is_dir());
     let Some(file) = file else { return Ok(()) };
-    let what = if file == path { String::new() } else { format!(", so {} cannot lie in it", path.display()) };
-    let message = format!("{} is a file{what}: a directory is needed", file.display());
+    let consequence =
+        if file == path { String::new() } else { format!(", so {} cannot be created in it", path.display()) };
+    let message = format!("{} is a file{consequence}: a directory is needed", file.display());
     Err(Error::new(Kind::Invalid, message)
-        .hint("give a directory with --data-dir; it is made if it is missing"))
+        .hint("pass a directory with --data-dir; it is created if it does not exist"))
 }
 
-/// Returns an error and its causes in one line.
+/// Formats an error and its sources on one line.
 #[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut message = error.to_string();
     let mut cause = error.source();
     while let Some(source) = cause {

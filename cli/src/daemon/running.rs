@@ -4,48 +4,49 @@ use proto::error::{Error, Kind};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Holds a daemon. Dropping it does not end the daemon; [`Running::stop`] does.
+/// A handle to a running daemon. Dropping it does not stop the daemon; [`Running::stop`] does.
 #[derive(Debug)]
 pub struct Running {
     name: &'static str,
     stop: CancellationToken,
     task: JoinHandle<Result<(), Error>>,
-    over: bool,
+    finished: bool,
 }
 
 impl Running {
-    /// Spawns a daemon; it ends by itself soon after `stop` is cancelled.
+    /// Spawns a daemon, which must exit soon after `stop` is canceled.
     pub fn spawn(
         name: &'static str,
         stop: CancellationToken,
-        work: impl Future<Output = Result<(), Error>> + Send + 'static,
+        future: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Self {
-        Self { name, stop, task: tokio::spawn(work), over: false }
+        Self { name, stop, task: tokio::spawn(future), finished: false }
     }
 
-    /// Waits for an end that nobody asked for, and says why. May be dropped and called again.
-    pub async fn ended(&mut self) -> Error {
+    /// Waits until the daemon exits unexpectedly and returns the cause. Cancel-safe.
+    pub async fn unexpected_exit(&mut self) -> Error {
         let result = (&mut self.task).await;
-        self.over = true;
+        self.finished = true;
         match result {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Kind::Internal, format!("the {} ended by itself", self.name)),
-            Err(panic) => Error::new(Kind::Internal, format!("the {} is broken: {panic}", self.name)),
+            Ok(Ok(())) => Error::new(Kind::Internal, format!("the {} exited unexpectedly", self.name)),
+            Err(panic) => Error::new(Kind::Internal, format!("the {} panicked: {panic}", self.name)),
         }
     }
 
-    /// Asks it to end and waits until it has. After [`Running::ended`] there is nothing left to wait for.
+    /// Stops the daemon and waits for it to exit. Returns immediately after [`Running::unexpected_exit`] has
+    /// returned.
     ///
     /// # Errors
-    /// What went wrong while it ended.
+    /// The daemon's own error, or [`Kind::Internal`] if it panicked.
     pub async fn stop(mut self) -> Result<(), Error> {
         self.stop.cancel();
-        if self.over {
+        if self.finished {
             return Ok(());
         }
         match (&mut self.task).await {
             Ok(result) => result,
-            Err(panic) => Err(Error::new(Kind::Internal, format!("the {} is broken: {panic}", self.name))),
+            Err(panic) => Err(Error::new(Kind::Internal, format!("the {} panicked: {panic}", self.name))),
         }
     }
 }
@@ -55,20 +56,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_ends_when_asked_and_says_what_went_wrong() {
+    async fn stop_returns_the_daemon_error() {
         let stop = CancellationToken::new();
-        let asked = stop.clone();
+        let stop_requested = stop.clone();
         let running = Running::spawn("server", stop, async move {
-            asked.cancelled().await;
+            stop_requested.cancelled().await;
             Err(Error::new(Kind::Internal, "the disk is full"))
         });
         assert_eq!(running.stop().await.expect_err("failed").message, "the disk is full");
     }
 
     #[tokio::test]
-    async fn an_end_that_nobody_asked_for_is_an_error_also_when_it_was_quiet() {
+    async fn unexpected_clean_exit_is_an_error() {
         let mut running = Running::spawn("agent", CancellationToken::new(), async { Ok(()) });
-        assert_eq!(running.ended().await.message, "the agent ended by itself");
+        assert_eq!(running.unexpected_exit().await.message, "the agent exited unexpectedly");
         assert_eq!(running.stop().await, Ok(()));
     }
 }

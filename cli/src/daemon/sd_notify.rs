@@ -19,7 +19,7 @@ pub async fn extend_timeout() -> Infallible {
     let Some(socket) = socket else { return std::future::pending().await };
     loop {
         if let Err(error) = send(&socket) {
-            tracing::warn!(%error, "cannot ask systemd for time to end");
+            tracing::warn!(%error, "cannot extend the systemd stop timeout");
         }
         tokio::time::sleep(INTERVAL).await;
     }
@@ -51,10 +51,10 @@ mod tests {
             (UnixDatagram::bind_addr(&hidden).expect("free"), format!("@{name}").into()),
         ];
         for (systemd, socket) in sockets {
-            send(&socket).expect("somebody listens");
-            let mut heard = [0; 64];
-            let length = systemd.recv(&mut heard).expect("it was sent");
-            assert_eq!(&heard[..length], b"EXTEND_TIMEOUT_USEC=30000000");
+            send(&socket).expect("the socket is bound");
+            let mut buffer = [0; 64];
+            let length = systemd.recv(&mut buffer).expect("it was sent");
+            assert_eq!(&buffer[..length], b"EXTEND_TIMEOUT_USEC=30000000");
         }
     }
 }

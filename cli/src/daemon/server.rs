@@ -1,4 +1,4 @@
-//! Assembles the server.
+//! Starts the server and keeps it running until it is stopped or fails.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -11,59 +11,54 @@ use tokio_util::sync::CancellationToken;
 
 use super::Running;
 
-/// Settings of the cluster that a server puts when it begins to lead.
-pub use server::backup::scheduled::Scheduled;
+pub use server::backup::scheduled::ScheduledBackups;
 pub use server::leader::Overrides;
-/// Heartbeats and elections.
 pub use server::raft::Timings;
 
-/// What a server is given.
+/// The parameters for starting a server.
 #[derive(Debug)]
 pub struct Options {
-    /// Its name.
     pub name: String,
-    /// Where it keeps its log, its snapshots and its token; made if missing.
+    /// The directory for the Raft log, snapshots and the token. It is created if missing.
     pub data_dir: PathBuf,
-    /// Where it listens, bound already: whoever chose the port knows that it has it.
+    /// The listener, already bound so that the caller knows that the port is available.
     pub listener: TcpListener,
-    /// The address that others reach it at; none: the one it listens on.
+    /// The address at which others reach this server. `None` means the listen address.
     pub advertise: Option<String>,
-    /// Heartbeats and elections.
+    /// Raft heartbeat and election timeouts.
     pub timings: Timings,
-    /// Settings of the cluster that it puts when it begins to lead.
+    /// Cluster settings that the server applies when it becomes the leader.
     pub overrides: Overrides,
-    /// The cluster's key.
+    /// The cluster key.
     pub key: Option<ClusterKey>,
-    /// The key before it, while it is changed.
+    /// The previous cluster key, during a key rotation.
     pub old_key: Option<ClusterKey>,
-    /// Addresses of other servers, host:port, and maybe its own.
+    /// The servers to join, as `host:port`. The list may include this server.
     pub join: Vec<String>,
-    /// How many servers make a new cluster; 0: it makes none with others.
-    pub expect: u32,
-    /// Snapshots that it takes by itself while it leads.
-    pub snapshots: Option<Scheduled>,
+    /// Number of servers that form a new cluster. With 0, the server does not bootstrap with others.
+    pub bootstrap_expect: u32,
+    /// Periodic snapshots that the server takes while it is the leader.
+    pub snapshots: Option<ScheduledBackups>,
 }
 
-/// A server that answers.
+/// A server that is ready to handle requests.
 #[derive(Debug)]
-pub struct Serving {
-    /// What lets a client in.
+pub struct RunningServer {
+    /// The token with which clients authenticate.
     pub token: String,
-    /// Where the token is kept.
     pub token_file: PathBuf,
-    /// Whether this start made the token.
+    /// Whether the token was created during this start.
     pub first_start: bool,
-    /// The keys of the cluster that it goes by from now on, the newest first.
+    /// Replaces the server's cluster keys. The newest key comes first.
     pub keys: watch::Sender<Vec<ClusterKey>>,
-    /// The server itself.
     pub running: Running,
 }
 
-/// Starts a server and returns when it answers requests.
+/// Starts a server and returns once it handles requests.
 ///
 /// # Errors
-/// What keeps it from serving.
-pub async fn start(options: Options) -> Result<Serving, Error> {
+/// [`Kind::Refused`] with the cause if the server cannot start.
+pub async fn start(options: Options) -> Result<RunningServer, Error> {
     let Options {
         name,
         data_dir,
@@ -74,34 +69,34 @@ pub async fn start(options: Options) -> Result<Serving, Error> {
         key,
         old_key,
         join,
-        expect,
+        bootstrap_expect,
         snapshots,
     } = options;
     let token_file = data_dir.join(server::identity::TOKEN_FILE);
     let mut config = Config::new(data_dir, name, listener);
     config.advertise = advertise;
     (config.timings, config.overrides) = (timings, overrides);
-    (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, expect);
+    (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, bootstrap_expect);
     config.snapshots = snapshots;
     let handle = server::server::start(config).await;
-    let handle = handle.map_err(|error| Error::new(Kind::Refused, super::chain(&error)))?;
+    let handle = handle.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
     let (token, first_start) = (handle.token().to_owned(), handle.is_first_start());
     let stop = CancellationToken::new();
-    let asked = stop.clone();
+    let stop_requested = stop.clone();
     let (keys, mut rekeyed) = watch::channel(Vec::new());
     let running = Running::spawn("server", stop, async move {
         let mut fatal = handle.fatal();
-        let died = loop {
+        let fatal_reason = loop {
             tokio::select! {
-                () = asked.cancelled() => break None,
+                () = stop_requested.cancelled() => break None,
                 Ok(reason) = fatal.wait_for(Option::is_some) => break reason.clone(),
                 Ok(()) = rekeyed.changed() => handle.rekey(&rekeyed.borrow_and_update()),
             }
         };
         handle.stop().await;
-        died.map_or(Ok(()), |reason| {
-            Err(Error::new(Kind::Internal, format!("the server cannot go on: {reason}")))
+        fatal_reason.map_or(Ok(()), |reason| {
+            Err(Error::new(Kind::Internal, format!("the server stopped after a fatal error: {reason}")))
         })
     });
-    Ok(Serving { token, token_file, first_start, keys, running })
+    Ok(RunningServer { token, token_file, first_start, keys, running })
 }

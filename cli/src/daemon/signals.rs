@@ -1,29 +1,31 @@
-//! SIGTERM and Ctrl-C: the first asks, the second insists. SIGHUP asks for the configuration to be read again.
+//! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown, and the second forces an exit.
+//! SIGHUP reloads the configuration.
 
 use proto::error::{Error, Kind};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Listens for all from its creation on, so that none is lost between two waits.
+/// Signal handlers that stay installed between waits, so that no signal is lost.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Option<Signal>,
 }
 
-/// What a daemon is asked by a signal.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
-    /// To end.
-    End,
-    /// To read its configuration again.
-    Reread,
+pub enum SignalAction {
+    /// SIGTERM or SIGINT.
+    Shutdown,
+    /// SIGHUP.
+    Reload,
 }
 
 impl Signals {
-    /// Takes over SIGTERM and SIGINT for the rest of the process's life. Must be called within a runtime.
+    /// Installs handlers for SIGTERM and SIGINT for the lifetime of the process. Must be called within a
+    /// Tokio runtime.
     ///
     /// # Errors
-    /// [`Kind::Internal`] when the kernel refuses a handler.
+    /// [`Kind::Internal`] if a handler cannot be installed.
     pub fn new() -> Result<Self, Error> {
         let listen = |kind| {
             signal(kind)
@@ -33,19 +35,19 @@ impl Signals {
         Ok(Self { terminate, interrupt, hangup: None })
     }
 
-    /// Listens for SIGHUP too, which otherwise ends the process. A second call does nothing.
+    /// Also handles SIGHUP, which would otherwise terminate the process. A second call has no effect.
     ///
     /// # Errors
     /// See [`Signals::new`].
-    pub fn rereading(mut self) -> Result<Self, Error> {
-        let refused = |cause| Error::new(Kind::Internal, format!("cannot listen for signals: {cause}"));
+    pub fn with_reload(mut self) -> Result<Self, Error> {
+        let install_error = |cause| Error::new(Kind::Internal, format!("cannot listen for signals: {cause}"));
         if self.hangup.is_none() {
-            self.hangup = Some(signal(SignalKind::hangup()).map_err(refused)?);
+            self.hangup = Some(signal(SignalKind::hangup()).map_err(install_error)?);
         }
         Ok(self)
     }
 
-    /// Waits for the next of SIGTERM and SIGINT.
+    /// Waits for the next SIGTERM or SIGINT.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -53,8 +55,8 @@ impl Signals {
         }
     }
 
-    /// Waits for the next of all.
-    pub async fn asked(&mut self) -> Asked {
+    /// Waits for the next handled signal, including SIGHUP.
+    pub async fn next_action(&mut self) -> SignalAction {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -62,9 +64,9 @@ impl Signals {
             }
         };
         tokio::select! {
-            _ = self.terminate.recv() => Asked::End,
-            _ = self.interrupt.recv() => Asked::End,
-            _ = hangup => Asked::Reread,
+            _ = self.terminate.recv() => SignalAction::Shutdown,
+            _ = self.interrupt.recv() => SignalAction::Shutdown,
+            _ = hangup => SignalAction::Reload,
         }
     }
 }

@@ -1,86 +1,87 @@
-//! What is asked of docker-compose files: which of them, which services, on how many nodes.
+//! Command-line options for Compose files: override files, profiles, project name and grouping.
 
 use std::path::{Path, PathBuf};
 
-use import::compose::Asked;
+use import::compose::Options;
 
-/// The names under which `docker compose` looks for a project, the first one that there is.
+/// The file names that `docker compose` looks for, in order of precedence.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
-/// What the commands that read files take for those of docker-compose.
+/// The Compose flags of all commands that read job files.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Options for docker-compose files")]
-pub struct Compose {
-    /// A file that lies over the one before, as for `docker compose`; may be repeated
+pub struct ComposeArgs {
+    /// Merge this file over the previous ones, as in `docker compose -f`; can be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE")]
-    pub over: Vec<PathBuf>,
-    /// Services with this profile run, too; may be repeated
+    pub files: Vec<PathBuf>,
+    /// Also run the services in this profile; can be repeated
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
-    /// The name of the project [default: COMPOSE_PROJECT_NAME, the one in the file, or that of its folder]
+    /// Project name [default: COMPOSE_PROJECT_NAME, else the name in the file, else the directory name]
     #[arg(long, value_name = "NAME")]
     pub project_name: Option<String>,
-    /// Each service has a group of its own, and may go to another node
+    /// Put each service in its own group, so that services can run on different nodes
     #[arg(long)]
     pub spread: bool,
-    /// Whether images are built before the job runs
+    /// Whether images are built before the job runs.
     #[arg(skip)]
     pub builds: bool,
-    /// Whether the command itself finds out on which node the job runs
+    /// Whether the command chooses the job's node itself.
     #[arg(skip)]
     pub has_node: bool,
 }
 
-impl Compose {
-    /// Returns the files that are read, and those that lie over the only one: without others the first of `-f` is the one below.
+impl ComposeArgs {
+    /// Returns the files to read and the override files to merge over them. Without positional paths, the
+    /// first `-f` file is the base file.
     ///
     /// # Errors
-    /// That there is more than one for them to lie over.
-    pub(super) fn parted<'p>(
+    /// Returns a message if `-f` is combined with more than one positional path.
+    pub(super) fn split_overrides<'p>(
         &'p self,
         paths: &'p [PathBuf],
     ) -> Result<(&'p [PathBuf], &'p [PathBuf]), String> {
-        match (paths, self.over.split_first()) {
-            ([], Some((_, over))) => Ok((&self.over[..1], over)),
+        match (paths, self.files.split_first()) {
+            ([], Some((_, overrides))) => Ok((&self.files[..1], overrides)),
             ([_, _, ..], Some(_)) => Err(format!(
-                "`-f` lays files over one, and these are {}: name them all with `-f`",
+                "`-f` needs a single base file, but {} were given: pass each file with `-f`",
                 paths.len()
             )),
-            _ => Ok((paths, &self.over)),
+            _ => Ok((paths, &self.files)),
         }
     }
 
-    /// Returns what a project is read with. What lies over a file is found from where the command runs.
-    pub(super) fn asked(&self, over: &[PathBuf], has_node: bool) -> Asked {
-        let texts = std::env::vars_os()
+    /// Builds the converter's options. Override files are resolved relative to the working directory.
+    pub(super) fn to_options(&self, overrides: &[PathBuf], has_node: bool) -> Options {
+        let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        Asked {
-            environment: texts.collect(),
-            over: over
+        Options {
+            environment: variables.collect(),
+            overrides: overrides
                 .iter()
                 .map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()))
                 .collect(),
-            only_these: !self.over.is_empty(),
+            skip_default_override: !self.files.is_empty(),
             profiles: self.profile.clone(),
             project: self.project_name.clone(),
             spread: self.spread,
             has_node: has_node || self.has_node,
             builds: self.builds,
-            machine: nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()),
+            hostname: nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()),
         }
     }
 }
 
-/// Returns the project of a folder, where it has one.
-pub(super) fn project(folder: &Path) -> Option<PathBuf> {
-    NAMES.iter().map(|name| folder.join(name)).find(|path| path.is_file())
+/// Returns the Compose file of a directory, if there is one.
+pub(super) fn find_project_file(dir: &Path) -> Option<PathBuf> {
+    NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file())
 }
 
-/// Returns whether a file lies over another one of its folder, and is nothing by itself.
-pub(super) fn lies_over(file: &Path) -> bool {
+/// Returns whether a file is the override file of a Compose project in the same directory.
+pub(super) fn is_override_file(file: &Path) -> bool {
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let below = name.replacen(".override.", ".", 1);
-    below != name && NAMES.contains(&below.as_str()) && file.parent().and_then(project).is_some()
+    let base = name.replacen(".override.", ".", 1);
+    base != name && NAMES.contains(&base.as_str()) && file.parent().and_then(find_project_file).is_some()
 }
 
 #[cfg(test)]
@@ -88,15 +89,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_file_is_below_the_others() {
+    fn first_file_is_the_base_file() {
         let paths = |names: &[&str]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
-        let compose = Compose { over: paths(&["a.yml", "b.yml"]), ..Compose::default() };
-        let parted = |given: &[&str]| {
+        let compose = ComposeArgs { files: paths(&["a.yml", "b.yml"]), ..ComposeArgs::default() };
+        let split = |given: &[&str]| {
             let given = paths(given);
-            compose.parted(&given).map(|(read, over)| (read.to_vec(), over.to_vec()))
+            compose.split_overrides(&given).map(|(read, overrides)| (read.to_vec(), overrides.to_vec()))
         };
-        assert_eq!(parted(&[]), Ok((paths(&["a.yml"]), paths(&["b.yml"]))));
-        assert_eq!(parted(&["x.yml"]), Ok((paths(&["x.yml"]), paths(&["a.yml", "b.yml"]))));
-        assert!(parted(&["x.yml", "y.yml"]).is_err());
+        assert_eq!(split(&[]), Ok((paths(&["a.yml"]), paths(&["b.yml"]))));
+        assert_eq!(split(&["x.yml"]), Ok((paths(&["x.yml"]), paths(&["a.yml", "b.yml"]))));
+        assert!(split(&["x.yml", "y.yml"]).is_err());
     }
 }

@@ -1,36 +1,35 @@
-//! What was read of all files together, and what is to be said of it.
+//! The combined jobs and conversion notes of all loaded files.
 
 use std::collections::BTreeSet;
 
-use import::compose::Facts;
+use import::compose::ProjectInfo;
 use import::{Format, Note};
 use proto::model::Job;
 
-use super::Checked;
+use super::CheckedFile;
 use crate::output::Stderr;
 
-/// The jobs of files that are all right.
+/// The jobs of all valid files.
 #[derive(Clone, Debug, Default)]
 pub struct Loaded {
-    /// In the order of the files.
+    /// The jobs, in the order of the files.
     pub jobs: Vec<Job>,
-    /// What else is known of those that are projects of docker-compose.
-    pub projects: Vec<Facts>,
-    /// The formats that the files are in.
+    /// Information about the Compose projects among the files.
+    pub projects: Vec<ProjectInfo>,
     formats: BTreeSet<Format>,
-    /// What is to be said, each with its place, and whether it holds in a cluster only.
+    /// Each formatted note, and whether it applies only to a cluster.
     notes: Vec<(String, bool)>,
 }
 
 impl Loaded {
-    /// Takes a job that comes from no file.
+    /// Wraps a job that does not come from a file.
     #[must_use]
-    pub fn only(job: Job) -> Self {
+    pub fn from_job(job: Job) -> Self {
         Self { jobs: vec![job], ..Self::default() }
     }
 
-    /// Takes what was checked; of wrong files nothing.
-    pub(super) fn of(checked: Vec<Checked>) -> Self {
+    /// Collects the valid files and skips the invalid ones.
+    pub(super) fn from_checked(checked: Vec<CheckedFile>) -> Self {
         let mut loaded = Self::default();
         for file in checked {
             let Ok(jobs) = file.result else { continue };
@@ -43,21 +42,21 @@ impl Loaded {
                 Format::Compose => Some("docker-compose"),
             };
             if let Some(tool) = tool {
-                loaded.notes.push((format!("{}: read as a file of {tool}", file.name), false));
+                loaded.notes.push((format!("{}: read as a {tool} file", file.name), false));
             }
-            let placed = file.notes.iter().map(|note| (placed(&file.name, note), note.in_cluster_only));
-            loaded.notes.extend(placed);
+            let notes = file.notes.iter().map(|note| (format_note(&file.name, note), note.in_cluster_only));
+            loaded.notes.extend(notes);
         }
         loaded
     }
 
-    /// Returns whether there were no files at all.
+    /// Returns whether no files were loaded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.formats.is_empty()
     }
 
-    /// Returns whether there are files, and all of them are in this format.
+    /// Returns whether at least one file was loaded and all files have this format.
     #[must_use]
     pub fn is_all(&self, format: Format) -> bool {
         self.formats.iter().eq([&format])
@@ -69,27 +68,27 @@ impl Loaded {
         self.formats.contains(&format)
     }
 
-    /// Says what was read as another tool's file, and what of it has no counterpart, a line each. What holds in a cluster only is left
-    /// out where there is none, or one of a single machine.
-    pub fn tell(&self, stderr: Stderr, in_cluster: bool) {
-        self.said(in_cluster).for_each(|text| stderr.notice(text));
+    /// Prints one line for each converted file and for each conversion note. Cluster-only notes are printed
+    /// only if `in_cluster` is set.
+    pub fn print_notes(&self, stderr: Stderr, in_cluster: bool) {
+        self.note_lines(in_cluster).for_each(|text| stderr.notice(text));
     }
 
-    /// Returns what [`Self::tell`] says.
-    pub(super) fn said(&self, in_cluster: bool) -> impl Iterator<Item = &str> {
-        let holds = move |(_, in_cluster_only): &&(String, bool)| in_cluster || !in_cluster_only;
-        self.notes.iter().filter(holds).map(|(text, _)| text.as_str())
+    /// Returns the lines that [`Self::print_notes`] prints.
+    pub(super) fn note_lines(&self, in_cluster: bool) -> impl Iterator<Item = &str> {
+        let applies = move |(_, in_cluster_only): &&(String, bool)| in_cluster || !in_cluster_only;
+        self.notes.iter().filter(applies).map(|(text, _)| text.as_str())
     }
 }
 
-/// Says what of these files has no counterpart, a line each.
-pub fn tell_notes(checked: &[Checked], stderr: Stderr) {
+/// Prints the conversion notes of these files, one per line.
+pub fn print_notes(checked: &[CheckedFile], stderr: Stderr) {
     for file in checked {
-        file.notes.iter().for_each(|note| stderr.notice(&placed(&file.name, note)));
+        file.notes.iter().for_each(|note| stderr.notice(&format_note(&file.name, note)));
     }
 }
 
-/// Returns a note with its place.
-fn placed(file: &str, note: &Note) -> String {
+/// Formats a note as `file:line: text`.
+fn format_note(file: &str, note: &Note) -> String {
     format!("{}:{}: {}", note.file.as_deref().unwrap_or(file), note.line, note.text)
 }

@@ -1,4 +1,4 @@
-//! `--var` and `--var-file`: what `${var.NAME}` of job files stands for.
+//! The `--var` and `--var-file` flags, which provide the values of `${var.NAME}` in job files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -6,83 +6,86 @@ use std::path::PathBuf;
 use jobspec::jobfile;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 
-use super::{Checked, Wrong, disk, shown};
+use super::{CheckedFile, FileError, disk, display_name};
 
-/// Values of variables, as every command takes them that reads job files.
+/// The variable flags of all commands that read job files.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Variables {
-    /// What ${var.NAME} stands for in the files
-    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    /// Set the value of ${var.NAME} in the files
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub var: Vec<(String, String)>,
-    /// A file of such values, `NAME: VALUE`; --var wins over it
+    /// Read variables from a file of `NAME: VALUE` lines; --var takes precedence
     #[arg(long, value_name = "FILE")]
     pub var_file: Vec<PathBuf>,
 }
 
-/// Splits at the first `=`.
-fn assignment(text: &str) -> Result<(String, String), String> {
+/// Parses `NAME=VALUE`, splitting at the first `=`.
+fn parse_assignment(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("write NAME=VALUE".to_owned()),
     }
 }
 
-/// All values together, and for each what is said of it if no job declares it.
+/// The merged variable values, each with the error to report if no job declares the variable.
 #[derive(Default)]
 pub(super) struct Values {
     pub by_name: BTreeMap<String, String>,
-    unknown: BTreeMap<String, Checked>,
+    unknown: BTreeMap<String, CheckedFile>,
 }
 
 impl Values {
-    /// Reads the files of variables; those that are wrong are added to `wrong`.
-    pub fn read(variables: &Variables, wrong: &mut Vec<Checked>) -> Self {
+    /// Merges the variable files and the `--var` flags. Invalid files are appended to `failed`.
+    pub fn read(variables: &Variables, failed: &mut Vec<CheckedFile>) -> Self {
         let mut values = Self::default();
         for path in &variables.var_file {
-            let name = shown(path);
-            let text = match disk::text(path) {
+            let name = display_name(path);
+            let text = match disk::read_text(path) {
                 Ok(text) => text,
-                Err(why) => {
-                    wrong.push(Checked::wrong(name, Wrong::Unreadable(why)));
+                Err(reason) => {
+                    failed.push(CheckedFile::failed(name, FileError::Unreadable(reason)));
                     continue;
                 }
             };
-            match jobfile::values(&name, &text) {
+            match jobfile::parse_var_file(&name, &text) {
                 Ok(lines) => lines.into_iter().for_each(|line| {
-                    let unknown = Checked::wrong(name.clone(), Wrong::Diagnostics(vec![line.unknown]));
-                    values.put(line.name, line.value, unknown);
+                    let unknown = CheckedFile::failed(
+                        name.clone(),
+                        FileError::Diagnostics(vec![line.undeclared_error]),
+                    );
+                    values.insert(line.name, line.value, unknown);
                 }),
-                Err(faults) => wrong.push(Checked::wrong(name, Wrong::Diagnostics(faults.0))),
+                Err(errors) => failed.push(CheckedFile::failed(name, FileError::Diagnostics(errors.0))),
             }
         }
         for (name, value) in &variables.var {
-            let why = Wrong::Unreadable(format!("no job declares the variable {}", quote(name)));
-            values.put(name.clone(), value.clone(), Checked::wrong(format!("--var {name}"), why));
+            let reason = FileError::Unreadable(format!("no job declares the variable {}", quote(name)));
+            values.insert(name.clone(), value.clone(), CheckedFile::failed(format!("--var {name}"), reason));
         }
         values
     }
 
-    fn put(&mut self, name: String, value: String, unknown: Checked) {
+    fn insert(&mut self, name: String, value: String, unknown: CheckedFile) {
         self.by_name.insert(name.clone(), value);
         self.unknown.insert(name, unknown);
     }
 
-    /// Returns what is to be said of those that none of these files declares.
-    pub fn unknown(self, declared: &BTreeSet<String>) -> impl Iterator<Item = Checked> {
-        self.unknown.into_iter().filter(|(name, _)| !declared.contains(name)).map(|(name, mut said)| {
+    /// Returns an error for each variable that is not in `declared`.
+    pub fn undeclared(self, declared: &BTreeSet<String>) -> impl Iterator<Item = CheckedFile> {
+        self.unknown.into_iter().filter(|(name, _)| !declared.contains(name)).map(|(name, mut file)| {
             let near = nearest(&name, declared.iter().map(String::as_str));
             let hint = match near {
                 Some(near) => did_you_mean(near),
-                None => format!("declare it: `variables: {{{name}: {{required: true}}}}`, or leave it out"),
+                None => format!("declare it with `variables: {{{name}: {{required: true}}}}`, or remove it"),
             };
-            match &mut said.result {
-                Err(Wrong::Diagnostics(faults)) => {
-                    faults.iter_mut().for_each(|fault| fault.hint.clone_from(&hint))
+            match &mut file.result {
+                Err(FileError::Diagnostics(errors)) => {
+                    errors.iter_mut().for_each(|error| error.hint.clone_from(&hint))
                 }
-                Err(Wrong::Unreadable(why)) => why.push_str(&format!("; {hint}")),
+                Err(FileError::Unreadable(reason)) => reason.push_str(&format!("; {hint}")),
                 Ok(_) => {}
             }
-            said
+            file
         })
     }
 }

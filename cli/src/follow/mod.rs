@@ -1,216 +1,238 @@
-//! Following a job: from two documents of its status, what to tell and whether it is over. Pure.
+//! Follows a job by comparing successive statuses, producing progress lines and the final outcome. Does no
+//! I/O.
 
-mod changes; // what differs between two documents, as lines
-mod verdict; // whether it is over, and how
+mod changes;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobVersion, Revision};
-use proto::model::TaskEnd;
+use proto::model::TaskExit;
 use proto::time::Timestamp;
 use proto::view::{AllocView, GroupStatus, ImagePull, JobStatus, Placement, TaskView, Waiting};
 
-pub use verdict::{Outcome, Trouble, Verdict, alloc_trouble};
+pub use verdict::{AllocFailure, FollowState, Outcome, alloc_failure};
 
 use crate::output::{Line, Tone, until};
 
-/// What is waited for.
+/// The submission that a follower waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Goal {
     /// The version that was submitted.
     pub version: JobVersion,
-    /// The revision that holds it: an older document says nothing about it.
+    /// The state revision that contains the submission. Older statuses are ignored.
     pub revision: Revision,
-    /// Whether the submission changed anything. If not, failures of the past are known already.
+    /// Whether the submission changed the job. If not, existing failures are not reported as new.
     pub changed: bool,
-    /// Whether a batch job is waited for until it has ended.
-    pub to_the_end: bool,
+    /// Whether to wait until a batch job finishes.
+    pub wait_for_completion: bool,
 }
 
-/// One job being followed.
+/// Tracks the progress of one job.
 #[derive(Clone, Debug)]
 pub struct Follower {
     goal: Goal,
-    /// Failures that the submission found: they are not its own.
-    past: BTreeSet<AllocId>,
+    /// Allocations that were already terminal at submission. Their failures are not attributed to it.
+    preexisting: BTreeSet<AllocId>,
     last: Option<JobStatus>,
-    /// What is known to wait, by group: it is told when it changes.
-    waits: BTreeMap<String, Waiting>,
-    /// Whether the last document showed a failure that a replacement might still follow.
-    doubted: bool,
+    /// The last known waiting reason of each group. A reason is reported only when it changes.
+    waiting: BTreeMap<String, Waiting>,
+    /// Whether the last status showed a failed allocation that might still be replaced.
+    failure_unconfirmed: bool,
 }
 
-/// What a document showed.
+/// The result of processing one status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// What to tell.
+pub struct FollowUpdate {
+    /// The progress lines to print.
     pub lines: Vec<Line>,
-    /// Whether it is over.
-    pub verdict: Verdict,
+    /// Whether the job has reached an outcome.
+    pub verdict: FollowState,
 }
 
 impl Follower {
-    /// Begins to follow.
     #[must_use]
     pub fn new(goal: Goal) -> Self {
-        Self { goal, past: BTreeSet::new(), last: None, waits: BTreeMap::new(), doubted: false }
+        Self {
+            goal,
+            preexisting: BTreeSet::new(),
+            last: None,
+            waiting: BTreeMap::new(),
+            failure_unconfirmed: false,
+        }
     }
 
-    /// Takes what the submission has answered, and its reader has told already.
+    /// Records the waiting reasons from the submit response, which the caller has already printed.
     #[must_use]
-    pub fn knowing(self, placement: Option<&Placement>) -> Self {
+    pub fn with_placement(self, placement: Option<&Placement>) -> Self {
         let groups = placement.into_iter().flat_map(|placement| &placement.groups);
-        let waits = groups.filter_map(|(name, group)| Some((name.clone(), group.waiting.clone()?))).collect();
-        Self { waits, ..self }
+        let waiting =
+            groups.filter_map(|(name, group)| Some((name.clone(), group.waiting.clone()?))).collect();
+        Self { waiting, ..self }
     }
 
-    /// Takes a newer document. One from before the submission (a server that lags) says nothing and changes nothing.
-    pub fn see(&mut self, status: JobStatus, now: Timestamp) -> Seen {
+    /// Processes the next status. A status older than the submission, from a lagging server, is ignored.
+    pub fn observe(&mut self, status: JobStatus, now: Timestamp) -> FollowUpdate {
         if status.revision < self.goal.revision || status.summary.version < self.goal.version {
-            return Seen { lines: Vec::new(), verdict: Verdict::Going };
+            return FollowUpdate { lines: Vec::new(), verdict: FollowState::InProgress };
         }
         if self.last.is_none() {
-            let known = |alloc: &&AllocView| {
-                let before = || alloc.version < self.goal.version || is_begun_anew(alloc, &status);
-                alloc.state.has_ended() && (!self.goal.changed || before())
+            let is_preexisting = |alloc: &&AllocView| {
+                let before = || alloc.version < self.goal.version || is_slot_restarted(alloc, &status);
+                alloc.state.is_terminal() && (!self.goal.changed || before())
             };
-            self.past = status.allocs.iter().filter(known).map(|alloc| alloc.id).collect();
+            self.preexisting = status.allocs.iter().filter(is_preexisting).map(|alloc| alloc.id).collect();
         }
-        let judged = verdict::judge(&self.goal, &self.past, self.last.is_none(), &status);
-        let verdict = match judged {
-            Verdict::Doubtful(outcome) if self.doubted => Verdict::Over(outcome),
+        let evaluated = verdict::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status);
+        let verdict = match evaluated {
+            FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
             other => other,
         };
-        self.doubted = matches!(verdict, Verdict::Doubtful(_));
-        // The failure that ends it is told in full by whoever reports the outcome.
-        let told = match &verdict {
-            Verdict::Over(Outcome::Failed(trouble)) => Some(trouble.alloc.as_str()),
+        self.failure_unconfirmed = matches!(verdict, FollowState::Unconfirmed(_));
+        // The caller reports the final failure in full, so it is omitted here.
+        let final_failure = match &verdict {
+            FollowState::Finished(Outcome::Failed(failure)) => Some(failure.alloc.as_str()),
             _ => None,
         };
-        let mut lines = changes::between(self.last.as_ref(), &status, &self.untold(&status), told, now);
-        // With the failure that ends it all is told that comes of it.
-        if told.is_none() {
-            lines.extend(changes::of_groups(&self.waits, &status));
+        let mut lines =
+            changes::between(self.last.as_ref(), &status, &self.ignored_allocs(&status), final_failure, now);
+        // After a final failure, waiting groups are only a consequence and are not reported.
+        if final_failure.is_none() {
+            lines.extend(changes::waiting_changes(&self.waiting, &status));
         }
-        let waits = status.groups.iter().filter_map(|(name, one)| Some((name.clone(), one.waiting.clone()?)));
-        self.waits = waits.collect();
+        let waits =
+            status.groups.iter().filter_map(|(name, group)| Some((name.clone(), group.waiting.clone()?)));
+        self.waiting = waits.collect();
         self.last = Some(status);
-        Seen { lines, verdict }
+        FollowUpdate { lines, verdict }
     }
 
-    /// Allocations of which a document says nothing new: failures of the past, and in the first one also whatever the change
-    /// found. What becomes of those is told from the next document on.
-    fn untold(&self, status: &JobStatus) -> BTreeSet<AllocId> {
-        let found = |alloc: &&AllocView| {
+    /// Returns the allocations whose changes are not reported: preexisting terminal ones and, for the first
+    /// status only, those of older versions.
+    fn ignored_allocs(&self, status: &JobStatus) -> BTreeSet<AllocId> {
+        let is_older_version = |alloc: &&AllocView| {
             self.last.is_none() && self.goal.changed && alloc.version < self.goal.version
         };
-        self.past.iter().copied().chain(status.allocs.iter().filter(found).map(|alloc| alloc.id)).collect()
+        self.preexisting
+            .iter()
+            .copied()
+            .chain(status.allocs.iter().filter(is_older_version).map(|alloc| alloc.id))
+            .collect()
     }
 
-    /// Returns the last document, if there was one.
+    /// Returns the last status processed.
     #[must_use]
     pub fn last(&self) -> Option<&JobStatus> {
         self.last.as_ref()
     }
 }
 
-/// Returns whether the slot of an allocation was filled anew later, not in place of what failed: the job was stopped between.
-fn is_begun_anew(alloc: &AllocView, status: &JobStatus) -> bool {
+/// Returns whether the allocation's slot has a later allocation that is not a replacement, which means that
+/// the job was stopped and started again.
+fn is_slot_restarted(alloc: &AllocView, status: &JobStatus) -> bool {
     let slot = |other: &&AllocView| other.group == alloc.group && other.index == alloc.index;
-    // Ids come from a counter: a greater one is a later one.
+    // IDs come from a counter, so a greater ID is a later allocation.
     status.allocs.iter().filter(slot).any(|other| other.id > alloc.id && other.replaces.is_none())
 }
 
-/// Returns one line per group for a terminal: how many, and what the matter is.
+/// Returns one live progress line per group, with its counts and current activity or problem.
 #[must_use]
 pub fn live_lines(status: &JobStatus, now: Timestamp) -> Vec<Line> {
     let line = |(name, group): (&String, &GroupStatus)| {
-        let counts = format!("{} wanted, {} running, {} healthy", group.wanted, group.running, group.healthy);
+        let counts =
+            format!("{} desired, {} running, {} healthy", group.desired, group.running, group.healthy);
         let done = if group.complete > 0 { format!(", {} complete", group.complete) } else { String::new() };
-        let matter = matter(status, name, group, now);
-        let tone = match (&matter, group.healthy + group.complete >= group.wanted) {
+        let detail = group_detail(status, name, group, now);
+        let tone = match (&detail, group.healthy + group.complete >= group.desired) {
             (Some((tone, _)), _) => *tone,
             (None, true) => Tone::Good,
             (None, false) => Tone::Plain,
         };
-        let matter = matter.map_or_else(String::new, |(_, text)| format!(" - {text}"));
-        Line::new(tone, format!("{}  {counts}{done}{matter}", path(&status.summary.name, name)))
+        let detail = detail.map_or_else(String::new, |(_, text)| format!(" - {text}"));
+        Line::new(tone, format!("{}  {counts}{done}{detail}", group_label(&status.summary.name, name)))
     };
     status.groups.iter().map(line).collect()
 }
 
-/// What is the matter with a group, in a few words.
-fn matter(status: &JobStatus, name: &str, group: &GroupStatus, now: Timestamp) -> Option<(Tone, String)> {
+/// Briefly describes why a group is not healthy yet, if the reason is known.
+fn group_detail(
+    status: &JobStatus,
+    name: &str,
+    group: &GroupStatus,
+    now: Timestamp,
+) -> Option<(Tone, String)> {
     if let Some(waiting) = &group.waiting {
-        return Some((Tone::Warn, waits(waiting, &waiting.count.to_string())));
+        return Some((Tone::Warn, format_waiting(waiting, &waiting.count.to_string())));
     }
-    let of_group = || status.allocs.iter().filter(|alloc| alloc.group == name && !alloc.state.has_ended());
-    let between = of_group().flat_map(|alloc| &alloc.tasks).find(|task| task.phase == "backoff");
-    if let Some((task, end)) = between.and_then(|task| Some((task, task.last_end.as_ref()?))) {
-        return Some((Tone::Bad, format!("{}{}", end.reason, next_try(task, now))));
+    let of_group = || status.allocs.iter().filter(|alloc| alloc.group == name && !alloc.state.is_terminal());
+    let in_backoff = of_group().flat_map(|alloc| &alloc.tasks).find(|task| task.phase == "backoff");
+    if let Some((task, end)) = in_backoff.and_then(|task| Some((task, task.last_exit.as_ref()?))) {
+        return Some((Tone::Bad, format!("{}{}", end.reason, format_next_attempt(task, now))));
     }
     if let Some(pull) = pulls(status, name).min_by_key(|pull| (pull.layers_done, pull.bytes_done)) {
-        return Some((Tone::Plain, format!("pulls its image: {pull}")));
+        return Some((Tone::Plain, format!("pulling image: {pull}")));
     }
     let mut tasks = of_group().flat_map(|alloc| &alloc.tasks);
-    if let Some(why) =
-        tasks.find_map(|task| task.checked.as_ref().filter(|it| !it.passes() && !it.why.is_empty()))
+    if let Some(check) =
+        tasks.find_map(|task| task.health.as_ref().filter(|it| !it.is_passing() && !it.message.is_empty()))
     {
-        return Some((Tone::Warn, why.why.clone()));
+        return Some((Tone::Warn, check.message.clone()));
     }
-    let at = group.next_at.filter(|_| group.running < group.wanted)?;
-    Some((Tone::Warn, format!("placed anew {}", until(now, at))))
+    let at = group.next_at.filter(|_| group.running < group.desired)?;
+    Some((Tone::Warn, format!("rescheduling {}", until(now, at))))
 }
 
-/// How far the images of a group are that are on their way.
+/// Returns the progress of a group's active image pulls.
 fn pulls<'s>(status: &'s JobStatus, group: &'s str) -> impl Iterator<Item = ImagePull> + 's {
     let allocs = status.allocs.iter().filter(move |alloc| alloc.group == group);
     allocs.flat_map(|alloc| &alloc.tasks).filter_map(|task| task.pull)
 }
 
-/// Returns whether something of a job is being started: how far that is no change of the job tells.
+/// Returns whether any task is starting. Startup progress does not change the job's revision, so it must be
+/// polled.
 #[must_use]
 pub fn is_starting(status: &JobStatus) -> bool {
-    let live = status.allocs.iter().filter(|alloc| !alloc.state.has_ended());
+    let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal());
     live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == "starting")
 }
 
-/// `try 2 of 4`, or `try 2` where they never end.
+/// Formats the attempt number as `attempt 2 of 4`, or `attempt 2` if attempts are unlimited.
 #[must_use]
-pub fn tries(task: &TaskView) -> String {
-    match task.window_tries {
-        Some(all) => format!("try {} of {all}", task.window_try),
-        None => format!("try {}", task.attempt.max(task.window_try)),
+pub fn format_attempt(task: &TaskView) -> String {
+    match task.max_attempts {
+        Some(max) => format!("attempt {} of {max}", task.restart_attempt),
+        None => format!("attempt {}", task.attempt.max(task.restart_attempt)),
     }
 }
 
-/// `; next try (2 of 4) in 0.9s`; nothing where it runs already.
-fn next_try(task: &TaskView, now: Timestamp) -> String {
+/// Formats the next restart as `; next attempt (2 of 4) in 0.9s`. Empty if no restart is scheduled.
+fn format_next_attempt(task: &TaskView, now: Timestamp) -> String {
     let Some(at) = task.next_start_at else { return String::new() };
-    let of = task.window_tries.map_or_else(String::new, |all| format!(" ({} of {all})", task.window_try));
-    format!("; next try{of} {}", until(now, at))
+    let of =
+        task.max_attempts.map_or_else(String::new, |max| format!(" ({} of {max})", task.restart_attempt));
+    format!("; next attempt{of} {}", until(now, at))
 }
 
-/// `2 of 3 wait: no node is up`, or `2 of 3 wait for group `db` ..` where other work is waited for.
+/// Formats a waiting reason as `2 of 3 waiting: no node is up`, or as `2 of 3 waiting for ...` for a
+/// dependency.
 #[must_use]
-pub fn waits(waiting: &Waiting, counted: &str) -> String {
-    let verb = if waiting.count == 1 { "waits" } else { "wait" };
-    let told = waiting.told();
-    match told.strip_prefix("waits for ") {
-        Some(what) => format!("{counted} {verb} for {what}"),
-        None => format!("{counted} {verb}: {told}"),
+pub fn format_waiting(waiting: &Waiting, counted: &str) -> String {
+    let reason = waiting.message();
+    match reason.strip_prefix("waiting for ") {
+        Some(dependency) => format!("{counted} waiting for {dependency}"),
+        None => format!("{counted} waiting: {reason}"),
     }
 }
 
-/// `web` for the group of a short form, which has its job's name; else `shop.api`.
-fn path(job: &str, group: &str) -> String {
+/// Returns a group's display name: `shop.api`, or just `web` if the group has the same name as its job.
+fn group_label(job: &str, group: &str) -> String {
     if job == group { job.to_owned() } else { format!("{job}.{group}") }
 }
 
-/// Returns how the task ended last if that was a failure.
+/// Returns the task's last exit if it was a failure.
 #[must_use]
-pub fn failed_end(task: &TaskView) -> Option<&TaskEnd> {
-    task.last_end.as_ref().filter(|end| !end.reason.is_success())
+pub fn failed_exit(task: &TaskView) -> Option<&TaskExit> {
+    task.last_exit.as_ref().filter(|end| !end.reason.is_success())
 }
 
 #[cfg(test)]

@@ -1,165 +1,173 @@
-//! Whether following a job is over, and how it went.
+//! Decides whether a followed job has reached an outcome.
 
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobVersion};
-use proto::model::{AllocState, EndReason, TaskEnd};
+use proto::model::{AllocState, ExitReason, TaskExit};
 use proto::time::Timestamp;
 use proto::view::{AllocView, Health, JobStatus, TaskView};
 
-use super::{Goal, failed_end, tries};
+use super::{Goal, failed_exit, format_attempt};
 
-/// Starts after which a task with unlimited restarts counts as a crash loop. The default restart policy allows as many.
+/// Number of starts after which a task with unlimited restarts counts as a crash loop. Equal to the limit of
+/// the default restart policy.
 const CRASH_LOOP_STARTS: u32 = 4;
 
-/// Whether it is over.
+/// Whether a followed job has reached an outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It goes on.
-    Going,
-    /// It looks like this, and the next document may prove otherwise: servers decide about a replacement a moment after
-    /// the failure is known.
-    Doubtful(Outcome),
-    /// It is over.
-    Over(Outcome),
+pub enum FollowState {
+    InProgress,
+    /// A failure that the next status must confirm, because the servers schedule a replacement shortly after
+    /// recording a failure.
+    Unconfirmed(Outcome),
+    Finished(Outcome),
 }
 
-/// How it went.
+/// The final result of following a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All that is wanted is healthy.
+    /// All desired allocations are healthy.
     Healthy,
-    /// A batch job has done its work.
+    /// A batch job completed successfully.
     Complete,
-    /// Something of it has failed for good, or keeps dying.
-    Failed(Trouble),
-    /// A person stopped it meanwhile.
+    /// An allocation failed or is in a crash loop.
+    Failed(AllocFailure),
+    /// The job was stopped while it was being followed.
     Stopped,
-    /// Somebody submitted this version meanwhile.
+    /// This newer version was submitted while the job was being followed.
     Superseded(JobVersion),
 }
 
-/// What failed.
+/// Details of a failed or crash-looping allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
-    /// The allocation: `web.api.0`.
+pub struct AllocFailure {
+    /// The allocation name, such as `web.api.0`.
     pub alloc: String,
-    /// Where.
+    /// The node name.
     pub node: String,
-    /// Why: `exit code 7 (try 4 of 4)`.
-    pub why: String,
-    /// How many tries have ended, where another one comes: it is not healthy, and has not failed for good.
-    pub after_tries: Option<u32>,
-    /// The last output, or empty.
+    /// The cause, such as `exit code 7 (attempt 4 of 4)`.
+    pub message: String,
+    /// The number of failed attempts, if the task is in a crash loop and will be restarted again.
+    pub failed_attempts: Option<u32>,
+    /// The task's last output. May be empty.
     pub tail: String,
-    /// When its node tries again, if it does.
+    /// The time of the next restart on the same node, if one is scheduled.
     pub next_at: Option<Timestamp>,
-    /// What servers do about it, in words with exact times, or empty.
+    /// The server's description of its next action, with absolute timestamps. May be empty.
     pub next: String,
-    /// How the task ended that explains it.
-    pub reason: Option<EndReason>,
+    /// The exit reason of the task that caused the failure.
+    pub reason: Option<ExitReason>,
 }
 
-/// Judges a document that is not older than the submission. `past` are the failures that the submission found; `first` says
-/// that this is the first document.
-pub(super) fn judge(goal: &Goal, past: &BTreeSet<AllocId>, first: bool, status: &JobStatus) -> Verdict {
+/// Evaluates a status that is at least as new as the submission. Allocations in `preexisting` were already
+/// terminal at submission. `first` is true for the first status.
+pub(super) fn evaluate(
+    goal: &Goal,
+    preexisting: &BTreeSet<AllocId>,
+    first: bool,
+    status: &JobStatus,
+) -> FollowState {
     let summary = &status.summary;
     if summary.version > goal.version {
-        return Verdict::Over(Outcome::Superseded(summary.version));
+        return FollowState::Finished(Outcome::Superseded(summary.version));
     }
-    let to_the_end = goal.to_the_end && summary.kind.has_an_end();
+    let wait_for_completion = goal.wait_for_completion && summary.kind.is_batch();
     match summary.health {
-        Health::Stopped => return Verdict::Over(Outcome::Stopped),
-        Health::Complete => return Verdict::Over(Outcome::Complete),
-        Health::Healthy if !to_the_end => return Verdict::Over(Outcome::Healthy),
+        Health::Stopped => return FollowState::Finished(Outcome::Stopped),
+        Health::Complete => return FollowState::Finished(Outcome::Complete),
+        Health::Healthy if !wait_for_completion => return FollowState::Finished(Outcome::Healthy),
         _ => {}
     }
     let failed = status.allocs.iter().filter(|alloc| alloc.state == AllocState::Failed);
-    let newest = failed.clone().filter(|alloc| !past.contains(&alloc.id)).max_by_key(|alloc| alloc.ended_at);
-    if to_the_end {
-        // The same file again: an earlier failure is the end that is waited for.
+    let newest =
+        failed.clone().filter(|alloc| !preexisting.contains(&alloc.id)).max_by_key(|alloc| alloc.ended_at);
+    if wait_for_completion {
+        // If the submission changed nothing, an earlier failure is the result being waited for.
         let known = failed.clone().filter(|_| !goal.changed).max_by_key(|alloc| alloc.ended_at);
-        return judge_end(status, newest.or(known));
+        return evaluate_batch(status, newest.or(known));
     }
     if let Some(alloc) = newest {
-        return Verdict::Over(Outcome::Failed(alloc_trouble(alloc)));
+        return FollowState::Finished(Outcome::Failed(alloc_failure(alloc)));
     }
-    if let Some((alloc, task)) = given_up(status) {
-        return Verdict::Over(Outcome::Failed(loop_of(alloc, task)));
+    if let Some((alloc, task)) = find_crash_loop(status) {
+        return FollowState::Finished(Outcome::Failed(crash_loop_failure(alloc, task)));
     }
-    // The same file again, while the job is failing: that is what the person must hear, not a wait for its recovery.
+    // If an unchanged job is already failing, report that now instead of waiting for it to recover.
     let known = failed.max_by_key(|alloc| alloc.ended_at);
     match known.filter(|_| first && !goal.changed && summary.health == Health::Failing) {
-        Some(alloc) => Verdict::Over(Outcome::Failed(alloc_trouble(alloc))),
-        None => Verdict::Going,
+        Some(alloc) => FollowState::Finished(Outcome::Failed(alloc_failure(alloc))),
+        None => FollowState::InProgress,
     }
 }
 
-/// Judges a batch job that is followed to its end: a failure is one when nothing takes its place any more.
-fn judge_end(status: &JobStatus, newest: Option<&AllocView>) -> Verdict {
+/// Evaluates a batch job that is followed to completion. A failure is final only if no replacement is running
+/// or pending.
+fn evaluate_batch(status: &JobStatus, newest: Option<&AllocView>) -> FollowState {
     let Some(alloc) = newest.filter(|_| status.summary.health == Health::Failing) else {
-        return Verdict::Going;
+        return FollowState::InProgress;
     };
     let slot = |other: &&AllocView| other.group == alloc.group && other.index == alloc.index;
-    let replaced = status.allocs.iter().filter(slot).any(|other| !other.state.has_ended());
+    let replaced = status.allocs.iter().filter(slot).any(|other| !other.state.is_terminal());
     let group = status.groups.get(&alloc.group);
     let pending = group.is_some_and(|group| group.next_at.is_some() || group.waiting.is_some());
-    let live = status.allocs.iter().any(|other| !other.state.has_ended());
+    let live = status.allocs.iter().any(|other| !other.state.is_terminal());
     if replaced || pending || live {
-        return Verdict::Going;
+        return FollowState::InProgress;
     }
-    Verdict::Doubtful(Outcome::Failed(alloc_trouble(alloc)))
+    FollowState::Unconfirmed(Outcome::Failed(alloc_failure(alloc)))
 }
 
-/// Returns a task whose tries are used up and that waits for its next window, or that is tried for ever and keeps dying.
-fn given_up(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
-    let live = status.allocs.iter().filter(|alloc| !alloc.state.has_ended() && alloc.desired == "run");
+/// Finds a task in backoff that has reached its attempt limit, or `CRASH_LOOP_STARTS` if attempts are
+/// unlimited.
+fn find_crash_loop(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
+    let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == "run");
     let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
-    let used_up = |task: &TaskView| match task.window_tries {
-        Some(all) => task.window_try >= all,
+    let exhausted = |task: &TaskView| match task.max_attempts {
+        Some(all) => task.restart_attempt >= all,
         None => task.attempt >= CRASH_LOOP_STARTS,
     };
-    tasks.into_iter().find(|(_, task)| task.phase == "backoff" && used_up(task))
+    tasks.into_iter().find(|(_, task)| task.phase == "backoff" && exhausted(task))
 }
 
-fn loop_of(alloc: &AllocView, task: &TaskView) -> Trouble {
-    let trouble = trouble_of(alloc, Some(task));
-    // Between two tries the number of the window is already that of the next one.
-    let ended = task.window_tries.map_or(task.attempt, |_| task.window_try.saturating_sub(1));
-    Trouble { after_tries: Some(ended), next_at: task.next_start_at, ..trouble }
+fn crash_loop_failure(alloc: &AllocView, task: &TaskView) -> AllocFailure {
+    let failure = task_failure(alloc, Some(task));
+    // During backoff, the attempt number already refers to the next attempt.
+    let ended = task.max_attempts.map_or(task.attempt, |_| task.restart_attempt.saturating_sub(1));
+    AllocFailure { failed_attempts: Some(ended), next_at: task.next_start_at, ..failure }
 }
 
-/// Returns why an allocation failed, by the task that failed first: what is taken down with it ends too, well or badly.
+/// Explains an allocation's failure by the task that failed first, since the other tasks are stopped as a
+/// consequence.
 #[must_use]
-pub fn alloc_trouble(alloc: &AllocView) -> Trouble {
-    let bad = |task: &&TaskView| failed_end(task).is_some_and(|end| end.reason != EndReason::Stopped);
-    let first = alloc.tasks.iter().filter(bad).min_by_key(|task| failed_end(task).map(|end| end.at));
-    trouble_of(alloc, first)
+pub fn alloc_failure(alloc: &AllocView) -> AllocFailure {
+    let bad = |task: &&TaskView| failed_exit(task).is_some_and(|end| end.reason != ExitReason::Stopped);
+    let first = alloc.tasks.iter().filter(bad).min_by_key(|task| failed_exit(task).map(|end| end.at));
+    task_failure(alloc, first)
 }
 
-fn trouble_of(alloc: &AllocView, task: Option<&TaskView>) -> Trouble {
-    // A service that ends well has failed too: it is not meant to end.
+fn task_failure(alloc: &AllocView, task: Option<&TaskView>) -> AllocFailure {
+    // A service that exits with code 0 has also failed, because it should keep running.
     let task =
-        task.or_else(|| alloc.tasks.iter().max_by_key(|task| task.last_end.as_ref().map(|end| end.at)));
-    let ended = task.and_then(|task| task.last_end.as_ref()).filter(|_| alloc.desired == "run");
-    let end = task.and_then(failed_end).or(ended);
-    let why = match (task, end) {
+        task.or_else(|| alloc.tasks.iter().max_by_key(|task| task.last_exit.as_ref().map(|end| end.at)));
+    let ended = task.and_then(|task| task.last_exit.as_ref()).filter(|_| alloc.desired == "run");
+    let end = task.and_then(failed_exit).or(ended);
+    let message = match (task, end) {
         (Some(task), Some(end)) => {
             let named = if alloc.tasks.len() > 1 { format!("{}: ", task.name) } else { String::new() };
-            // A start that cannot succeed is not tried again: a count of tries would only puzzle.
+            // A permanent start failure is not retried, so an attempt count would be confusing.
             match task.attempt {
-                _ if task.phase == "backoff" => format!("{named}{}", how(end)),
-                0 | 1 => format!("{named}{}", how(end)),
-                _ => format!("{named}{} ({})", how(end), tries(task)),
+                _ if task.phase == "backoff" => format!("{named}{}", describe_exit(end)),
+                0 | 1 => format!("{named}{}", describe_exit(end)),
+                _ => format!("{named}{} ({})", describe_exit(end), format_attempt(task)),
             }
         }
-        _ => "no reason is known".to_owned(),
+        _ => "unknown reason".to_owned(),
     };
-    Trouble {
+    AllocFailure {
         alloc: alloc.name.clone(),
         node: alloc.node_name.clone(),
-        why,
-        after_tries: None,
+        message,
+        failed_attempts: None,
         tail: end.map_or_else(String::new, |end| end.tail.clone()),
         next_at: None,
         next: alloc.next.clone(),
@@ -167,9 +175,9 @@ fn trouble_of(alloc: &AllocView, task: Option<&TaskView>) -> Trouble {
     }
 }
 
-fn how(end: &TaskEnd) -> String {
+fn describe_exit(end: &TaskExit) -> String {
     match end.reason.is_success() {
-        true => format!("{}, and a service is started again whenever it ends", end.reason),
+        true => format!("{}, but a service is expected to keep running", end.reason),
         false => end.reason.to_string(),
     }
 }

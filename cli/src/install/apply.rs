@@ -5,51 +5,53 @@ use std::path::{Path, PathBuf};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 
-use super::files::{File, below, put};
+use super::files::{File, under_root, write_if_needed};
 use super::systemd::Systemd;
 use super::units::{AGENT, SERVER};
 
-/// Copies a cluster's key file to where the services look for it; one that holds the key which is there takes its place, because the key is being
-/// changed. Returns whether that changed anything.
+/// Installs a cluster key file for the services. An installed file is replaced only if the new file contains
+/// its current key, as it does during a key rotation. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Refused`] for a file that holds no key, and where another key is there already: this machine would leave its cluster, or go back to
-/// a key that was changed.
-pub fn put_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
-    let refused = |error: proto::key::KeyError| Error::new(Kind::Refused, error.to_string());
-    let keys = ClusterKey::read_all(from).map_err(refused)?;
-    let place = below(root, to);
-    if place.exists() {
-        let there = ClusterKey::read_all(&place).map_err(refused)?;
-        if there == keys {
+/// [`Kind::Refused`] if a file is invalid or cannot be written, or if a different key is installed. Replacing
+/// that key would remove the host from its cluster or undo a rotation.
+pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
+    let to_error = |error: proto::key::KeyError| Error::new(Kind::Refused, error.to_string());
+    let keys = ClusterKey::read_all(from).map_err(to_error)?;
+    let target = under_root(root, to);
+    if target.exists() {
+        let existing = ClusterKey::read_all(&target).map_err(to_error)?;
+        if existing == keys {
             return Ok(false);
         }
-        if keys.contains(&there[0]) {
-            ClusterKey::replace(&keys, &place).map_err(refused)?;
+        if keys.contains(&existing[0]) {
+            ClusterKey::replace(&keys, &target).map_err(to_error)?;
             return Ok(true);
         }
-        let message = format!("{} holds another key than {}", to.display(), from.display());
-        let hint = "where the key was changed, take the newest file; else this machine belongs to another cluster: `minijob down --purge`, \
-                    remove the file, and run `up` again";
+        let message = format!("{} contains a different key than {}", to.display(), from.display());
+        let hint = "if the key was rotated, use the newest key file; otherwise this host belongs to another cluster: run `minijob down --purge`, \
+                    remove the file, and run `minijob up` again";
         return Err(Error::new(Kind::Refused, message).hint(hint));
     }
-    let folder = place.parent().unwrap_or(root);
-    std::fs::create_dir_all(folder)
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot make {}: {cause}", folder.display())))?;
-    ClusterKey::replace(&keys, &place).map_err(refused)?;
+    let dir = target.parent().unwrap_or(root);
+    std::fs::create_dir_all(dir)
+        .map_err(|cause| Error::new(Kind::Refused, format!("cannot create {}: {cause}", dir.display())))?;
+    ClusterKey::replace(&keys, &target).map_err(to_error)?;
     Ok(true)
 }
 
-/// Writes what is missing below `root` and starts what does not run. Returns the files that it wrote.
+/// Writes missing or outdated files below `root`, then starts or restarts the units as needed. Returns the
+/// paths that were written.
 ///
 /// # Errors
-/// [`Kind::Refused`] with what the disk or systemd says; a second call goes on where this one ended.
+/// [`Kind::Refused`] if a write or a `systemctl` call fails. Calling the function again resumes the
+/// installation.
 pub fn apply(root: &Path, files: &[File], systemd: Systemd<'_>) -> Result<Vec<PathBuf>, Error> {
     let mut written = Vec::new();
     for file in files {
-        let refused =
+        let to_error =
             |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", file.path.display()));
-        if put(root, file).map_err(refused)? {
+        if write_if_needed(root, file).map_err(to_error)? {
             written.push(file.path.clone());
         }
     }
@@ -57,13 +59,13 @@ pub fn apply(root: &Path, files: &[File], systemd: Systemd<'_>) -> Result<Vec<Pa
         || [SERVER, AGENT].into_iter().filter(|unit| files.iter().any(|file| file.path.ends_with(unit)));
     let rewrote = |unit: &str| written.iter().any(|path| path.ends_with(unit));
     if units().any(rewrote) {
-        systemd.order(&["daemon-reload"])?;
+        systemd.run(&["daemon-reload"])?;
     }
     for unit in units() {
         if !systemd.is_up(unit) {
-            systemd.order(&["enable", "--now", unit])?;
+            systemd.run(&["enable", "--now", unit])?;
         } else if rewrote(unit) {
-            systemd.order(&["restart", unit])?;
+            systemd.run(&["restart", unit])?;
         }
     }
     Ok(written)
@@ -74,9 +76,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::install::{Setup, planned};
+    use crate::install::{Setup, planned_files};
 
-    /// A `systemctl` that notes what it is asked; a unit is up once it was enabled.
+    /// Creates a fake `systemctl` that logs its commands. A unit counts as running once it has been enabled.
     fn systemctl(dir: &Path) -> String {
         let path = dir.join("systemctl");
         let script = format!(
@@ -90,59 +92,59 @@ mod tests {
     }
 
     #[test]
-    fn a_second_run_orders_nothing_and_a_moved_program_restarts_both() {
+    fn apply_is_idempotent_and_restarts_on_binary_move() {
         let dir = tempfile::tempdir().expect("a directory");
         let program = systemctl(dir.path());
         let systemd = Systemd { program: &program };
         let root = dir.path().join("root");
-        let orders = || std::fs::read_to_string(dir.path().join("orders")).unwrap_or_default();
-        let files = planned(Path::new("/usr/bin/minijob"), &Setup::Alone);
+        let commands = || std::fs::read_to_string(dir.path().join("orders")).unwrap_or_default();
+        let files = planned_files(Path::new("/usr/bin/minijob"), &Setup::SingleNode);
         assert_eq!(apply(&root, &files, systemd).expect("works").len(), 4);
         let first =
             "daemon-reload\nenable --now minijob-server.service\nenable --now minijob-agent.service\n";
-        assert_eq!(orders(), first);
+        assert_eq!(commands(), first);
         assert!(apply(&root, &files, systemd).expect("works").is_empty());
-        assert_eq!(orders(), first, "nothing was ordered");
-        let moved = planned(Path::new("/opt/minijob"), &Setup::Alone);
+        assert_eq!(commands(), first, "no further systemctl commands");
+        let moved = planned_files(Path::new("/opt/minijob"), &Setup::SingleNode);
         assert_eq!(apply(&root, &moved, systemd).expect("works").len(), 2);
         let then = "daemon-reload\nrestart minijob-server.service\nrestart minijob-agent.service\n";
-        assert_eq!(orders(), format!("{first}{then}"));
+        assert_eq!(commands(), format!("{first}{then}"));
     }
 
     #[test]
-    fn a_machine_without_a_server_starts_an_agent_only() {
+    fn agent_only_host_starts_only_the_agent() {
         let dir = tempfile::tempdir().expect("a directory");
         let program = systemctl(dir.path());
-        let setup = Setup::Cluster { servers: vec!["10.0.0.1:4650".to_owned()], own: None };
-        let files = planned(Path::new("/usr/bin/minijob"), &setup);
+        let setup = Setup::Cluster { servers: vec!["10.0.0.1:4650".to_owned()], local: None };
+        let files = planned_files(Path::new("/usr/bin/minijob"), &setup);
         apply(&dir.path().join("root"), &files, Systemd { program: &program }).expect("works");
-        let orders = std::fs::read_to_string(dir.path().join("orders")).expect("ordered");
-        assert_eq!(orders, "daemon-reload\nenable --now minijob-agent.service\n");
+        let commands = std::fs::read_to_string(dir.path().join("orders")).expect("ordered");
+        assert_eq!(commands, "daemon-reload\nenable --now minijob-agent.service\n");
     }
 
     #[test]
-    fn a_key_is_copied_once_and_never_replaced_by_another() {
+    fn installed_key_is_replaced_only_by_rotation() {
         let dir = tempfile::tempdir().expect("a directory");
         let (root, to) = (dir.path().join("root"), Path::new("/etc/minijob/cluster.key"));
         let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         for path in [&one, &other] {
             ClusterKey::generate().expect("random").write_new(path).expect("written");
         }
-        assert_eq!(put_key(&root, &one, to), Ok(true));
-        assert_eq!(put_key(&root, &one, to), Ok(false), "it is there");
-        let placed = below(&root, to);
-        assert_eq!(put_key(&root, &placed, to), Ok(false), "from its own place");
-        let error = put_key(&root, &other, to).expect_err("another cluster");
-        assert!(error.message.contains("another key") && error.hint.contains("down --purge"), "{error:?}");
+        assert_eq!(install_key(&root, &one, to), Ok(true));
+        assert_eq!(install_key(&root, &one, to), Ok(false), "the key is already installed");
+        let installed = under_root(&root, to);
+        assert_eq!(install_key(&root, &installed, to), Ok(false), "the source is the installed file");
+        let error = install_key(&root, &other, to).expect_err("another cluster");
+        assert!(error.message.contains("different key") && error.hint.contains("down --purge"), "{error:?}");
         let (old, new) = (ClusterKey::read(&one).expect("a key"), ClusterKey::read(&other).expect("a key"));
         ClusterKey::replace(&[new.clone(), old.clone()], &one).expect("written");
-        assert_eq!(put_key(&root, &one, to), Ok(true), "the key is being changed");
-        assert_eq!(ClusterKey::read_all(&placed).expect("both"), [new.clone(), old.clone()]);
+        assert_eq!(install_key(&root, &one, to), Ok(true), "a rotation is in progress");
+        assert_eq!(ClusterKey::read_all(&installed).expect("both"), [new.clone(), old.clone()]);
         ClusterKey::replace(&[old], &one).expect("written");
-        assert!(put_key(&root, &one, to).is_err(), "there is no way back");
-        assert_eq!(put_key(&root, &other, to), Ok(true), "the old one is retired");
-        assert_eq!(ClusterKey::read_all(&placed).expect("one"), [new]);
-        let mode = std::fs::metadata(&placed).expect("there").permissions().mode();
+        assert!(install_key(&root, &one, to).is_err(), "a rotation cannot be undone");
+        assert_eq!(install_key(&root, &other, to), Ok(true), "the old key is retired");
+        assert_eq!(ClusterKey::read_all(&installed).expect("one"), [new]);
+        let mode = std::fs::metadata(&installed).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }

@@ -9,32 +9,28 @@ use crate::config::SYSTEM_DIR;
 /// Both units, in the order in which they start.
 const ALL: [&str; 2] = [SERVER, AGENT];
 
-/// Where units are.
 const UNIT_DIR: &str = "/etc/systemd/system";
 
-/// Whose a file is.
+/// Determines whether an existing file is overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Ours: it is made as it should be.
+    /// A systemd unit, which is overwritten whenever its contents differ.
     Unit,
-    /// People's: it is made where it is missing, and never touched again.
+    /// A configuration file, which is created if missing and then belongs to the operator.
     Config,
 }
 
-/// A file as it should be.
+/// A file to install.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// Where.
     pub path: PathBuf,
-    /// What is in it.
     pub text: String,
-    /// Whose it is.
     pub kind: Kind,
 }
 
-/// Returns all files for services that run this program.
+/// Returns the files to install for services that run the binary at `program`.
 #[must_use]
-pub fn planned(program: &Path, setup: &Setup) -> Vec<File> {
+pub fn planned_files(program: &Path, setup: &Setup) -> Vec<File> {
     let (server, agent) = (format!("{SYSTEM_DIR}/server.yml"), format!("{SYSTEM_DIR}/agent.yml"));
     let unit = |name: &str, text| File { path: Path::new(UNIT_DIR).join(name), text, kind: Kind::Unit };
     let config = |path: &str, text: String| File { path: path.into(), text, kind: Kind::Config };
@@ -45,39 +41,39 @@ pub fn planned(program: &Path, setup: &Setup) -> Vec<File> {
     configs.chain(server_unit).chain([unit(AGENT, units::agent(program, &agent))]).collect()
 }
 
-/// Makes a file as it should be below `root`, at once. Returns whether that changed anything.
+/// Writes a file atomically below `root`, unless it is up to date. Returns whether it was written.
 ///
 /// # Errors
-/// What the disk says.
-pub fn put(root: &Path, file: &File) -> std::io::Result<bool> {
-    let path = below(root, &file.path);
-    let there = match std::fs::read(&path) {
-        Ok(there) => Some(there),
+/// Any I/O error.
+pub fn write_if_needed(root: &Path, file: &File) -> std::io::Result<bool> {
+    let path = under_root(root, &file.path);
+    let existing = match std::fs::read(&path) {
+        Ok(existing) => Some(existing),
         Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => None,
         Err(cause) => return Err(cause),
     };
-    let fine = match file.kind {
-        Kind::Unit => there.as_deref() == Some(file.text.as_bytes()),
-        Kind::Config => there.is_some(),
+    let is_up_to_date = match file.kind {
+        Kind::Unit => existing.as_deref() == Some(file.text.as_bytes()),
+        Kind::Config => existing.is_some(),
     };
-    if fine {
+    if is_up_to_date {
         return Ok(false);
     }
-    let folder = path.parent().unwrap_or(root);
-    std::fs::create_dir_all(folder)?;
+    let dir = path.parent().unwrap_or(root);
+    std::fs::create_dir_all(dir)?;
     proto::fs::write_atomic(&path, file.text.as_bytes(), 0o644)?;
     Ok(true)
 }
 
-/// Removes the units below `root`; those that are missing are no fault. Returns what was removed.
+/// Removes the units below `root`, ignoring missing ones. Returns the removed paths.
 ///
 /// # Errors
-/// What the disk says.
+/// Any other I/O error.
 pub fn remove_units(root: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
     for name in ALL {
         let path = Path::new(UNIT_DIR).join(name);
-        match std::fs::remove_file(below(root, &path)) {
+        match std::fs::remove_file(under_root(root, &path)) {
             Ok(()) => removed.push(path),
             Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => {}
             Err(cause) => return Err(cause),
@@ -86,21 +82,21 @@ pub fn remove_units(root: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(removed)
 }
 
-/// Returns those of some directories that are data of ours and of nobody else: a directory with other things in it, or a link, is
-/// left out, whatever a configuration file says.
+/// Returns the candidates that are minijob data directories. Symbolic links and directories without any of
+/// minijob's files are excluded, even if a configuration file names them.
 #[must_use]
 pub fn data_dirs(candidates: &[PathBuf]) -> Vec<PathBuf> {
-    const OURS: [&str; 4] = ["node_id", "allocs", "raft", "token"];
-    let is_ours = |path: &&PathBuf| {
+    const MARKER_FILES: [&str; 4] = ["node_id", "allocs", "raft", "token"];
+    let is_data_dir = |path: &&PathBuf| {
         let is_dir = std::fs::symlink_metadata(path).is_ok_and(|meta| meta.is_dir());
-        is_dir && OURS.iter().any(|name| path.join(name).exists())
+        is_dir && MARKER_FILES.iter().any(|name| path.join(name).exists())
     };
-    candidates.iter().filter(is_ours).cloned().collect()
+    candidates.iter().filter(is_data_dir).cloned().collect()
 }
 
-/// Returns a path below another root.
+/// Returns `path` relocated below `root`.
 #[must_use]
-pub fn below(root: &Path, path: &Path) -> PathBuf {
+pub fn under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
@@ -109,17 +105,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_time_changes_nothing_and_what_people_wrote_stays() {
+    fn reinstall_changes_nothing_and_keeps_edited_config() {
         let root = tempfile::tempdir().expect("a directory");
-        let files = planned(Path::new("/usr/bin/minijob"), &Setup::Alone);
+        let files = planned_files(Path::new("/usr/bin/minijob"), &Setup::SingleNode);
         let put_all = |files: &[File]| -> Vec<bool> {
-            files.iter().map(|file| put(root.path(), file).expect("writable")).collect()
+            files.iter().map(|file| write_if_needed(root.path(), file).expect("writable")).collect()
         };
         assert_eq!(put_all(&files), [true; 4]);
         assert_eq!(put_all(&files), [false; 4]);
-        let config = below(root.path(), &files[0].path);
+        let config = under_root(root.path(), &files[0].path);
         std::fs::write(&config, "name: mine\n").expect("writable");
-        let moved = planned(Path::new("/opt/minijob"), &Setup::Alone);
+        let moved = planned_files(Path::new("/opt/minijob"), &Setup::SingleNode);
         assert_eq!(put_all(&moved), [false, false, true, true], "only the units name the program");
         assert_eq!(std::fs::read_to_string(config).expect("there"), "name: mine\n");
         assert_eq!(remove_units(root.path()).expect("writable").len(), 2);
@@ -127,20 +123,26 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_three_servers_shows_what_is_installed() {
+    fn three_servers_example_matches_the_installed_files() {
         let servers = (1..4).map(|number| format!("10.0.0.{number}:4650")).collect();
-        let own = super::super::Own { listen: "10.0.0.1:4650".parse().expect("an address"), expect: 3 };
-        let setup = Setup::Cluster { servers, own: Some(own) };
+        let own =
+            super::super::LocalServer { listen: "10.0.0.1:4650".parse().expect("an address"), expect: 3 };
+        let setup = Setup::Cluster { servers, local: Some(own) };
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/three-servers/installed");
-        for file in planned(Path::new("/usr/local/bin/minijob"), &setup) {
+        for file in planned_files(Path::new("/usr/local/bin/minijob"), &setup) {
             let shown = example.join(file.path.file_name().expect("a file"));
             let text = std::fs::read_to_string(&shown).unwrap_or_default();
-            assert_eq!(text, file.text, "{} is to be what `up` writes on 10.0.0.1", shown.display());
+            assert_eq!(
+                text,
+                file.text,
+                "{} must match the file that `up` writes on 10.0.0.1",
+                shown.display()
+            );
         }
     }
 
     #[test]
-    fn only_data_of_ours_is_ever_removed() {
+    fn only_minijob_data_directories_are_selected() {
         let root = tempfile::tempdir().expect("a directory");
         let (ours, others, link) =
             (root.path().join("ours"), root.path().join("others"), root.path().join("link"));

@@ -6,8 +6,8 @@ mod setup;
 mod systemd;
 mod units;
 
-pub use apply::{apply, put_key};
-pub use files::{File, Kind, data_dirs, planned, remove_units};
-pub use setup::{Own, Setup};
-pub use systemd::{Systemd, goes_down, is_booted};
+pub use apply::{apply, install_key};
+pub use files::{File, Kind, data_dirs, planned_files, remove_units};
+pub use setup::{LocalServer, Setup};
+pub use systemd::{Systemd, is_booted, is_shutting_down};
 pub use units::{AGENT, SERVER};

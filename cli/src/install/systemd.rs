@@ -5,38 +5,41 @@ use std::process::{Command, Stdio};
 
 use proto::error::{Error, Kind};
 
-/// Whether this machine was booted by systemd, as sd_booted(3) has it.
+/// Returns whether this host was booted with systemd; see sd_booted(3).
 #[must_use]
 pub fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Whether systemd is taking this machine down, to halt or to boot again.
+/// Returns whether systemd is shutting down or rebooting this host.
 #[must_use]
-pub fn goes_down() -> bool {
+pub fn is_shutting_down() -> bool {
     if !is_booted() {
         return false;
     }
-    // It answers with the state, and with a failure for every state but one.
-    let answer = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).output();
-    answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+    // Ignore the exit code, which is nonzero for every state except `running`.
+    let output = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).output();
+    output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
 
-/// Asks systemd.
+/// A wrapper for `systemctl`.
 #[derive(Clone, Copy, Debug)]
 pub struct Systemd<'p> {
-    /// The program that is asked: `systemctl`.
+    /// The program to run, normally `systemctl`.
     pub program: &'p str,
 }
 
 impl Systemd<'_> {
-    /// Lets systemd do something, and returns when it is done.
+    /// Runs `systemctl` with these arguments and waits for it to finish.
     ///
     /// # Errors
-    /// [`Kind::Refused`] with what it said.
-    pub fn order(&self, args: &[&str]) -> Result<(), Error> {
-        let failed = |why: String| {
-            Error::new(Kind::Refused, format!("`{} {}` failed: {}", self.program, args.join(" "), why.trim()))
+    /// [`Kind::Refused`] with the program's error output if it fails.
+    pub fn run(&self, args: &[&str]) -> Result<(), Error> {
+        let failed = |reason: String| {
+            Error::new(
+                Kind::Refused,
+                format!("`{} {}` failed: {}", self.program, args.join(" "), reason.trim()),
+            )
         };
         let output = Command::new(self.program)
             .args(args)
@@ -49,16 +52,16 @@ impl Systemd<'_> {
         Err(failed(String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 
-    /// Returns whether systemd has a unit of this name.
+    /// Returns whether a unit with this name exists.
     #[must_use]
-    pub fn is_there(&self, unit: &str) -> bool {
-        self.order(&["cat", "--no-pager", unit]).is_ok()
+    pub fn has_unit(&self, unit: &str) -> bool {
+        self.run(&["cat", "--no-pager", unit]).is_ok()
     }
 
-    /// Returns whether a unit is enabled and runs.
+    /// Returns whether a unit is enabled and active.
     #[must_use]
     pub fn is_up(&self, unit: &str) -> bool {
-        let quiet = |question: &str| self.order(&[question, "--quiet", unit]).is_ok();
-        quiet("is-enabled") && quiet("is-active")
+        let check = |command: &str| self.run(&[command, "--quiet", unit]).is_ok();
+        check("is-enabled") && check("is-active")
     }
 }

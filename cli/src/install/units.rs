@@ -7,7 +7,7 @@ pub const SERVER: &str = "minijob-server.service";
 /// The unit of the agent.
 pub const AGENT: &str = "minijob-agent.service";
 
-/// Returns the unit of the server that runs this program with this file.
+/// Returns the server's unit file for the given binary and configuration file.
 #[must_use]
 pub(super) fn server(program: &Path, config: &str) -> String {
     let exec = exec(program, "server", config);
@@ -25,7 +25,7 @@ Restart=always
 RestartSec=1
 OOMScoreAdjust=-900
 LimitNOFILE=65536
-# It writes to its data directory, and to where snapshots go.
+# Not strict, because the server writes to its data directory and to the snapshot directory.
 ProtectSystem=full
 NoNewPrivileges=yes
 
@@ -35,14 +35,14 @@ WantedBy=multi-user.target
     )
 }
 
-/// Returns the unit of the agent.
+/// Returns the agent's unit file for the given binary and configuration file.
 #[must_use]
 pub(super) fn agent(program: &Path, config: &str) -> String {
     let exec = exec(program, "agent", config);
     format!(
         "[Unit]
 Description=minijob agent
-# What tasks need is there before them, and goes after them when the machine does.
+# Start after the services that tasks depend on, and stop before them at shutdown.
 Wants=network-online.target
 After=network-online.target remote-fs.target nss-user-lookup.target docker.service {SERVER}
 StartLimitIntervalSec=0
@@ -53,12 +53,12 @@ ExecReload=/bin/kill -HUP $MAINPID
 Restart=always
 RestartSec=1
 OOMScoreAdjust=-900
-# Tasks and the keeper that holds them outlive the agent. They leave its control group where they can, and what stays there is theirs.
+# Tasks and their executor outlive the agent and may remain in its cgroup, so kill only the main process.
 KillMode=process
 Delegate=yes
 OOMPolicy=continue
 TasksMax=infinity
-# An agent that still drains its node or stops its tasks asks for more time to end; one that hangs does not.
+# The agent extends the stop timeout while it drains the node or stops tasks. A hung agent is killed.
 NotifyAccess=main
 
 [Install]
@@ -71,7 +71,7 @@ fn exec(program: &Path, command: &str, config: &str) -> String {
     format!("{} {command} --config {config}", quoted(&program.display().to_string()))
 }
 
-/// Writes a path as `ExecStart=` reads it: `%` and `$` stand for themselves, and spaces do not split it.
+/// Quotes a path for `ExecStart=`, escaping `%`, `$`, quotes and backslashes.
 fn quoted(path: &str) -> String {
     let escaped = path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+%".contains(c);
@@ -83,13 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_word_whatever_is_in_it() {
+    fn special_characters_in_paths_are_quoted() {
         assert_eq!(quoted("/usr/local/bin/minijob"), "/usr/local/bin/minijob");
         assert_eq!(quoted("/opt/my tools/100%/$x"), "\"/opt/my tools/100%%/$$x\"");
     }
 
     #[test]
-    fn tasks_outlive_the_agents_unit_and_both_units_come_back() {
+    fn units_restart_always_and_tasks_outlive_the_agent() {
         let (server, agent) = (server(Path::new("/b"), "/s.yml"), agent(Path::new("/b"), "/a.yml"));
         assert!(agent.contains("\nKillMode=process\n") && agent.contains("\nDelegate=yes\n"));
         for unit in [&server, &agent] {

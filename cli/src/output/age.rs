@@ -1,57 +1,66 @@
-//! Times as people say them. JSON has the exact ones.
+//! Human-readable times and durations. JSON output has the exact values.
 
 use std::time::Duration;
 
 use proto::time::Timestamp;
 
-/// Returns how long ago something was: `3m ago`; `just now` within a second, and when another machine's clock runs ahead.
+/// Formats a past time as `3m ago`. Returns `just now` if the time is less than a second ago, or in the
+/// future because of clock skew.
 #[must_use]
 pub fn ago(now: Timestamp, then: Timestamp) -> String {
-    let length = now.since(then);
-    if length < Duration::from_secs(1) { "just now".to_owned() } else { format!("{} ago", span(length)) }
+    let duration = now.since(then);
+    if duration < Duration::from_secs(1) {
+        "just now".to_owned()
+    } else {
+        format!("{} ago", format_duration(duration))
+    }
 }
 
-/// Returns when something will be: `in 5s`; `now` when it is due.
+/// Formats a future time as `in 5s`. Returns `now` if the time has been reached.
 #[must_use]
 pub fn until(now: Timestamp, at: Timestamp) -> String {
-    let length = at.since(now);
-    if length.is_zero() { "now".to_owned() } else { format!("in {}", span(length)) }
+    let duration = at.since(now);
+    if duration.is_zero() { "now".to_owned() } else { format!("in {}", format_duration(duration)) }
 }
 
-/// Returns a server's sentence with its exact times as people say them: `at 2026-11-21T09:30:00.000Z` becomes `in 5s`. What is
-/// over by more than a moment is `(due 3m ago)`: it should have happened, and nobody has heard that it did.
+/// Makes the timestamps in a server message relative: `at 2026-11-21T09:30:00.000Z` becomes `in 5s`. A time
+/// more than two seconds in the past becomes `(due 3m ago)`.
 ///
-/// `now` is the moment at which the sentence is true: of a fact of the past its own.
+/// `now` is the reference time. For a past event, pass the event's timestamp.
 #[must_use]
-pub fn relative(text: &str, now: Timestamp) -> String {
+pub fn relative_times(text: &str, now: Timestamp) -> String {
     let mut parts = text.split(" at ");
-    let mut said = parts.next().unwrap_or_default().to_owned();
+    let mut result = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        match exact_time(part) {
-            Some((at, rest)) if now.since(at) > MOMENT => said += &format!(" (due {}){rest}", ago(now, at)),
-            Some((at, rest)) => said += &format!(" {}{rest}", until(now, at)),
-            None => said += &format!(" at {part}"),
+        match split_timestamp(part) {
+            Some((at, rest)) if now.since(at) > OVERDUE_GRACE => {
+                result += &format!(" (due {}){rest}", ago(now, at))
+            }
+            Some((at, rest)) => result += &format!(" {}{rest}", until(now, at)),
+            None => result += &format!(" at {part}"),
         }
     }
-    said
+    result
 }
 
-/// A deadline that passed this long ago may just be being kept.
-const MOMENT: Duration = Duration::from_secs(2);
+/// How long after a deadline it is still shown as `now` instead of overdue.
+const OVERDUE_GRACE: Duration = Duration::from_secs(2);
 
-/// Returns the time that a text begins with, in the very form in which servers write it, and what follows.
-fn exact_time(text: &str) -> Option<(Timestamp, &str)> {
+/// Parses a leading timestamp in the exact format that servers write. Returns it with the remaining text.
+fn split_timestamp(text: &str) -> Option<(Timestamp, &str)> {
     let (time, rest) = text.split_at_checked("2026-11-21T09:30:00.000Z".len())?;
     let at: Timestamp = time.parse().ok()?;
     (at.to_string() == time).then_some((at, rest))
 }
 
-/// Returns a length in its one or two largest units, rounded: `25ms`, `0.3s`, `1.8s`, `42s`, `3m`, `1h20m`, `2d3h`.
+/// Formats a duration, rounded to its one or two largest units: `25ms`, `0.3s`, `1.8s`, `42s`, `3m`, `1h20m`,
+/// `2d3h`.
 ///
-/// Below ten seconds a tenth matters; minutes stand alone up to an hour, and seconds up to two minutes: a person wants the size of it.
+/// Uses tenths of a second below ten seconds, whole seconds below two minutes, and whole minutes below an
+/// hour.
 #[must_use]
-pub fn span(length: Duration) -> String {
-    let millis = length.as_millis();
+pub fn format_duration(duration: Duration) -> String {
+    let millis = duration.as_millis();
     let in_units = |of: u128| (millis + of / 2) / of;
     let (tenths, seconds, minutes, hours) =
         (in_units(100), in_units(1000), in_units(60_000), in_units(3_600_000));
@@ -74,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_are_rounded_and_shown_in_the_units_a_person_would_use() {
-        let shown = |ms: u64| span(Duration::from_millis(ms));
+    fn durations_are_rounded_to_readable_units() {
+        let shown = |ms: u64| format_duration(Duration::from_millis(ms));
         assert_eq!(shown(25), "25ms");
         assert_eq!(shown(250), "0.3s");
         assert_eq!(shown(945), "0.9s");
@@ -93,20 +102,21 @@ mod tests {
     }
 
     #[test]
-    fn times_in_a_sentence_are_told_from_its_moment() {
+    fn timestamps_in_messages_become_relative() {
         let at = Timestamp(1_700_000_005_000);
-        let said = |ms: u64| relative(&format!("exit code 7; try 2 of 4 at {at}; more"), Timestamp(ms));
-        assert_eq!(said(1_700_000_000_000), "exit code 7; try 2 of 4 in 5s; more");
-        assert_eq!(said(1_700_000_006_000), "exit code 7; try 2 of 4 now; more");
-        assert_eq!(said(1_700_000_245_000), "exit code 7; try 2 of 4 (due 4m ago); more");
+        let render =
+            |ms: u64| relative_times(&format!("exit code 7; attempt 2 of 4 at {at}; more"), Timestamp(ms));
+        assert_eq!(render(1_700_000_000_000), "exit code 7; attempt 2 of 4 in 5s; more");
+        assert_eq!(render(1_700_000_006_000), "exit code 7; attempt 2 of 4 now; more");
+        assert_eq!(render(1_700_000_245_000), "exit code 7; attempt 2 of 4 (due 4m ago); more");
         let foreign = "listens at 10.0.0.1 at 2023-11-14T22:13:20Z at é";
-        assert_eq!(relative(foreign, at), foreign, "what a server did not write stays");
+        assert_eq!(relative_times(foreign, at), foreign, "other text is unchanged");
     }
 
     #[test]
-    fn a_clock_that_runs_ahead_is_just_now_and_never_negative() {
+    fn clock_skew_never_gives_negative_durations() {
         assert_eq!(ago(Timestamp(1_000), Timestamp(9_000)), "just now");
-        assert_eq!(ago(Timestamp(9_999), Timestamp(9_000)), "just now", "a moment is no length");
+        assert_eq!(ago(Timestamp(9_999), Timestamp(9_000)), "just now", "less than a second ago");
         assert_eq!(ago(Timestamp(190_000), Timestamp(0)), "3m ago");
         assert_eq!(until(Timestamp(9_000), Timestamp(1_000)), "now");
         assert_eq!(until(Timestamp(1_000), Timestamp(6_000)), "in 5s");

@@ -1,10 +1,10 @@
-//! How a job is, in a word and its colour.
+//! Display of job health.
 
 use proto::model::Health;
 
 use super::{Cell, Tone};
 
-/// Returns the word for a state of health, in its colour.
+/// Returns the colored label for a health state.
 #[must_use]
 pub fn health(health: Health) -> Cell {
     let (tone, word) = match health {

@@ -1,30 +1,28 @@
-//! A sentence with a meaning, and the output of a task that belongs to it.
+//! A progress message with an optional excerpt of task output.
 
-use super::{Tone, harmless};
+use super::{Tone, sanitize};
 
 /// Lines of output shown for a failed attempt that will be retried.
 pub const ATTEMPT_TAIL_LINES: usize = 5;
 /// Lines of output shown for a permanent failure.
 pub const FAILURE_TAIL_LINES: usize = 20;
 
-/// A line to tell, with output that belongs to it.
+/// A message to print, with the related task output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// What it means.
     pub tone: Tone,
-    /// The sentence.
     pub text: String,
-    /// Lines of a task's output.
+    /// The last lines of the task's output.
     pub tail: Vec<String>,
 }
 
 impl Line {
-    /// A line without output.
+    /// Creates a line without task output.
     pub fn new(tone: Tone, text: impl Into<String>) -> Self {
         Self { tone, text: text.into(), tail: Vec::new() }
     }
 
-    /// Adds the last lines of output.
+    /// Attaches the last `lines` lines of `output`.
     #[must_use]
     pub fn tail(mut self, output: &str, lines: usize) -> Self {
         self.tail = last_lines(output, lines);
@@ -32,12 +30,13 @@ impl Line {
     }
 }
 
-/// Returns the last lines of a task's output, without empty ones at its end, and without what could steer a terminal.
+/// Returns the last lines of task output, without trailing blank lines or escape sequences. The count is
+/// capped at `FAILURE_TAIL_LINES`.
 #[must_use]
-pub fn last_lines(text: &str, most: usize) -> Vec<String> {
+pub fn last_lines(text: &str, limit: usize) -> Vec<String> {
     let lines: Vec<&str> = text.trim_end().lines().collect();
-    let skipped = lines.len().saturating_sub(most.min(FAILURE_TAIL_LINES));
-    lines.into_iter().skip(skipped).map(harmless).collect()
+    let skipped = lines.len().saturating_sub(limit.min(FAILURE_TAIL_LINES));
+    lines.into_iter().skip(skipped).map(sanitize).collect()
 }
 
 #[cfg(test)]

@@ -1,34 +1,34 @@
-//! What people and scripts see of a command.
+//! Formatting and printing of command output, for terminals and scripts.
 
-mod age; // "3m ago"
-mod harmless; // a task's output among our own lines
-mod health; // "healthy"
-mod line; // a sentence with its meaning
+mod age;
+mod health;
+mod line;
 pub mod merge;
-mod out; // standard output: text, bytes, documents
-mod paint; // colour, or none
-mod paragraph; // sentences on lines that have an end
+mod out;
+mod paint;
+mod paragraph;
 mod progress;
+mod sanitize;
 mod shell;
-mod size; // "12MiB"
+mod size;
 mod stderr;
-mod table; // columns
+mod table;
 pub mod terminal;
 
-pub use age::{ago, relative, span, until};
-pub use harmless::harmless;
+pub use age::{ago, format_duration, relative_times, until};
 pub use health::health;
 pub use line::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, last_lines};
 pub use out::Out;
 pub use paint::{Paint, Tone};
-pub use paragraph::behind;
+pub use paragraph::wrap_after;
 pub use progress::{Progress, REDRAW_INTERVAL};
-pub use shell::quoted;
+pub use sanitize::sanitize;
+pub use shell::shell_quote;
 pub use size::size;
 pub use stderr::Stderr;
 pub use table::{Cell, Table};
 
-/// Returns a number with its noun: `1 job`, `2 jobs`.
+/// Formats a count with its pluralized noun: `1 job`, `2 jobs`.
 #[must_use]
 pub fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }

@@ -1,4 +1,4 @@
-//! Standard output. Writing never panics: a reader that has gone is a [`Failure`] that ends the command quietly.
+//! Standard output. Writing never panics: a closed pipe becomes a [`Failure`] that ends the command quietly.
 
 use std::io::{IsTerminal, Write};
 
@@ -8,21 +8,20 @@ use super::{Paint, Tone};
 use crate::exit::Failure;
 use crate::global::Global;
 
-/// Standard output, and how it is to be used.
+/// Standard output and its formatting options.
 pub struct Out {
-    /// Whether documents are asked for.
+    /// Whether `--json` is set.
     pub json: bool,
-    /// Whether a person looks at it directly.
+    /// Whether output goes to a terminal. Always false with `--json`.
     pub terminal: bool,
-    /// Columns of a line: as `COLUMNS` says, else those of the terminal; none elsewhere: there it has no end.
+    /// The line width from `COLUMNS` or the terminal. `None` means unlimited.
     pub width: Option<u16>,
-    /// Colour.
     pub paint: Paint,
-    to: Box<dyn Write>,
+    writer: Box<dyn Write>,
 }
 
-/// Reads `COLUMNS`; what is no number, or none that a line can have, asks for nothing.
-fn asked_width(columns: Option<&str>) -> Option<u16> {
+/// Parses the value of `COLUMNS`. Returns `None` unless it is a positive number.
+fn parse_columns(columns: Option<&str>) -> Option<u16> {
     columns?.trim().parse().ok().filter(|width| *width > 0)
 }
 
@@ -30,13 +29,14 @@ fn terminal_width() -> Option<u16> {
     crate::output::terminal::size().and_then(|(_, columns)| u16::try_from(columns).ok())
 }
 
-/// Returns the columns of a line: as `COLUMNS` says, else those of the terminal, where it goes to one.
+/// Returns the line width from `COLUMNS`, or else the terminal's width if `terminal` is true.
 pub(super) fn width(terminal: bool) -> Option<u16> {
-    asked_width(std::env::var("COLUMNS").ok().as_deref()).or_else(|| terminal.then(terminal_width).flatten())
+    parse_columns(std::env::var("COLUMNS").ok().as_deref())
+        .or_else(|| terminal.then(terminal_width).flatten())
 }
 
 impl Out {
-    /// Opens standard output as the flags say.
+    /// Opens standard output, configured by the global flags.
     #[must_use]
     pub fn new(global: &Global) -> Self {
         let stdout = std::io::stdout();
@@ -45,20 +45,20 @@ impl Out {
             json: global.json,
             terminal,
             width: width(terminal),
-            paint: Paint::of(global.color, &stdout),
-            to: Box::new(stdout),
+            paint: Paint::detect(global.color, &stdout),
+            writer: Box::new(stdout),
         }
     }
 
-    /// Writes a line, or several that are joined by line ends.
+    /// Writes `text` followed by a newline.
     ///
     /// # Errors
-    /// [`Failure::Output`] when standard output takes no more.
+    /// [`Failure::Output`] if the write fails.
     pub fn line(&mut self, text: &str) -> Result<(), Failure> {
         self.bytes(format!("{text}\n").as_bytes())
     }
 
-    /// Writes a line in a tone.
+    /// Writes a line in the color of `tone`.
     ///
     /// # Errors
     /// See [`Out::line`].
@@ -67,29 +67,29 @@ impl Out {
         self.line(&text)
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes and flushes them.
     ///
     /// # Errors
     /// See [`Out::line`].
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.to.write_all(bytes).and_then(|()| self.to.flush()).map_err(Failure::Output)
+        self.writer.write_all(bytes).and_then(|()| self.writer.flush()).map_err(Failure::Output)
     }
 
-    /// Writes a document on a line of its own.
+    /// Writes a value as one line of JSON.
     ///
     /// # Errors
     /// See [`Out::line`].
-    pub fn document(&mut self, document: &impl Serialize) -> Result<(), Failure> {
+    pub fn write_json(&mut self, document: &impl Serialize) -> Result<(), Failure> {
         let mut text = serde_json::to_vec(document).map_err(|cause| Failure::Output(cause.into()))?;
         text.push(b'\n');
         self.bytes(&text)
     }
 
-    /// Writes a document as the server sent it, so that fields which this program does not know are kept.
+    /// Writes a server's JSON response unmodified, which preserves fields unknown to this version of the CLI.
     ///
     /// # Errors
     /// See [`Out::line`].
-    pub fn passed_on(&mut self, document: &[u8]) -> Result<(), Failure> {
+    pub fn write_raw_json(&mut self, document: &[u8]) -> Result<(), Failure> {
         self.bytes(&[document.trim_ascii_end(), b"\n"].concat())
     }
 }
@@ -99,10 +99,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_width_is_asked_for_by_a_number_of_columns() {
-        assert_eq!(asked_width(Some("80")), Some(80));
+    fn columns_must_be_a_positive_number() {
+        assert_eq!(parse_columns(Some("80")), Some(80));
         for none in [None, Some(""), Some("0"), Some("wide"), Some("-1")] {
-            assert_eq!(asked_width(none), None, "{none:?}");
+            assert_eq!(parse_columns(none), None, "{none:?}");
         }
     }
 }

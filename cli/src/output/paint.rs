@@ -1,4 +1,4 @@
-//! Colour, or none.
+//! Terminal colors.
 
 use std::io::IsTerminal;
 
@@ -6,19 +6,18 @@ use anstyle::{AnsiColor, Style};
 
 use crate::global::Color;
 
-/// What a text means; the colour follows from it.
+/// The semantic style of a piece of text, which determines its color.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tone {
-    /// Nothing special.
     #[default]
     Plain,
-    /// As it should be.
+    /// Success.
     Good,
-    /// To know.
+    /// A warning.
     Warn,
-    /// To act on.
+    /// A failure.
     Bad,
-    /// Beside the point.
+    /// Secondary information.
     Dim,
     /// A heading.
     Strong,
@@ -37,23 +36,24 @@ impl Tone {
     }
 }
 
-/// Whether texts are coloured.
+/// Whether color is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Paint(pub bool);
 
 impl Paint {
-    /// Decides for a stream: an explicit wish wins; else a terminal that can, unless `NO_COLOR` is set.
-    pub fn of(wish: Color, stream: &impl IsTerminal) -> Self {
+    /// Decides whether to color a stream. In `auto` mode, color requires a terminal, `NO_COLOR` unset and a
+    /// `TERM` other than `dumb`.
+    pub fn detect(mode: Color, stream: &impl IsTerminal) -> Self {
         let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        Self(match wish {
+        Self(match mode {
             Color::Always => true,
             Color::Never => false,
             Color::Auto => stream.is_terminal() && !set("NO_COLOR") && !dumb,
         })
     }
 
-    /// Returns the text in the colour of its tone.
+    /// Returns `text` styled for `tone`, or unchanged if color is disabled.
     #[must_use]
     pub fn text(self, tone: Tone, text: &str) -> String {
         let style = if self.0 { tone.style() } else { Style::new() };
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colour_is_used_only_where_it_is_on() {
+    fn color_is_applied_only_when_enabled() {
         assert_eq!(Paint(true).text(Tone::Bad, "x"), "\x1b[31mx\x1b[0m");
         assert_eq!(Paint(true).text(Tone::Plain, "x"), "x");
         assert_eq!(Paint(false).text(Tone::Bad, "x"), "x");

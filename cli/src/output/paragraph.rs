@@ -1,36 +1,36 @@
-//! Sentences on lines of a limited width, broken between words. A command in backticks stays on one line: it is there to be typed.
+//! Word wrapping. A command in backticks stays on one line so that it can be copied.
 
 use std::borrow::Cow;
 
 use comfy_table::ContentArrangement;
 
-/// What keeps the words of a command together while lines are broken.
-const GLUE: char = '\u{a0}';
+/// A no-break space. Temporarily replaces the spaces in a command during wrapping.
+const NBSP: char = '\u{a0}';
 
-/// The least that a sentence is given of a line: in less it is a column of single words.
-pub const SENTENCE: u16 = 20;
+/// The minimum number of columns in which wrapped text is still readable.
+pub const MIN_TEXT_WIDTH: u16 = 20;
 
-/// Wraps a text into lines of `width` columns, each after `indent` spaces.
+/// Wraps text to `width` columns, indenting each line by `indent` spaces.
 #[must_use]
 pub fn paragraph(text: &str, width: u16, indent: u16) -> String {
-    let room = width.saturating_sub(indent).max(1);
+    let available = width.saturating_sub(indent).max(1);
     let mut grid = comfy_table::Table::new();
     grid.load_style(comfy_table::presets::NOTHING);
-    grid.set_content_arrangement(ContentArrangement::Dynamic).set_width(room.saturating_add(indent));
-    grid.add_row([glued(text, room)]);
+    grid.set_content_arrangement(ContentArrangement::Dynamic).set_width(available.saturating_add(indent));
+    grid.add_row([protect_commands(text, available)]);
     if let Some(column) = grid.column_mut(0) {
         column.set_padding((indent, 0));
     }
-    loosened(&grid.trim_fmt())
+    restore_spaces(&grid.trim_fmt())
 }
 
-/// Wraps a text behind a prefix, the further lines below its beginning; where the prefix leaves too little of the line, all of them a
-/// little indented below it. Without a width all is one line.
+/// Wraps text after a prefix, with a hanging indent. If the prefix leaves too little space, the text starts
+/// on the next line instead. Does not wrap if `width` is `None`.
 #[must_use]
-pub fn behind(prefix: &str, text: &str, width: Option<u16>) -> String {
+pub fn wrap_after(prefix: &str, text: &str, width: Option<u16>) -> String {
     let indent = u16::try_from(prefix.chars().count()).unwrap_or(u16::MAX);
     match width {
-        Some(width) if width.saturating_sub(indent) >= SENTENCE * 2 => {
+        Some(width) if width.saturating_sub(indent) >= MIN_TEXT_WIDTH * 2 => {
             format!("{prefix}{}", paragraph(text, width, indent).trim_start())
         }
         Some(width) if usize::from(indent) + text.chars().count() > usize::from(width) => {
@@ -40,30 +40,31 @@ pub fn behind(prefix: &str, text: &str, width: Option<u16>) -> String {
     }
 }
 
-/// Returns the text with its commands glued, those aside that are longer than a line.
+/// Replaces the spaces in backticked commands with no-break spaces, except in commands too long for one line.
 #[must_use]
-pub fn glued(text: &str, room: u16) -> Cow<'_, str> {
+pub fn protect_commands(text: &str, available: u16) -> Cow<'_, str> {
     if !text.contains('`') {
         return Cow::Borrowed(text);
     }
     let mut parts: Vec<Cow<'_, str>> = text.split('`').map(Cow::Borrowed).collect();
     let last = parts.len() - 1;
-    // Every second part is within backticks; one without an end is none.
+    // Every second part is inside backticks. An unclosed backtick does not start a command.
     for part in parts.iter_mut().take(last).skip(1).step_by(2) {
-        if part.chars().count() + 2 < usize::from(room) {
-            *part = Cow::Owned(part.replace(' ', &GLUE.to_string()));
+        if part.chars().count() + 2 < usize::from(available) {
+            *part = Cow::Owned(part.replace(' ', &NBSP.to_string()));
         }
     }
     Cow::Owned(parts.join("`"))
 }
 
-/// Returns the text as it was before its commands were glued.
+/// Turns no-break spaces back into ordinary spaces after wrapping.
 #[must_use]
-pub fn loosened(text: &str) -> String {
-    text.replace(GLUE, " ")
+pub fn restore_spaces(text: &str) -> String {
+    text.replace(NBSP, " ")
 }
 
-/// Returns the columns of the longest command in a text, its backticks included.
+/// Returns the width of the longest backticked command, including the backticks and one trailing punctuation
+/// mark.
 #[must_use]
 pub fn longest_command(text: &str) -> u16 {
     let all = text.split('`').count();
@@ -75,39 +76,39 @@ pub fn longest_command(text: &str) -> u16 {
 mod tests {
     use super::*;
 
-    const WHY: &str = "it failed; once the cause is gone, `minijob restart web.web.0` tries again";
+    const MESSAGE: &str = "it failed; once the cause is gone, `minijob restart web.web.0` tries again";
 
     #[test]
     fn a_command_stays_on_one_line() {
         assert_eq!(
-            paragraph(WHY, 40, 4),
+            paragraph(MESSAGE, 40, 4),
             "    it failed; once the cause is gone,\n    `minijob restart web.web.0` tries\n    again"
         );
         for width in 31..90 {
-            let shown = paragraph(WHY, width, 0);
+            let shown = paragraph(MESSAGE, width, 0);
             assert!(shown.contains("`minijob restart web.web.0`"), "{width}:\n{shown}");
             assert!(shown.lines().all(|line| line.len() <= usize::from(width)), "{width}:\n{shown}");
         }
     }
 
     #[test]
-    fn a_command_longer_than_a_line_is_broken_between_words_and_a_lone_backtick_is_none() {
+    fn overlong_command_wraps_and_unclosed_backtick_is_ignored() {
         let shown = paragraph("type `minijob restart a-very-long-name`", 24, 0);
         assert_eq!(shown, "type `minijob restart\na-very-long-name`");
-        assert_eq!(glued("a `b c", 80), "a `b c");
-        assert_eq!(longest_command(WHY), 28, "with room for the comma behind it");
+        assert_eq!(protect_commands("a `b c", 80), "a `b c");
+        assert_eq!(longest_command(MESSAGE), 28, "includes one column for trailing punctuation");
     }
 
     #[test]
-    fn a_text_stands_behind_its_prefix_or_below_it_where_that_leaves_no_room() {
+    fn text_moves_below_a_long_prefix() {
         let text = "one two three four five six seven eight nine ten";
-        assert_eq!(behind("12:00  web  ", text, None), format!("12:00  web  {text}"));
+        assert_eq!(wrap_after("12:00  web  ", text, None), format!("12:00  web  {text}"));
         assert_eq!(
-            behind("12:00  ", text, Some(50)),
+            wrap_after("12:00  ", text, Some(50)),
             "12:00  one two three four five six seven eight\n       nine ten"
         );
         assert_eq!(
-            behind("12:00  a-long-name    ", text, Some(50)),
+            wrap_after("12:00  a-long-name    ", text, Some(50)),
             "12:00  a-long-name\n    one two three four five six seven eight nine\n    ten"
         );
     }

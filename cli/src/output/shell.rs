@@ -1,14 +1,14 @@
 //! Shell quoting for command lines in hints.
 
-/// Returns words as they can be typed into a shell.
+/// Joins arguments into a command line, quoting them for the shell where needed.
 #[must_use]
-pub fn quoted(words: &[&str]) -> String {
+pub fn shell_quote(words: &[&str]) -> String {
     let is_plain = |word: &str| {
         !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c))
     };
-    let shown = |word: &&str| match is_plain(word) {
+    let quote = |word: &&str| match is_plain(word) {
         true => (*word).to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     };
-    words.iter().map(shown).collect::<Vec<_>>().join(" ")
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
 }

@@ -1,28 +1,27 @@
-//! Columns for people: no borders, two spaces apart, fitted to the line and never cut in a pipe that has none.
+//! Borderless tables. They are fitted to the line width if there is one, and never truncated.
 
 use comfy_table::{Attribute, Color, ColumnConstraint, ContentArrangement, Width};
 
-use super::paragraph::{SENTENCE, glued, longest_command, loosened, paragraph};
+use super::paragraph::{MIN_TEXT_WIDTH, longest_command, paragraph, protect_commands, restore_spaces};
 use super::{Out, Paint, Tone};
 
-/// Between two columns.
+/// Spaces between two columns.
 const GAP: u16 = 2;
-/// How much narrower a line stands below its row.
+/// Indentation of text that is moved below its row.
 const INDENT: u16 = 4;
 
-/// One cell.
+/// A table cell: text and its tone.
 pub struct Cell {
     text: String,
     tone: Tone,
 }
 
 impl Cell {
-    /// A text with a meaning.
     pub fn toned(tone: Tone, text: impl Into<String>) -> Self {
         Self { text: text.into(), tone }
     }
 
-    /// Returns the text as it is shown outside a table.
+    /// Returns the colored text, for use outside a table.
     #[must_use]
     pub fn painted(&self, paint: Paint) -> String {
         paint.text(self.tone, &self.text)
@@ -35,70 +34,71 @@ impl<T: Into<String>> From<T> for Cell {
     }
 }
 
-/// A table under construction. Its last column may hold sentences; the others hold words that are never broken.
+/// A table builder. Only the last column is wrapped, so the others should hold short values.
 pub struct Table {
     headings: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
-    /// Columns of a line; none: it has no end.
+    /// The line width. `None` means unlimited.
     width: Option<u16>,
-    coloured: bool,
+    colored: bool,
 }
 
 impl Table {
-    /// Begins a table with these headings.
+    /// Creates an empty table with the width and color settings of `out`.
     #[must_use]
     pub fn new(out: &Out, headings: &[&'static str]) -> Self {
-        Self { headings: headings.to_vec(), rows: Vec::new(), width: out.width, coloured: out.paint.0 }
+        Self { headings: headings.to_vec(), rows: Vec::new(), width: out.width, colored: out.paint.0 }
     }
 
-    /// Adds a row; it has as many cells as there are headings.
+    /// Adds a row, which must have one cell per heading.
     pub fn row(&mut self, cells: Vec<Cell>) {
         self.rows.push(cells);
     }
 
-    /// Returns the text, without spaces at the ends of lines.
+    /// Renders the table without trailing spaces.
     ///
-    /// Where a line has an end the last column takes what the others leave; where that is too little for a sentence, or for a command
-    /// in it, its text stands below the row. So do further columns that do not fit; all that stands there has its heading.
+    /// With a limited line width, the last column gets the remaining space. If that is too narrow for its
+    /// text or for a command in it, the text moves below the row, as do other columns that do not fit. Moved
+    /// values are labeled with their headings.
     #[must_use]
     pub fn render(self) -> String {
-        let all = self.headings.len();
-        let mut grid = self.grid(all);
-        let Some(width) = self.width else { return loosened(&grid.trim_fmt()) };
+        let total = self.headings.len();
+        let mut grid = self.grid(total);
+        let Some(width) = self.width else { return restore_spaces(&grid.trim_fmt()) };
         let widths = grid.column_max_content_widths();
         let commands = self.rows.iter().filter_map(|row| row.last()).map(|cell| longest_command(&cell.text));
-        let beside = columns_beside(&widths, width, commands.max().unwrap_or(0));
-        if beside == all {
+        let inline_columns = fitting_columns(&widths, width, commands.max().unwrap_or(0));
+        if inline_columns == total {
             let others: u16 = widths.iter().rev().skip(1).map(|column| column + GAP).sum();
             let constraint = ColumnConstraint::UpperBoundary(Width::Fixed(width.saturating_sub(others)));
             grid.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
-            if let Some(last) = grid.column_mut(all - 1) {
+            if let Some(last) = grid.column_mut(total - 1) {
                 last.set_constraint(constraint);
             }
-            return loosened(&grid.trim_fmt());
+            return restore_spaces(&grid.trim_fmt());
         }
-        let lines = loosened(&self.grid(beside).trim_fmt());
+        let lines = restore_spaces(&self.grid(inline_columns).trim_fmt());
         let mut lines = lines.lines();
         let mut shown: Vec<String> = lines.next().map(str::to_owned).into_iter().collect();
         for (line, row) in lines.zip(&self.rows) {
             shown.push(line.to_owned());
-            shown.extend(self.below(row, beside, width));
+            shown.extend(self.overflow_text(row, inline_columns, width));
         }
         shown.join("\n")
     }
 
-    /// The first columns, each as wide as its content.
+    /// Builds a grid of the first `columns` columns, each as wide as its content.
     fn grid(&self, columns: usize) -> comfy_table::Table {
         let mut grid = comfy_table::Table::new();
         grid.load_style(comfy_table::presets::NOTHING);
         grid.set_content_arrangement(ContentArrangement::Disabled);
-        if self.coloured {
+        if self.colored {
             grid.enforce_styling();
         }
-        let heading = |text: &&str| self.cell_of(&Cell::toned(Tone::Dim, *text));
+        let heading = |text: &&str| self.styled_cell(&Cell::toned(Tone::Dim, *text));
         grid.set_header(self.headings.iter().take(columns).map(heading).collect::<Vec<_>>());
         for row in &self.rows {
-            grid.add_row(row.iter().take(columns).map(|cell| self.cell_of(cell)).collect::<Vec<_>>());
+            grid.add_row(row.iter().take(columns).map(|cell| self.styled_cell(cell)).collect::<Vec<_>>());
         }
         for column in grid.column_iter_mut() {
             column.set_padding((0, GAP)).set_constraint(ColumnConstraint::ContentWidth);
@@ -109,39 +109,40 @@ impl Table {
         grid
     }
 
-    /// What stands below a row, wrapped between words: the columns from `beside` on, each with its heading.
-    fn below(&self, row: &[Cell], beside: usize, width: u16) -> Option<String> {
+    /// Formats the cells that do not fit in the row as wrapped `heading: value` pairs.
+    fn overflow_text(&self, row: &[Cell], inline_columns: usize, width: u16) -> Option<String> {
         let named = |(heading, cell): (&&str, &Cell)| {
             (!cell.text.is_empty()).then(|| format!("{}: {}", heading.to_lowercase(), cell.text))
         };
-        let texts = self.headings.iter().zip(row).skip(beside).filter_map(named);
+        let texts = self.headings.iter().zip(row).skip(inline_columns).filter_map(named);
         let text = texts.collect::<Vec<_>>().join("; ");
         (!text.is_empty()).then(|| paragraph(&one_line(&text), width, INDENT))
     }
 
-    fn cell_of(&self, cell: &Cell) -> comfy_table::Cell {
+    fn styled_cell(&self, cell: &Cell) -> comfy_table::Cell {
         let text = one_line(&cell.text);
-        let made = comfy_table::Cell::new(glued(&text, self.width.unwrap_or(u16::MAX)));
-        if !self.coloured {
-            return made;
+        let styled = comfy_table::Cell::new(protect_commands(&text, self.width.unwrap_or(u16::MAX)));
+        if !self.colored {
+            return styled;
         }
         match cell.tone {
-            Tone::Plain => made,
-            Tone::Good => made.fg(Color::DarkGreen),
-            Tone::Warn => made.fg(Color::DarkYellow),
-            Tone::Bad => made.fg(Color::DarkRed),
-            Tone::Dim => made.add_attribute(Attribute::Dim),
-            Tone::Strong => made.add_attribute(Attribute::Bold),
+            Tone::Plain => styled,
+            Tone::Good => styled.fg(Color::DarkGreen),
+            Tone::Warn => styled.fg(Color::DarkYellow),
+            Tone::Bad => styled.fg(Color::DarkRed),
+            Tone::Dim => styled.add_attribute(Attribute::Dim),
+            Tone::Strong => styled.add_attribute(Attribute::Bold),
         }
     }
 }
 
-/// Returns how many columns stand beside each other in a line: all, where the last has room for a sentence and the longest command in
-/// it, or for all that it holds; else as many of the others as fit, at least one.
-fn columns_beside(widths: &[u16], line: u16, command: u16) -> usize {
+/// Returns how many columns fit on one line. All fit if the last column has space for its content, or for
+/// wrapped text and its longest command. Otherwise returns the number of leading columns that fit, at least
+/// one.
+fn fitting_columns(widths: &[u16], line: u16, command: u16) -> usize {
     let Some((last, others)) = widths.split_last() else { return 0 };
     let taken: u16 = others.iter().map(|column| column.saturating_add(GAP)).fold(0, u16::saturating_add);
-    if others.is_empty() || line.saturating_sub(taken) >= SENTENCE.max(command).min(*last) {
+    if others.is_empty() || line.saturating_sub(taken) >= MIN_TEXT_WIDTH.max(command).min(*last) {
         return widths.len();
     }
     let mut end = 0u16;
@@ -154,7 +155,7 @@ fn columns_beside(widths: &[u16], line: u16, command: u16) -> usize {
     fit.count().max(1)
 }
 
-/// A row is a line; what came with line ends of its own goes on in the same one.
+/// Replaces newlines with spaces so that a cell occupies one line.
 fn one_line(text: &str) -> String {
     text.lines().collect::<Vec<_>>().join(" ")
 }
@@ -167,15 +168,15 @@ mod tests {
     fn table(width: Option<u16>) -> Table {
         let out = Out::new(&Global::default());
         let mut table = Table::new(&out, &["JOB", "HEALTH", "DOWN SINCE", "WHY"]);
-        (table.width, table.coloured) = (width, false);
+        (table.width, table.colored) = (width, false);
         table.row(vec!["web".into(), Cell::toned(Tone::Good, "healthy"), "".into(), "".into()]);
-        let why = "web.api.0: exit code 1, and\nthat for the third time";
-        table.row(vec!["a-long-name".into(), "failing".into(), "3m ago".into(), why.into()]);
+        let reason = "web.api.0: exit code 1, and\nthat for the third time";
+        table.row(vec!["a-long-name".into(), "failing".into(), "3m ago".into(), reason.into()]);
         table
     }
 
     #[test]
-    fn columns_stand_two_spaces_apart_and_lines_end_without_spaces() {
+    fn columns_are_two_spaces_apart_without_trailing_spaces() {
         assert_eq!(
             table(None).render(),
             "JOB          HEALTH   DOWN SINCE  WHY\n\
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_terminal_only_the_last_column_is_wrapped_and_between_words() {
+    fn only_the_last_column_wraps() {
         assert_eq!(
             table(Some(60)).render(),
             "JOB          HEALTH   DOWN SINCE  WHY\n\
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sentence_that_would_be_squeezed_stands_below_its_row() {
+    fn narrow_last_column_moves_below_its_row() {
         assert_eq!(
             table(Some(50)).render(),
             "JOB          HEALTH   DOWN SINCE\n\
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_do_not_fit_at_all_stand_below_with_their_headings() {
+    fn overflowing_columns_move_below_with_headings() {
         assert_eq!(
             table(Some(30)).render(),
             "JOB          HEALTH\n\
@@ -226,8 +227,8 @@ mod tests {
     fn a_command_in_the_last_column_is_never_broken() {
         for width in 40..120 {
             let mut table = table(Some(width));
-            let why = "it failed; once the cause is gone, `minijob restart web.web.0`";
-            table.row(vec!["c".into(), "failing".into(), "".into(), why.into()]);
+            let reason = "it failed; once the cause is gone, `minijob restart web.web.0`";
+            table.row(vec!["c".into(), "failing".into(), "".into(), reason.into()]);
             let shown = table.render();
             assert!(shown.contains("`minijob restart web.web.0`"), "{width}:\n{shown}");
             assert!(shown.lines().all(|line| line.len() <= usize::from(width)), "{width}:\n{shown}");

@@ -6,39 +6,41 @@ use std::os::fd::AsFd;
 use nix::sys::termios::{SetArg, SpecialCharacterIndices, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use rustix::termios::tcgetwinsize;
 
-/// Raw mode: every key goes to the other side, Ctrl-C too. Dropping it restores what was before, on every way out of a function; a
-/// panic unwinds through it, and signals must be waited for by who holds it.
+/// A guard that keeps the terminal in raw mode, where every key, including Ctrl-C, is passed through as
+/// input. Dropping it restores the previous mode, also during a panic. The holder must handle termination
+/// signals, or the guard is never dropped.
 #[derive(Debug)]
-pub struct Raw {
-    before: Termios,
+pub struct RawMode {
+    saved: Termios,
 }
 
-impl Raw {
-    /// Makes the terminal of standard input raw.
+impl RawMode {
+    /// Switches standard input to raw mode.
     ///
     /// # Errors
-    /// When it is none.
+    /// Fails if standard input is not a terminal.
     pub fn enter() -> io::Result<Self> {
         let stdin = io::stdin();
-        let before = tcgetattr(stdin.as_fd())?;
-        let mut raw = before.clone();
+        let saved = tcgetattr(stdin.as_fd())?;
+        let mut raw = saved.clone();
         cfmakeraw(&mut raw);
-        // A read gives what there is, and at least one byte.
+        // Make reads return as soon as one byte is available.
         raw.control_chars[SpecialCharacterIndices::VMIN as usize] = 1;
         raw.control_chars[SpecialCharacterIndices::VTIME as usize] = 0;
         tcsetattr(stdin.as_fd(), SetArg::TCSADRAIN, &raw)?;
-        Ok(Self { before })
+        Ok(Self { saved })
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
-        // A terminal that has gone needs nothing restored.
-        let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.before);
+        // Ignore errors: a closed terminal does not need restoring.
+        let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.saved);
     }
 }
 
-/// Returns rows and columns of the terminal of standard output, else of input; none where there is none or it does not say.
+/// Returns the terminal's rows and columns, trying standard output and then standard input. Returns `None` if
+/// neither reports a size.
 #[must_use]
 pub fn size() -> Option<(u32, u32)> {
     let (stdout, stdin) = (io::stdout(), io::stdin());

@@ -1,43 +1,43 @@
-//! What a shell offers to somebody who types.
+//! Shell completion.
 
 use std::path::Path;
 use std::process::Command;
 
 use proto::view::Health;
 
+use crate::sandbox::Sandbox;
 use crate::server::{Script, Server, TOKEN};
 use crate::views::summary;
-use crate::world::World;
 
-/// Returns what bash offers for the last word, behind others.
-fn offered(words: &str, typed: &str) -> String {
-    let world = World::new();
-    let script = world.run(&["completion", "bash"]);
+/// Returns the completions that bash offers for `typed` after `words`.
+fn completions(words: &str, typed: &str) -> String {
+    let sandbox = Sandbox::new();
+    let script = sandbox.run(&["completion", "bash"]);
     assert_eq!(script.code, Some(0), "{script:?}");
-    world.file("completion.bash", &script.stdout);
+    sandbox.file("completion.bash", &script.stdout);
     let last = words.split(' ').count();
-    let ask = format!(
+    let bash_script = format!(
         ". ./completion.bash; COMP_WORDS=({words} '{typed}'); COMP_CWORD={last}; \
          _clap_complete_minijob minijob '{typed}'; echo ${{COMPREPLY[@]}}"
     );
-    let program = Path::new(env!("CARGO_BIN_EXE_minijob")).parent().expect("it is in a directory");
+    let program = Path::new(env!("CARGO_BIN_EXE_minijob")).parent().expect("a parent directory");
     let mut bash = Command::new("bash");
-    bash.args(["-c", &ask]).current_dir(world.home()).env_clear();
-    bash.env("HOME", world.home()).env("MINIJOB_TOKEN", TOKEN);
+    bash.args(["-c", &bash_script]).current_dir(sandbox.home()).env_clear();
+    bash.env("HOME", sandbox.home()).env("MINIJOB_TOKEN", TOKEN);
     bash.env("PATH", format!("{}:/usr/bin:/bin", program.display()));
-    let shown = bash.output().expect("there is a bash");
-    String::from_utf8_lossy(&shown.stdout).trim().to_owned()
+    let output = bash.output().expect("bash is installed");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 #[test]
-fn a_shell_offers_commands_and_the_names_that_servers_know() {
-    assert_eq!(offered("minijob", "val"), "validate");
+fn bash_completes_commands_and_job_names() {
+    assert_eq!(completions("minijob", "val"), "validate");
     let jobs = vec![summary("web", Health::Healthy), summary("db", Health::Failing)];
     let server = Server::start(Script { jobs, ..Script::default() });
-    assert_eq!(offered(&format!("minijob --addr {} stop", server.url()), "w"), "web");
+    assert_eq!(completions(&format!("minijob --addr {} stop", server.url()), "w"), "web");
     assert_eq!(
-        offered("minijob --addr http://127.0.0.1:1 stop", "w"),
+        completions("minijob --addr http://127.0.0.1:1 stop", "w"),
         "",
-        "nobody answers, and nobody waits"
+        "an unreachable server yields no completions"
     );
 }

@@ -1,10 +1,10 @@
-//! Other tools' files: `convert` prints them as job files, the other commands take them as they are.
+//! Files of other tools: `convert` prints them as job files, and the other commands accept them directly.
 
 use std::io::Write as _;
 use std::process::Stdio;
 
+use crate::sandbox::{Outcome, Sandbox, wait_for_outcome};
 use crate::server::{Script, Server};
-use crate::world::{Outcome, World, outcome};
 
 const SHOP: &str = "services:\n  \
     - label: shop api\n    command: /usr/bin/api\n    args: [-c, \"echo ${HOME}\"]\n    restart: 2\n    envFiles: [dev.env, gone.env]\n  \
@@ -12,33 +12,33 @@ const SHOP: &str = "services:\n  \
     critical: [shop api]\n\
     telegram: {token: x}\n";
 
-fn world() -> World {
-    let world = World::new();
-    world.file("shop.yaml", SHOP);
-    world.file("dev.env", "MAIL=me\n");
-    world
+fn setup() -> Sandbox {
+    let sandbox = Sandbox::new();
+    sandbox.file("shop.yaml", SHOP);
+    sandbox.file("dev.env", "MAIL=me\n");
+    sandbox
 }
 
-fn with_input(world: &World, args: &[&str], input: &str) -> Outcome {
-    let mut child = world.command(args).stdin(Stdio::piped()).spawn().expect("the program starts");
-    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("it reads");
-    outcome(child)
+fn run_with_stdin(sandbox: &Sandbox, args: &[&str], input: &str) -> Outcome {
+    let mut child = sandbox.command(args).stdin(Stdio::piped()).spawn().expect("the program starts");
+    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("stdin is writable");
+    wait_for_outcome(child)
 }
 
-/// What is said of the file wherever it goes to a cluster.
+/// The conversion notes printed when `SHOP` is read for use in a cluster.
 const NOTES: &str = "\
 minijob: shop.yaml:2: the label `shop api` becomes the name `shop-api`
-minijob: shop.yaml:6: there is no file `gone.env`, and it is left out
-minijob: shop.yaml:9: when `shop api` has ended for good it is the end of all under `minijob supervise`; in a cluster the other services go on
-minijob: shop.yaml:10: `telegram` is not acted on: `minijob convert --alerts FILE` makes a file for `minijob alert apply` of it
+minijob: shop.yaml:6: file `gone.env` does not exist and is ignored
+minijob: shop.yaml:9: when `shop api` exhausts its restart attempts, `minijob supervise` stops all services; in a cluster, the other services keep running
+minijob: shop.yaml:10: `telegram` is ignored: convert it with `minijob convert --alerts FILE` and apply the result with `minijob alert apply`
 ";
 
 #[test]
-fn convert_prints_a_short_job_file_that_says_what_the_file_itself_does() {
-    let world = world();
-    let shown = world.run(&["convert", "monexec", "shop.yaml"]);
-    assert_eq!((shown.code, shown.stderr.as_str()), (Some(0), NOTES), "{shown:?}");
-    let home = world.home().canonicalize().expect("is there");
+fn convert_prints_a_short_equivalent_job_file() {
+    let sandbox = setup();
+    let output = sandbox.run(&["convert", "monexec", "shop.yaml"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), NOTES), "{output:?}");
+    let home = sandbox.home().canonicalize().expect("exists");
     let worker = format!("        command: {}\n", home.join("run/worker").display());
     for part in [
         "name: shop\n",
@@ -50,67 +50,70 @@ fn convert_prints_a_short_job_file_that_says_what_the_file_itself_does() {
         "        critical: true\n",
         &worker,
     ] {
-        assert!(shown.stdout.contains(part), "{part:?} is missing: {}", shown.stdout);
+        assert!(output.stdout.contains(part), "{part:?} is missing: {}", output.stdout);
     }
-    let checked = with_input(&world, &["validate", "-"], &shown.stdout);
-    checked.expect(0, "<stdin>: ok (1 job, 2 groups, 2 allocations)\n", "");
-    let explained = with_input(&world, &["validate", "--explain", "-"], &shown.stdout);
-    assert_eq!(explained.stdout, world.run(&["validate", "--explain", "shop.yaml"]).stdout);
+    let validated = run_with_stdin(&sandbox, &["validate", "-"], &output.stdout);
+    validated.expect(0, "<stdin>: ok (1 job, 2 groups, 2 allocations)\n", "");
+    let explained = run_with_stdin(&sandbox, &["validate", "--explain", "-"], &output.stdout);
+    assert_eq!(explained.stdout, sandbox.run(&["validate", "--explain", "shop.yaml"]).stdout);
     let lines = |text: &str| text.lines().count();
-    assert!(lines(&shown.stdout) < lines(&explained.stdout) / 2, "no defaults: {}", shown.stdout);
+    assert!(lines(&output.stdout) < lines(&explained.stdout) / 2, "no defaults: {}", output.stdout);
 }
 
 #[test]
-fn convert_finds_out_whose_file_it_is_or_says_what_it_converts() {
-    let world = world();
-    let told = world.run(&["convert", "monexec", "shop.yaml"]);
-    let found = world.run(&["convert", "shop.yaml"]);
-    assert_eq!((found.code, found.stdout), (Some(0), told.stdout));
-    world.file("web.yml", "name: web\ncommand: /bin/web\n");
-    world.run(&["convert", "web.yml"]).expect(
+fn convert_detects_the_format() {
+    let sandbox = setup();
+    let explicit = sandbox.run(&["convert", "monexec", "shop.yaml"]);
+    let detected = sandbox.run(&["convert", "shop.yaml"]);
+    assert_eq!((detected.code, detected.stdout), (Some(0), explicit.stdout));
+    sandbox.file("web.yml", "name: web\ncommand: /bin/web\n");
+    sandbox.run(&["convert", "web.yml"]).expect(
         2,
         "",
-        "error: web.yml is a job file already: there is nothing to convert\n\
-         hint: `minijob validate --explain web.yml` shows it with every default filled in\n",
+        "error: web.yml is already a job file: there is nothing to convert\n\
+         hint: run `minijob validate --explain web.yml` to see it with all defaults filled in\n",
     );
-    world.file("notes.yml", "shopping: [milk]\n");
-    let neither = world.run(&["convert", "notes.yml"]);
-    assert_eq!(neither.code, Some(2), "{neither:?}");
-    assert!(neither.stderr.contains("`convert monexec` as one of monexec"), "{neither:?}");
-    let none = world.run(&["convert", "monexec"]);
-    assert!(none.code == Some(2) && none.stderr.contains("the files are missing"), "{none:?}");
+    sandbox.file("notes.yml", "shopping: [milk]\n");
+    let unrecognized = sandbox.run(&["convert", "notes.yml"]);
+    assert_eq!(unrecognized.code, Some(2), "{unrecognized:?}");
+    assert!(
+        unrecognized.stderr.contains("specify the format with `minijob convert compose FILE`"),
+        "{unrecognized:?}"
+    );
+    let none = sandbox.run(&["convert", "monexec"]);
+    assert!(none.code == Some(2) && none.stderr.contains("no files to convert"), "{none:?}");
 }
 
 #[test]
 fn convert_takes_several_files_and_standard_input() {
-    let world = world();
-    world.file("one.yaml", "services: [{command: /bin/one}]\n");
-    let shown = world.run(&["convert", "monexec", "one.yaml", "shop.yaml"]);
-    assert_eq!(shown.stdout.matches("---\n").count(), 1, "{shown:?}");
-    let checked = with_input(&world, &["validate", "-"], &shown.stdout);
-    checked.expect(0, "<stdin>: ok (2 jobs, 3 groups, 3 allocations)\n", "");
-    let piped = with_input(&world, &["convert", "monexec", "-"], "services: [{command: /bin/two}]\n");
+    let sandbox = setup();
+    sandbox.file("one.yaml", "services: [{command: /bin/one}]\n");
+    let output = sandbox.run(&["convert", "monexec", "one.yaml", "shop.yaml"]);
+    assert_eq!(output.stdout.matches("---\n").count(), 1, "{output:?}");
+    let validated = run_with_stdin(&sandbox, &["validate", "-"], &output.stdout);
+    validated.expect(0, "<stdin>: ok (2 jobs, 3 groups, 3 allocations)\n", "");
+    let piped = run_with_stdin(&sandbox, &["convert", "monexec", "-"], "services: [{command: /bin/two}]\n");
     assert!(piped.stdout.starts_with("name: two\n"), "{piped:?}");
-    assert!(!piped.stdout.contains("workdir"), "it has no place: {piped:?}");
+    assert!(!piped.stdout.contains("workdir"), "standard input has no base directory: {piped:?}");
 }
 
 #[test]
-fn convert_as_json_has_the_job_files_and_what_they_leave_out() {
-    let json = world().run(&["convert", "monexec", "--json", "shop.yaml"]);
+fn convert_json_includes_job_files_and_notes() {
+    let json = setup().run(&["convert", "monexec", "--json", "shop.yaml"]);
     assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""));
     let file = &json.json()["files"][0];
     assert_eq!(file["file"], "shop.yaml");
-    assert!(file["job_file"].as_str().expect("a text").starts_with("name: shop\n"), "{file}");
+    assert!(file["job_file"].as_str().expect("a string").starts_with("name: shop\n"), "{file}");
     assert_eq!((&file["notes"][3]["line"], &file["notes"][2]["in_cluster_only"]), (&10.into(), &true.into()));
 }
 
 #[test]
-fn convert_prints_nothing_unless_all_is_right_and_says_where_it_is_not() {
-    let world = world();
-    world
+fn convert_prints_only_errors_if_any_file_is_invalid() {
+    let sandbox = setup();
+    sandbox
         .file("bad.yaml", "services:\n  - command: /bin/bad\n    restart: 2000000\n    stop_timeout: soon\n");
-    let shown = world.run(&["convert", "monexec", "shop.yaml", "bad.yaml"]);
-    shown.expect(
+    let output = sandbox.run(&["convert", "monexec", "shop.yaml", "bad.yaml"]);
+    output.expect(
         2,
         "",
         "error: 2 errors\n\
@@ -122,64 +125,67 @@ fn convert_prints_nothing_unless_all_is_right_and_says_where_it_is_not() {
          \x20   |                   ^\n\
          hint: nothing was converted\n",
     );
-    let relative = with_input(&world, &["convert", "monexec", "-"], SHOP);
+    let relative = run_with_stdin(&sandbox, &["convert", "monexec", "-"], SHOP);
     assert!(relative.stderr.contains("<stdin>:8:14: `workdir` is `run`, a relative path"), "{relative:?}");
 }
 
 #[test]
-fn what_is_not_converted_yet_is_refused_by_name() {
-    let world = world();
-    let shown = world.run(&["convert", "nomad", "shop.yaml"]);
-    assert_eq!(shown.code, Some(2), "{shown:?}");
-    assert!(shown.stderr.contains("files of Nomad are not converted yet"), "{shown:?}");
-    let shown = world.run(&["convert", "systemd", "shop.yaml"]);
-    assert_eq!(shown.code, Some(2), "{shown:?}");
-    assert!(shown.stderr.contains("`systemd` is no format that is converted"), "{shown:?}");
+fn convert_rejects_unsupported_formats() {
+    let sandbox = setup();
+    let output = sandbox.run(&["convert", "nomad", "shop.yaml"]);
+    assert_eq!(output.code, Some(2), "{output:?}");
+    assert!(output.stderr.contains("Nomad files cannot be converted yet"), "{output:?}");
+    let output = sandbox.run(&["convert", "systemd", "shop.yaml"]);
+    assert_eq!(output.code, Some(2), "{output:?}");
+    assert!(output.stderr.contains("`systemd` is neither a supported format nor a file"), "{output:?}");
 }
 
 #[test]
-fn validate_names_the_format_and_what_has_no_counterpart() {
-    let world = world();
-    let shown = world.run(&["validate", "shop.yaml"]);
-    shown.expect(0, "shop.yaml: ok, a file of monexec (1 job, 2 groups, 2 allocations)\n", NOTES);
-    let json = world.run(&["validate", "--json", "shop.yaml"]);
+fn validate_shows_the_format_and_conversion_notes() {
+    let sandbox = setup();
+    let output = sandbox.run(&["validate", "shop.yaml"]);
+    output.expect(0, "shop.yaml: ok, monexec format (1 job, 2 groups, 2 allocations)\n", NOTES);
+    let json = sandbox.run(&["validate", "--json", "shop.yaml"]);
     assert_eq!(json.stderr, "");
     let file = &json.json()["files"][0];
     assert_eq!((&file["format"], &file["notes"][0]["line"]), (&"monexec".into(), &2.into()));
-    let explained = world.run(&["validate", "--explain", "shop.yaml"]);
+    let explained = sandbox.run(&["validate", "--explain", "shop.yaml"]);
     assert!(explained.stdout.starts_with("name: shop\nnamespace: default\n"), "{explained:?}");
 }
 
 #[test]
-fn run_takes_the_file_as_it_is_and_names_what_has_no_counterpart() {
+fn run_accepts_a_monexec_file_and_prints_notes() {
     let server = Server::start(Script::default());
-    let world = world();
-    let shown = world.ask(&server.url(), &["run", "--detach", "shop.yaml"]);
-    assert_eq!(shown.code, Some(0), "{shown:?}");
-    assert_eq!(shown.stderr, format!("minijob: shop.yaml: read as a file of monexec\n{NOTES}"));
+    let sandbox = setup();
+    let output = sandbox.run_against(&server.url(), &["run", "--detach", "shop.yaml"]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(output.stderr, format!("minijob: shop.yaml: read as a monexec file\n{NOTES}"));
     let job =
         proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
     assert_eq!((job.key.name.as_str(), job.groups.len()), ("shop", 2));
-    let json = world.ask(&server.url(), &["run", "--detach", "--json", "shop.yaml"]);
-    assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""), "scripts are left alone");
+    let json = sandbox.run_against(&server.url(), &["run", "--detach", "--json", "shop.yaml"]);
+    assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""), "--json suppresses the notes");
 }
 
 #[test]
-fn a_file_that_could_be_of_two_formats_is_an_error_until_one_is_said() {
-    let world = world();
-    world.file("both.yml", "name: both\nservices: [{command: /bin/both}]\n");
-    let shown = world.run(&["validate", "both.yml"]);
-    assert_eq!(shown.code, Some(2));
-    assert!(shown.stderr.contains("both.yml:2:1: this could be a job file, for its `name`"), "{shown:?}");
-    assert!(shown.stderr.contains("`--format job` or `--format monexec`"), "{shown:?}");
-    let said = world.run(&["validate", "--format", "monexec", "both.yml"]);
-    assert_eq!(said.stdout, "both.yml: ok, a file of monexec (1 job, 1 group, 1 allocation)\n");
-    assert!(said.stderr.contains("both.yml:1: `name` is no section that is known"), "{said:?}");
+fn ambiguous_file_requires_the_format_flag() {
+    let sandbox = setup();
+    sandbox.file("both.yml", "name: both\nservices: [{command: /bin/both}]\n");
+    let output = sandbox.run(&["validate", "both.yml"]);
+    assert_eq!(output.code, Some(2));
+    assert!(
+        output.stderr.contains("both.yml:2:1: ambiguous format: `name` indicates a job file"),
+        "{output:?}"
+    );
+    assert!(output.stderr.contains("`--format job` or `--format monexec`"), "{output:?}");
+    let explicit = sandbox.run(&["validate", "--format", "monexec", "both.yml"]);
+    assert_eq!(explicit.stdout, "both.yml: ok, monexec format (1 job, 1 group, 1 allocation)\n");
+    assert!(explicit.stderr.contains("both.yml:1: unknown section `name` is ignored"), "{explicit:?}");
     for command in ["run", "plan", "dev", "supervise"] {
-        let shown = world.run(&[command, "--format", "job", "both.yml"]);
+        let output = sandbox.run(&[command, "--format", "job", "both.yml"]);
         assert!(
-            shown.code == Some(2) && shown.stderr.contains("both.yml:2:13: `command` belongs to a task"),
-            "{shown:?}"
+            output.code == Some(2) && output.stderr.contains("both.yml:2:13: `command` belongs to a task"),
+            "{output:?}"
         );
     }
 }
@@ -192,28 +198,28 @@ const COMPOSE: &str = "services:
     mac_address: x
 ";
 
-fn stacks() -> World {
-    let world = World::new();
-    for folder in ["one", "two", "three", "four"] {
-        std::fs::create_dir(world.home().join(folder)).expect("made");
+fn compose_projects() -> Sandbox {
+    let sandbox = Sandbox::new();
+    for dir in ["one", "two", "three", "four"] {
+        std::fs::create_dir(sandbox.home().join(dir)).expect("created");
     }
-    world.file("one/compose.yml", COMPOSE);
-    world.file("one/nginx.conf", "events {}\n");
-    world.file("one/other.yml", "server: {port: 80}\n");
-    world.file("one/prod.yml", "services: {web: {image: nginx:prod}}\n");
-    world.file("two/docker-compose.yml", "services: {db: {image: postgres}}\n");
-    world.file("three/compose.yaml", "services: {app: {build: .}}\n");
-    world.file("four/compose.yaml", "services: {app: {image: x, gpus: all}}\n");
-    world
+    sandbox.file("one/compose.yml", COMPOSE);
+    sandbox.file("one/nginx.conf", "events {}\n");
+    sandbox.file("one/other.yml", "server: {port: 80}\n");
+    sandbox.file("one/prod.yml", "services: {web: {image: nginx:prod}}\n");
+    sandbox.file("two/docker-compose.yml", "services: {db: {image: postgres}}\n");
+    sandbox.file("three/compose.yaml", "services: {app: {build: .}}\n");
+    sandbox.file("four/compose.yaml", "services: {app: {image: x, gpus: all}}\n");
+    sandbox
 }
 
 #[test]
-fn a_project_of_compose_becomes_a_job_file_with_its_files_and_notes() {
-    let world = stacks();
-    let shown = world.run(&["convert", "compose", "--node", "vm7", "one"]);
-    let note = "minijob: one/compose.yml:5: `./site` is data of the node, and its agent must have it in `allow_paths`\n\
-                minijob: one/compose.yml:6: `mac_address` is left out: the engine chooses one\n";
-    assert_eq!((shown.code, shown.stderr.as_str()), (Some(0), note), "{shown:?}");
+fn compose_project_converts_with_files_and_notes() {
+    let sandbox = compose_projects();
+    let output = sandbox.run(&["convert", "compose", "--node", "vm7", "one"]);
+    let note = "minijob: one/compose.yml:5: `./site` is a host path, so the agent must list it in `allow_paths`\n\
+                minijob: one/compose.yml:6: `mac_address` is ignored: Docker chooses the MAC address\n";
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), note), "{output:?}");
     for part in [
         "name: one\n",
         "node: vm7\n",
@@ -221,42 +227,48 @@ fn a_project_of_compose_becomes_a_job_file_with_its_files_and_notes() {
         "to: /etc/nginx.conf\n",
         "web-80: {static: 8080, to: 80}\n",
     ] {
-        assert!(shown.stdout.contains(part), "{part:?} is missing: {}", shown.stdout);
+        assert!(output.stdout.contains(part), "{part:?} is missing: {}", output.stdout);
     }
-    let checked = with_input(&world, &["validate", "-"], &shown.stdout);
-    checked.expect(0, "<stdin>: ok (1 job, 1 group, 1 allocation)\n", "");
-    let given = world.run(&["convert", "one/compose.yml", "--var", "TAG=2", "--project-name", "site"]);
-    assert!(given.stdout.starts_with("name: site\n") && given.stdout.contains("nginx:2"), "{given:?}");
-    assert!(given.stdout.contains("node.hostname == "), "its data is on this machine: {given:?}");
-    let laid = world.run(&["convert", "-f", "one/compose.yml", "-f", "one/prod.yml"]);
-    assert!(laid.stdout.contains("image: nginx:prod\n"), "{laid:?}");
-    std::fs::remove_file(world.home().join("one/prod.yml")).expect("was there");
-    let folder = world.run(&["validate", "one"]);
-    assert_eq!(
-        folder.stdout, "one/compose.yml: ok, a file of docker-compose (1 job, 1 group, 1 allocation)\n",
-        "{folder:?}"
+    let validated = run_with_stdin(&sandbox, &["validate", "-"], &output.stdout);
+    validated.expect(0, "<stdin>: ok (1 job, 1 group, 1 allocation)\n", "");
+    let with_flags = sandbox.run(&["convert", "one/compose.yml", "--var", "TAG=2", "--project-name", "site"]);
+    assert!(
+        with_flags.stdout.starts_with("name: site\n") && with_flags.stdout.contains("nginx:2"),
+        "{with_flags:?}"
     );
-    let unknown = world.run(&["convert", "one/compose.yml", "--var", "TAGG=2"]);
+    assert!(
+        with_flags.stdout.contains("node.hostname == "),
+        "host paths pin the job to this host: {with_flags:?}"
+    );
+    let merged = sandbox.run(&["convert", "-f", "one/compose.yml", "-f", "one/prod.yml"]);
+    assert!(merged.stdout.contains("image: nginx:prod\n"), "{merged:?}");
+    std::fs::remove_file(sandbox.home().join("one/prod.yml")).expect("the file exists");
+    let from_dir = sandbox.run(&["validate", "one"]);
+    assert_eq!(
+        from_dir.stdout, "one/compose.yml: ok, docker-compose format (1 job, 1 group, 1 allocation)\n",
+        "{from_dir:?}"
+    );
+    let unknown = sandbox.run(&["convert", "one/compose.yml", "--var", "TAGG=2"]);
     assert!(unknown.code == Some(2) && unknown.stderr.contains("did you mean `TAG`?"), "{unknown:?}");
 }
 
 #[test]
-fn check_says_of_every_project_whether_it_runs() {
-    let world = stacks();
-    std::fs::create_dir(world.home().join("one/site")).expect("made");
-    let shown = world.run(&["convert", "compose", "--check", "one", "two", "three", "four"]);
-    assert_eq!((shown.code, shown.stderr.as_str()), (Some(1), ""), "{shown:?}");
-    let lines: Vec<&str> = shown.stdout.lines().collect();
+fn convert_check_reports_compatibility_per_project() {
+    let sandbox = compose_projects();
+    std::fs::create_dir(sandbox.home().join("one/site")).expect("created");
+    let output = sandbox.run(&["convert", "compose", "--check", "one", "two", "three", "four"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(1), ""), "{output:?}");
+    let lines: Vec<&str> = output.stdout.lines().collect();
     assert!(
         lines[0].starts_with("FILE")
             && lines[1].contains("needs    the node that has ./site, with `allow_paths`"),
-        "{shown:?}"
+        "{output:?}"
     );
-    assert!(lines[2].starts_with("two/docker-compose.yml") && lines[2].contains("runs"), "{shown:?}");
-    assert!(lines[3].ends_with("needs    `run --build`"), "{shown:?}");
-    assert!(lines[4].contains("refused  line 1: `gpus` has no counterpart"), "{shown:?}");
-    assert_eq!(lines[5], "4 files: 1 run as they are, 2 need something, 1 refused");
-    let all = world.run(&[
+    assert!(lines[2].starts_with("two/docker-compose.yml") && lines[2].contains("runs"), "{output:?}");
+    assert!(lines[3].ends_with("needs    `run --build`"), "{output:?}");
+    assert!(lines[4].contains("refused  line 1: `gpus` is not supported"), "{output:?}");
+    assert_eq!(lines[5], "4 files: 1 run unchanged, 2 have prerequisites, 1 refused");
+    let all = sandbox.run(&[
         "convert",
         "compose",
         "--check",
@@ -267,29 +279,29 @@ fn check_says_of_every_project_whether_it_runs() {
     ]);
     assert!(
         all.stdout.ends_with(
-            "2 files: 1 run as they are, 1 need something, 0 refused; 2 of another kind left out\n"
+            "2 files: 1 run unchanged, 1 have prerequisites, 0 refused; skipped 2 in other formats\n"
         ),
         "{all:?}"
     );
-    let shelf = world.run(&["convert", "compose", "--check", "."]);
+    let parent_dir = sandbox.run(&["convert", "compose", "--check", "."]);
     assert!(
-        shelf.stdout.ends_with("1 refused\n") && shelf.stdout.contains("two/docker-compose.yml"),
-        "{shelf:?}"
+        parent_dir.stdout.ends_with("1 refused\n") && parent_dir.stdout.contains("two/docker-compose.yml"),
+        "{parent_dir:?}"
     );
-    std::fs::create_dir(world.home().join("empty")).expect("a directory");
-    let nothing = world.run(&["convert", "compose", "--check", "empty"]);
-    assert!(nothing.code == Some(2) && nothing.stderr.contains("nothing to convert in empty"), "{nothing:?}");
-    let json = world.run(&["convert", "compose", "--check", "--json", "two"]);
+    std::fs::create_dir(sandbox.home().join("empty")).expect("a directory");
+    let empty = sandbox.run(&["convert", "compose", "--check", "empty"]);
+    assert!(empty.code == Some(2) && empty.stderr.contains("nothing to convert in empty"), "{empty:?}");
+    let json = sandbox.run(&["convert", "compose", "--check", "--json", "two"]);
     assert_eq!((json.code, &json.json()["files"][0]["verdict"]), (Some(0), &"runs".into()));
 }
 
 #[test]
-fn run_takes_a_project_of_compose_as_it_is() {
+fn run_accepts_a_compose_file() {
     let server = Server::start(Script::default());
-    let world = stacks();
-    let shown = world.ask(&server.url(), &["run", "--detach", "two/docker-compose.yml"]);
-    assert_eq!(shown.code, Some(0), "{shown:?}");
-    assert_eq!(shown.stderr, "minijob: two/docker-compose.yml: read as a file of docker-compose\n");
+    let sandbox = compose_projects();
+    let output = sandbox.run_against(&server.url(), &["run", "--detach", "two/docker-compose.yml"]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_eq!(output.stderr, "minijob: two/docker-compose.yml: read as a docker-compose file\n");
     let job =
         proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
     assert_eq!((job.key.name.as_str(), job.groups.len()), ("two", 1));

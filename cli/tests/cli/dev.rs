@@ -1,4 +1,4 @@
-//! `dev` with a file, for real: a server, an agent and a task in processes of their own.
+//! `minijob dev` with a real server, agent and task.
 
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::world::{World, outcome};
+use crate::sandbox::{Sandbox, wait_for_outcome};
 
-/// A `dev` that is killed should the test not end it; its keeper ends the tasks then.
+/// Kills the `dev` process if the test does not stop it. The executor then stops the tasks.
 struct Dev(Option<Child>);
 
 impl Drop for Dev {
@@ -21,37 +21,40 @@ impl Drop for Dev {
 }
 
 #[test]
-fn a_file_is_submitted_once_the_only_node_takes_work() {
-    let world = World::new();
-    world.file("hello.yml", "name: hello\ncommand: /bin/sleep\nargs: [1000]\n");
-    let mut command = world.command(&["dev", "--listen", "127.0.0.1:0", "hello.yml"]);
-    command.env("TMPDIR", world.home()).env("PATH", "/usr/bin:/bin");
-    let mut dev = Dev(Some(command.spawn().expect("it starts")));
+fn dev_submits_files_after_the_node_registers() {
+    let sandbox = Sandbox::new();
+    sandbox.file("hello.yml", "name: hello\ncommand: /bin/sleep\nargs: [1000]\n");
+    let mut command = sandbox.command(&["dev", "--listen", "127.0.0.1:0", "hello.yml"]);
+    command.env("TMPDIR", sandbox.home()).env("PATH", "/usr/bin:/bin");
+    let mut dev = Dev(Some(command.spawn().expect("the command starts")));
 
-    let began = Instant::now();
+    let start = Instant::now();
     let healthy = || {
-        let shown = world.run(&["status", "hello", "--json"]);
-        shown.code == Some(0) && shown.json()["health"] == "healthy"
+        let output = sandbox.run(&["status", "hello", "--json"]);
+        output.code == Some(0) && output.json()["health"] == "healthy"
     };
     while !healthy() {
-        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", world.run(&["status", "hello"]));
+        assert!(start.elapsed() < Duration::from_secs(30), "{:?}", sandbox.run(&["status", "hello"]));
         std::thread::sleep(Duration::from_millis(100));
     }
-    let events = world.run(&["events", "--json"]).json();
+    let events = sandbox.run(&["events", "--json"]).json();
     let kinds: Vec<&str> = events["items"]
         .as_array()
         .expect("a list")
         .iter()
         .filter_map(|event| event["kind"].as_str())
         .collect();
-    let place = |kind: &str| kinds.iter().position(|other| *other == kind);
-    assert!(place("node_registered") < place("job_submitted"), "{kinds:?}");
-    assert_eq!(place("unplaceable"), None, "{kinds:?}");
+    let position = |kind: &str| kinds.iter().position(|other| *other == kind);
+    assert!(position("node_registered") < position("job_submitted"), "{kinds:?}");
+    assert_eq!(position("unplaceable"), None, "{kinds:?}");
 
-    let child = dev.0.take().expect("it runs");
-    kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).expect("it runs");
-    let ended = outcome(child);
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert!(ended.stderr.contains("minijob: stopping 1 job: hello"), "{ended:?}");
-    assert!(!ended.stdout.contains("wait"), "nobody was told that it waits for a node: {ended:?}");
+    let child = dev.0.take().expect("dev is running");
+    kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).expect("the signal is sent");
+    let output = wait_for_outcome(child);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stderr.contains("minijob: stopping 1 job: hello"), "{output:?}");
+    assert!(
+        !output.stdout.contains("wait"),
+        "the job must not be reported as waiting for a node: {output:?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! A node is drained: what is sent, what is told meanwhile, how it ends.
+//! Requests, progress output and exit codes of `node drain`.
 
 use std::collections::BTreeMap;
 
@@ -8,33 +8,33 @@ use proto::view::{DrainView, NodeStatus, NodeView};
 use proto::wire::v1;
 use serde_json::json;
 
-use crate::asking::{asked, list, node, shows};
+use crate::commands::{assert_output, assert_requested, list, node};
+use crate::sandbox::Sandbox;
 use crate::server::{Script, Server};
 use crate::views::three_minutes_ago;
-use crate::world::World;
 
-fn drain(state: &str, left: u32) -> DrainView {
+fn drain(state: &str, remaining: u32) -> DrainView {
     DrainView {
         state: state.into(),
         by: "ann".into(),
         message: "new kernel".into(),
-        begun_at: three_minutes_ago(),
+        started_at: three_minutes_ago(),
         deadline: None,
         overdue: false,
-        left,
+        remaining,
         complete_at: (state == "drained").then(three_minutes_ago),
     }
 }
 
 #[test]
-fn a_drain_is_followed_until_nothing_is_left() {
+fn drain_is_followed_until_complete() {
     let reply = || v1::WriteReply { changed: true, version: 0, revision: 11, ..Default::default() };
     let drained = NodeView { drain: Some(drain("drained", 0)), ..node("n1", Liveness::Up) };
     let status = NodeStatus {
         node: drained.clone(),
         running: vec![],
         waiting: vec![],
-        neighbours: vec![],
+        monitored: vec![],
         events: vec![],
         revision: Revision(10),
     };
@@ -46,39 +46,49 @@ fn a_drain_is_followed_until_nothing_is_left() {
     };
     let server =
         || Server::start(Script { documents: documents(), write: Some(reply()), ..Script::default() });
-    shows(
+    assert_output(
         &server(),
         &["node", "drain", "n1", "--deadline", "10m", "-m", "new kernel"],
-        "n1: its work moves to other nodes\n\
-         n1: nothing is left; it takes no work until `minijob node uncordon n1`\n",
+        "n1: draining; moving allocations to other nodes\n\
+         n1: drain complete; run `minijob node uncordon n1` to allow new allocations\n",
     );
-    let cancelled = server();
-    shows(&cancelled, &["node", "drain", "n1", "--cancel"], "n1: what has not moved stays\n");
-    asked(&cancelled, "node: \"n1\", cancel: true, deadline_ms: None");
+    let canceled = server();
+    assert_output(
+        &canceled,
+        &["node", "drain", "n1", "--cancel"],
+        "n1: drain canceled; the remaining allocations stay on the node\n",
+    );
+    assert_requested(&canceled, "node: \"n1\", cancel: true, deadline_ms: None");
     let forced = server();
-    shows(&forced, &["node", "drain", "n1", "--force", "--detach"], "n1: its work moves to other nodes\n");
-    asked(&forced, "cancel: false, deadline_ms: Some(0), no_deadline: false");
-    let json = World::new().ask(&server().url(), &["node", "drain", "n1", "--no-deadline", "--json"]).json();
-    assert_eq!(json["changed"], true, "one document, when nothing is left");
-    shows(
+    assert_output(
+        &forced,
+        &["node", "drain", "n1", "--force", "--detach"],
+        "n1: draining; moving allocations to other nodes\n",
+    );
+    assert_requested(&forced, "cancel: false, deadline_ms: Some(0), no_deadline: false");
+    let json = Sandbox::new()
+        .run_against(&server().url(), &["node", "drain", "n1", "--no-deadline", "--json"])
+        .json();
+    assert_eq!(json["changed"], true, "a single document is printed when the drain completes");
+    assert_output(
         &server(),
         &["node"],
         "NODE  STATE    SINCE   ADDRESS   VERSION  CPU        MEMORY           ALLOCATIONS\n\
          n1    drained  3m ago  10.0.0.1  0.1.0    250m of 4  64MiB of 8.0GiB  2\n",
     );
-    let shown = World::new().ask(&server().url(), &["node", "status", "n1"]).stdout;
-    let line = "drain    complete 3m ago; `minijob node uncordon` ends it; by ann, 3m ago: new kernel\n";
-    assert!(shown.contains(line), "{shown}");
+    let output = Sandbox::new().run_against(&server().url(), &["node", "status", "n1"]).stdout;
+    let line = "drain    completed 3m ago; run `minijob node uncordon` to allow new allocations; started by ann, 3m ago: new kernel\n";
+    assert!(output.contains(line), "{output}");
 }
 
 #[test]
-fn a_drain_that_somebody_cancels_is_not_waited_for() {
+fn following_a_canceled_drain_fails() {
     let reply = v1::WriteReply { changed: true, version: 0, revision: 11, ..Default::default() };
     let status = NodeStatus {
         node: node("n1", Liveness::Up),
         running: vec![],
         waiting: vec![],
-        neighbours: vec![],
+        monitored: vec![],
         events: vec![],
         revision: Revision(10),
     };
@@ -87,9 +97,10 @@ fn a_drain_that_somebody_cancels_is_not_waited_for() {
         ("list_nodes", list(json!([node("n1", Liveness::Up)]))),
     ]);
     let server = Server::start(Script { documents, write: Some(reply), ..Script::default() });
-    let answer = World::new().ask(&server.url(), &["node", "drain", "n1"]);
-    assert_eq!(answer.code, Some(1), "{answer:?}");
-    assert!(answer.stderr.contains("the drain of node n1 was cancelled"), "{answer:?}");
-    let both = World::new().ask(&server.url(), &["node", "drain", "n1", "--force", "--deadline", "5m"]);
+    let output = Sandbox::new().run_against(&server.url(), &["node", "drain", "n1"]);
+    assert_eq!(output.code, Some(1), "{output:?}");
+    assert!(output.stderr.contains("the drain of node n1 was canceled"), "{output:?}");
+    let both =
+        Sandbox::new().run_against(&server.url(), &["node", "drain", "n1", "--force", "--deadline", "5m"]);
     assert_eq!(both.code, Some(2), "{both:?}");
 }

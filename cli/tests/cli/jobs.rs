@@ -1,4 +1,4 @@
-//! `run` and `stop`: what is sent, what is told, how it ends.
+//! Requests, output and exit codes of `run` and `stop`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -9,16 +9,16 @@ use proto::model::{AllocState, JobType};
 use proto::view::{AllocView, Change, GroupPlacement, Health, JobStatus, Placement, Plan, Waiting};
 use proto::wire::v1;
 
-use crate::server::{Script, Server, Trouble};
+use crate::sandbox::{Sandbox, wait_for_outcome};
+use crate::server::{Script, Server, WriteFault};
 use crate::views::{alloc, failed, healthy, job};
-use crate::world::{World, outcome};
 
 const WEB: &str = "name: web\ncommand: /bin/web\n";
 
-fn world() -> World {
-    let world = World::new();
-    world.file("web.yml", WEB);
-    world
+fn setup() -> Sandbox {
+    let sandbox = Sandbox::new();
+    sandbox.file("web.yml", WEB);
+    sandbox
 }
 
 fn batch(health: Health, revision: u64, allocs: Vec<AllocView>) -> JobStatus {
@@ -27,12 +27,18 @@ fn batch(health: Health, revision: u64, allocs: Vec<AllocView>) -> JobStatus {
     status
 }
 
-fn placed(wanted: u32, nodes: &[(&str, u32)], waiting: Option<Waiting>) -> v1::PutJobReply {
+fn placement_reply(desired: u32, nodes: &[(&str, u32)], waiting: Option<Waiting>) -> v1::PutJobReply {
     let nodes = nodes.iter().map(|(node, count)| ((*node).to_owned(), *count)).collect();
-    let group = GroupPlacement { wanted, placed: nodes, waiting, ..GroupPlacement::default() };
+    let group = GroupPlacement { desired, placed: nodes, waiting, ..GroupPlacement::default() };
     let placement = Placement { groups: BTreeMap::from([("web".to_owned(), group)]) };
-    let placement_json = serde_json::to_vec(&placement).expect("serialises").into();
-    v1::PutJobReply { changed: true, version: 1, revision: 10, placement_json, by_tag: Default::default() }
+    let placement_json = serde_json::to_vec(&placement).expect("serializes").into();
+    v1::PutJobReply {
+        changed: true,
+        version: 1,
+        revision: 10,
+        placement_json,
+        unpinned_images: Default::default(),
+    }
 }
 
 fn statuses(documents: Vec<JobStatus>) -> BTreeMap<String, VecDeque<JobStatus>> {
@@ -40,9 +46,9 @@ fn statuses(documents: Vec<JobStatus>) -> BTreeMap<String, VecDeque<JobStatus>> 
 }
 
 #[test]
-fn run_tells_where_the_job_was_placed_and_follows_until_it_is_healthy() {
+fn run_shows_placement_and_waits_until_healthy() {
     let server = Server::start(Script {
-        reply: Some(placed(1, &[("n1", 1)], None)),
+        reply: Some(placement_reply(1, &[("n1", 1)], None)),
         statuses: statuses(vec![
             job("web", Health::Pending, 10, vec![alloc("web", 0, AllocState::Pending)]),
             job("web", Health::Pending, 11, vec![alloc("web", 0, AllocState::Running)]),
@@ -50,7 +56,7 @@ fn run_tells_where_the_job_was_placed_and_follows_until_it_is_healthy() {
         ]),
         ..Script::default()
     });
-    world().ask(&server.url(), &["run", "web.yml", "-m", "first try"]).expect(
+    setup().run_against(&server.url(), &["run", "web.yml", "-m", "first try"]).expect(
         0,
         "web: submitted, version 1\n\
          web: 1 placed on n1\n\
@@ -68,37 +74,36 @@ fn run_tells_where_the_job_was_placed_and_follows_until_it_is_healthy() {
 }
 
 #[test]
-fn a_batch_job_that_is_complete_is_said_not_to_be_run_again() {
+fn completed_batch_job_is_not_run_again() {
     let server = || {
         let done = batch(Health::Complete, 12, vec![alloc("web", 0, AllocState::Complete)]);
-        let unchanged = v1::PutJobReply { changed: false, ..placed(1, &[], None) };
+        let unchanged = v1::PutJobReply { changed: false, ..placement_reply(1, &[], None) };
         Server::start(Script { reply: Some(unchanged), statuses: statuses(vec![done]), ..Script::default() })
     };
-    let world = World::new();
-    world.file("web.yml", &format!("{WEB}type: batch\n"));
-    let said = "web: nothing changed, version 1; it is complete and is not run again: \
-                `minijob restart web` would\n";
-    world.ask(&server().url(), &["run", "web.yml", "--detach"]).expect(0, said, "");
-    let followed = world.ask(&server().url(), &["run", "web.yml", "--wait"]);
-    assert!(followed.stdout.starts_with(&format!("{said}web: complete\n")), "{followed:?}");
-    let json = world.ask(&server().url(), &["run", "--json", "web.yml"]).json();
+    let sandbox = Sandbox::new();
+    sandbox.file("web.yml", &format!("{WEB}type: batch\n"));
+    let expected = "web: nothing changed, version 1; the job has already completed, use `minijob restart web` to run it again\n";
+    sandbox.run_against(&server().url(), &["run", "web.yml", "--detach"]).expect(0, expected, "");
+    let followed = sandbox.run_against(&server().url(), &["run", "web.yml", "--wait"]);
+    assert!(followed.stdout.starts_with(&format!("{expected}web: complete\n")), "{followed:?}");
+    let json = sandbox.run_against(&server().url(), &["run", "--json", "web.yml"]).json();
     assert_eq!((&json["changed"], &json["outcome"]), (&false.into(), &"complete".into()));
 }
 
 #[test]
-fn run_of_a_job_that_fails_is_exit_1_with_the_reason_and_the_last_lines() {
+fn failed_run_exits_with_1_and_shows_last_output() {
     let documents = || vec![job("web", Health::Failing, 11, vec![failed("web", 0)])];
     let server = Server::with_job(documents());
-    let world = world();
-    world.ask(&server.url(), &["run", "web.yml"]).expect(
+    let sandbox = setup();
+    sandbox.run_against(&server.url(), &["run", "web.yml"]).expect(
         1,
         "web: submitted, version 1\n",
-        "error: web.web.0 failed on n1: exit code 7 (try 4 of 4)\n\
+        "error: web.web.0 failed on n1: exit code 7 (attempt 4 of 4)\n\
          \x20 | starting\n\
          \x20 | no database\n\
-         hint: `minijob logs web.web.0` shows all of its output\n",
+         hint: run `minijob logs web.web.0` for the full output\n",
     );
-    let json = world.ask(&Server::with_job(documents()).url(), &["run", "--json", "web.yml"]);
+    let json = sandbox.run_against(&Server::with_job(documents()).url(), &["run", "--json", "web.yml"]);
     assert_eq!(json.code, Some(1));
     let document = json.json();
     assert_eq!((&document["outcome"], &document["changed"]), (&"failed".into(), &true.into()));
@@ -107,13 +112,13 @@ fn run_of_a_job_that_fails_is_exit_1_with_the_reason_and_the_last_lines() {
 }
 
 #[test]
-fn run_as_json_answers_one_document_with_what_was_written() {
+fn run_json_prints_one_result_document() {
     let server = Server::start(Script {
-        reply: Some(placed(1, &[("n1", 1)], None)),
+        reply: Some(placement_reply(1, &[("n1", 1)], None)),
         statuses: statuses(vec![job("web", Health::Healthy, 12, vec![healthy("web", 0)])]),
         ..Script::default()
     });
-    let json = world().ask(&server.url(), &["run", "--json", "web.yml"]);
+    let json = setup().run_against(&server.url(), &["run", "--json", "web.yml"]);
     assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""));
     let document = json.json();
     assert_eq!((&document["name"], &document["version"]), (&"web".into(), &1.into()));
@@ -122,31 +127,33 @@ fn run_as_json_answers_one_document_with_what_was_written() {
 }
 
 #[test]
-fn run_says_why_a_job_waits_and_gives_up_at_the_timeout() {
+fn run_explains_a_waiting_job_and_times_out() {
     let waiting = Waiting {
         count: 1,
-        why: "1 of 1 nodes lack memory (64GiB asked, at most 8GiB free)".into(),
+        message: "1 of 1 nodes lack memory (64GiB requested, at most 8GiB free)".into(),
         advice: String::new(),
     };
     let mut status = job("web", Health::Waiting, 11, vec![]);
-    status.groups.get_mut("web").expect("there").waiting = Some(waiting.clone());
-    status.summary.why = waiting.why.clone();
-    let reply = Some(placed(1, &[], Some(waiting)));
+    status.groups.get_mut("web").expect("exists").waiting = Some(waiting.clone());
+    status.summary.message = waiting.message.clone();
+    let reply = Some(placement_reply(1, &[], Some(waiting)));
     let server = Server::start(Script { reply, statuses: statuses(vec![status]), ..Script::default() });
-    let began = Instant::now();
-    let shown = world().ask(&server.url(), &["run", "web.yml", "--timeout", "2s"]);
-    assert!(began.elapsed() >= Duration::from_secs(2), "it waits");
-    let line = "web: 1 of 1 waits: 1 of 1 nodes lack memory (64GiB asked, at most 8GiB free)\n";
-    assert_eq!(shown.stdout, format!("web: submitted, version 1\n{line}"), "it is said once");
+    let start = Instant::now();
+    let output = setup().run_against(&server.url(), &["run", "web.yml", "--timeout", "2s"]);
+    assert!(start.elapsed() >= Duration::from_secs(2), "run waits for the timeout");
+    let line = "web: 1 of 1 waiting: 1 of 1 nodes lack memory (64GiB requested, at most 8GiB free)\n";
+    assert_eq!(output.stdout, format!("web: submitted, version 1\n{line}"), "the reason is printed once");
     assert!(
-        shown.stderr.starts_with("error: web: not healthy in time: 1 of 1 nodes lack memory"),
-        "{shown:?}"
+        output.stderr.starts_with(
+            "error: web: timed out waiting for the job to become healthy: 1 of 1 nodes lack memory"
+        ),
+        "{output:?}"
     );
-    assert_eq!(shown.code, Some(1));
+    assert_eq!(output.code, Some(1));
 }
 
 #[test]
-fn a_server_that_has_not_heard_of_the_job_yet_is_asked_again() {
+fn run_retries_while_the_server_lags_behind() {
     let server = Server::start(Script {
         lagging: 2,
         statuses: statuses(vec![
@@ -155,27 +162,30 @@ fn a_server_that_has_not_heard_of_the_job_yet_is_asked_again() {
         ]),
         ..Script::default()
     });
-    let shown = world().ask(&server.url(), &["run", "web.yml"]);
-    assert_eq!((shown.code, shown.stderr.as_str()), (Some(0), ""), "{shown:?}");
-    assert_eq!(shown.stdout.matches("healthy on n1").count(), 1, "{shown:?}");
+    let output = setup().run_against(&server.url(), &["run", "web.yml"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{output:?}");
+    assert_eq!(output.stdout.matches("healthy on n1").count(), 1, "{output:?}");
 }
 
 #[test]
-fn of_several_jobs_each_is_followed_and_one_failure_is_the_exit_code() {
+fn run_follows_all_jobs_and_fails_if_one_fails() {
     let statuses = [
         job("api", Health::Failing, 11, vec![failed("api", 0)]),
         job("web", Health::Healthy, 11, vec![healthy("web", 0)]),
     ];
     let statuses = statuses.map(|status| (status.summary.name.clone(), VecDeque::from([status]))).into();
     let server = Server::start(Script { statuses, ..Script::default() });
-    let world = world();
-    world.file("api.yml", &WEB.replace("web", "api"));
-    let shown = world.ask(&server.url(), &["run", "."]);
-    assert_eq!(shown.code, Some(1), "{shown:?}");
-    assert!(shown.stdout.starts_with("api: submitted, version 1\nweb: submitted, version 1\n"), "{shown:?}");
-    assert!(shown.stdout.ends_with("web: healthy\n"), "{shown:?}");
-    assert!(shown.stderr.starts_with("error: api.api.0 failed on n1: exit code 7"), "{shown:?}");
-    let json = world.ask(&server.url(), &["run", "--json", "."]).stdout;
+    let sandbox = setup();
+    sandbox.file("api.yml", &WEB.replace("web", "api"));
+    let output = sandbox.run_against(&server.url(), &["run", "."]);
+    assert_eq!(output.code, Some(1), "{output:?}");
+    assert!(
+        output.stdout.starts_with("api: submitted, version 1\nweb: submitted, version 1\n"),
+        "{output:?}"
+    );
+    assert!(output.stdout.ends_with("web: healthy\n"), "{output:?}");
+    assert!(output.stderr.starts_with("error: api.api.0 failed on n1: exit code 7"), "{output:?}");
+    let json = sandbox.run_against(&server.url(), &["run", "--json", "."]).stdout;
     let outcomes: Vec<bool> = json.lines().map(|line| line.contains(r#""outcome":"healthy""#)).collect();
     assert_eq!(outcomes, [false, true], "one document per job, in the order of submission: {json}");
 }
@@ -183,188 +193,192 @@ fn of_several_jobs_each_is_followed_and_one_failure_is_the_exit_code() {
 #[test]
 fn run_detached_does_not_follow() {
     let server = Server::with_job(vec![job("web", Health::Pending, 10, vec![])]);
-    let world = world();
-    world.ask(&server.url(), &["run", "--detach", "web.yml"]).expect(0, "web: submitted, version 1\n", "");
-    let json = world.ask(&server.url(), &["run", "--detach", "--json", "web.yml"]).json();
+    let sandbox = setup();
+    sandbox.run_against(&server.url(), &["run", "--detach", "web.yml"]).expect(
+        0,
+        "web: submitted, version 1\n",
+        "",
+    );
+    let json = sandbox.run_against(&server.url(), &["run", "--detach", "--json", "web.yml"]).json();
     assert_eq!(json["outcome"], "submitted");
 }
 
 #[test]
-fn the_same_file_again_says_that_nothing_changed() {
+fn resubmitting_the_same_file_changes_nothing() {
     let reply = v1::PutJobReply {
         changed: false,
         version: 1,
         revision: 10,
         placement_json: Vec::new().into(),
-        by_tag: Default::default(),
+        unpinned_images: Default::default(),
     };
     let server = Server::start(Script {
         reply: Some(reply),
         statuses: statuses(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]),
         ..Script::default()
     });
-    let shown = world().ask(&server.url(), &["run", "web.yml"]);
-    assert!(shown.stdout.starts_with("web: nothing changed, version 1\n"), "{shown:?}");
-    assert_eq!(shown.code, Some(0));
+    let output = setup().run_against(&server.url(), &["run", "web.yml"]);
+    assert!(output.stdout.starts_with("web: nothing changed, version 1\n"), "{output:?}");
+    assert_eq!(output.code, Some(0));
 }
 
 #[test]
-fn a_batch_job_is_followed_to_its_end_and_gives_its_exit_code() {
+fn run_wait_follows_a_batch_job_to_its_exit() {
     let complete = AllocView { id: AllocId(1), ..alloc("web", 0, AllocState::Complete) };
     let server = Server::with_job(vec![
         batch(Health::Healthy, 11, vec![alloc("web", 0, AllocState::Running)]),
         batch(Health::Complete, 12, vec![complete]),
     ]);
-    let world = world();
-    world.file("web.yml", "name: web\ntype: batch\ncommand: /bin/web\n");
-    let shown = world.ask(&server.url(), &["run", "--wait", "web.yml"]);
+    let sandbox = setup();
+    sandbox.file("web.yml", "name: web\ntype: batch\ncommand: /bin/web\n");
+    let output = sandbox.run_against(&server.url(), &["run", "--wait", "web.yml"]);
     assert!(
-        shown.stdout.contains("web.web.0: running on n1\nweb.web.0: complete\nweb: complete\n"),
-        "{shown:?}"
+        output.stdout.contains("web.web.0: running on n1\nweb.web.0: complete\nweb: complete\n"),
+        "{output:?}"
     );
-    assert_eq!(shown.code, Some(0));
+    assert_eq!(output.code, Some(0));
 
     let fails = || Server::with_job(vec![batch(Health::Failing, 11, vec![failed("web", 0)])]);
-    assert_eq!(world.ask(&fails().url(), &["run", "--wait", "web.yml"]).code, Some(1));
-    let passed = world.ask(&fails().url(), &["run", "--wait", "--exit-code", "web.yml"]);
+    assert_eq!(sandbox.run_against(&fails().url(), &["run", "--wait", "web.yml"]).code, Some(1));
+    let passed = sandbox.run_against(&fails().url(), &["run", "--wait", "--exit-code", "web.yml"]);
     assert_eq!(passed.code, Some(7), "{passed:?}");
 }
 
 #[test]
-fn a_batch_job_whose_failure_is_followed_by_a_replacement_is_not_over() {
-    let again =
+fn run_wait_continues_when_a_batch_job_is_rescheduled() {
+    let replacement =
         AllocView { id: AllocId(9), replaces: Some(AllocId(1)), ..alloc("web", 0, AllocState::Running) };
-    let done = AllocView { state: AllocState::Complete, ..again.clone() };
+    let done = AllocView { state: AllocState::Complete, ..replacement.clone() };
     let server = Server::with_job(vec![
         batch(Health::Failing, 11, vec![failed("web", 0)]),
-        batch(Health::Pending, 12, vec![again, failed("web", 0)]),
+        batch(Health::Pending, 12, vec![replacement, failed("web", 0)]),
         batch(Health::Complete, 13, vec![done, failed("web", 0)]),
     ]);
-    let world = World::new();
-    world.file("web.yml", &format!("{WEB}type: batch\n"));
-    let shown = world.ask(&server.url(), &["run", "--wait", "web.yml"]);
+    let sandbox = Sandbox::new();
+    sandbox.file("web.yml", &format!("{WEB}type: batch\n"));
+    let output = sandbox.run_against(&server.url(), &["run", "--wait", "web.yml"]);
     assert!(
-        shown.stdout.contains("web.web.0: failed on n1: exit code 7 (try 4 of 4)\n  | starting\n"),
-        "{shown:?}"
+        output.stdout.contains("web.web.0: failed on n1: exit code 7 (attempt 4 of 4)\n  | starting\n"),
+        "{output:?}"
     );
     assert!(
-        shown.stdout.ends_with("web: complete\nnext:\n  minijob status web\n  minijob logs web\n"),
-        "{shown:?}"
+        output.stdout.ends_with("web: complete\nnext:\n  minijob status web\n  minijob logs web\n"),
+        "{output:?}"
     );
-    assert_eq!(shown.code, Some(0), "{shown:?}");
+    assert_eq!(output.code, Some(0), "{output:?}");
 }
 
 #[test]
-fn run_goes_on_following_through_a_restart_of_the_server() {
-    // The first server dies while the job is followed; the second one takes over.
+fn run_keeps_following_after_a_server_failure() {
+    // The first server dies while the job is being followed, and the client fails over to the second.
     let statuses_of =
         |health| statuses(vec![job("web", health, 11, vec![alloc("web", 0, AllocState::Running)])]);
     let first = Server::start(Script { statuses: statuses_of(Health::Pending), ..Script::default() });
     let second = Server::start(Script { statuses: statuses_of(Health::Healthy), ..Script::default() });
-    let world = world();
-    let mut command = world.command(&["run", "web.yml"]);
+    let sandbox = setup();
+    let mut command = sandbox.command(&["run", "web.yml"]);
     command.env("MINIJOB_ADDR", format!("{},{}", first.url(), second.url()));
     command.env("MINIJOB_TOKEN", crate::server::TOKEN);
-    let child = command.spawn().expect("it starts");
+    let child = command.spawn().expect("the command starts");
     let deadline = Instant::now() + Duration::from_secs(10);
     while first.script().puts.is_empty() {
         assert!(Instant::now() < deadline, "the job never reached the first server");
         std::thread::sleep(Duration::from_millis(2));
     }
     drop(first);
-    let shown = outcome(child);
-    assert_eq!(shown.code, Some(0), "{shown:?}");
-    assert!(shown.stdout.contains("web: healthy\n"), "{shown:?}");
+    let output = wait_for_outcome(child);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stdout.contains("web: healthy\n"), "{output:?}");
 }
 
 #[test]
-fn ctrl_c_leaves_the_job_alone_and_says_so() {
+fn ctrl_c_detaches_without_stopping_the_job() {
     let server =
         Server::with_job(vec![job("web", Health::Pending, 10, vec![alloc("web", 0, AllocState::Running)])]);
-    let world = world();
-    let mut command = world.command(&["run", "web.yml"]);
+    let sandbox = setup();
+    let mut command = sandbox.command(&["run", "web.yml"]);
     command.env("MINIJOB_ADDR", server.url()).env("MINIJOB_TOKEN", crate::server::TOKEN);
-    let mut child = command.spawn().expect("it starts");
+    let mut child = command.spawn().expect("the command starts");
     let mut stdout = std::io::BufReader::new(child.stdout.take().expect("piped"));
     let mut seen = String::new();
     while !seen.contains("running on n1") {
-        let read = std::io::BufRead::read_line(&mut stdout, &mut seen).expect("text");
-        assert!(read > 0, "it ended early: {seen}");
+        let read = std::io::BufRead::read_line(&mut stdout, &mut seen).expect("valid UTF-8");
+        assert!(read > 0, "the command exited early: {seen}");
     }
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).expect("a pid"));
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).expect("sent");
-    std::io::Read::read_to_string(&mut stdout, &mut seen).expect("text");
+    std::io::Read::read_to_string(&mut stdout, &mut seen).expect("valid UTF-8");
     assert!(
-        seen.ends_with("web: not followed any more; it goes on. `minijob status web` shows how it is\n"),
+        seen.ends_with("web: detached; the job keeps running. Check it with `minijob status web`\n"),
         "{seen}"
     );
-    assert_eq!(child.wait().expect("it ends").code(), Some(130));
+    assert_eq!(child.wait().expect("the process exits").code(), Some(130));
     assert!(server.script().stops.is_empty());
 }
 
 #[test]
-fn a_write_is_sent_again_with_the_same_id_when_the_server_dies_before_it_answers() {
-    let dying = Server::start(Script { trouble: VecDeque::from([Trouble::Die]), ..Script::default() });
+fn write_is_retried_with_the_same_request_id() {
+    let dying = Server::start(Script { faults: VecDeque::from([WriteFault::Crash]), ..Script::default() });
     let other = Server::with_job(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]);
     let addresses = format!("{},{}", dying.url(), other.url());
-    let shown = world().ask(&addresses, &["run", "web.yml"]);
-    assert_eq!(shown.code, Some(0), "{shown:?}");
+    let output = setup().run_against(&addresses, &["run", "web.yml"]);
+    assert_eq!(output.code, Some(0), "{output:?}");
     let (first, second) = (dying.script().puts[0].clone(), other.script().puts[0].clone());
-    assert_eq!(first, second, "the same request, id and all");
+    assert_eq!(first, second, "the retry is identical, including the request ID");
     assert_ne!(first.request_id, vec![0; 16]);
 }
 
 #[test]
-fn a_write_waits_for_a_leader() {
-    let nobody = || Trouble::Refuse(Error::new(Kind::Unavailable, "nobody leads"));
+fn write_waits_for_a_leader() {
+    let no_leader = || WriteFault::Reject(Error::new(Kind::Unavailable, "no leader"));
     let server = Server::start(Script {
-        trouble: VecDeque::from([nobody(), nobody()]),
+        faults: VecDeque::from([no_leader(), no_leader()]),
         statuses: statuses(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]),
         ..Script::default()
     });
-    let shown = world().ask(&server.url(), &["run", "web.yml"]);
-    assert_eq!(shown.code, Some(0), "{shown:?}");
+    let output = setup().run_against(&server.url(), &["run", "web.yml"]);
+    assert_eq!(output.code, Some(0), "{output:?}");
     let ids: Vec<_> = server.script().puts.iter().map(|put| put.request_id.clone()).collect();
     assert_eq!(ids.len(), 3);
-    assert!(ids.iter().all(|id| *id == ids[0]), "one write, however often it is sent");
+    assert!(ids.iter().all(|id| *id == ids[0]), "all retries use the same request ID");
 }
 
 #[test]
-fn a_refused_write_is_not_sent_again_and_says_what_was_submitted_before() {
-    let stale = Error::new(Kind::Conflict, "the job is at version 3, not 2").hint("look at it first");
+fn rejected_write_is_not_retried() {
+    let stale = Error::new(Kind::Conflict, "the job is at version 3, not 2").hint("review the changes first");
     let server = Server::start(Script {
-        trouble: VecDeque::from([Trouble::Refuse(stale.clone())]),
+        faults: VecDeque::from([WriteFault::Reject(stale.clone())]),
         ..Script::default()
     });
-    let world = world();
-    world.ask(&server.url(), &["run", "--check-version", "2", "web.yml"]).expect(
+    let sandbox = setup();
+    sandbox.run_against(&server.url(), &["run", "--check-version", "2", "web.yml"]).expect(
         1,
         "",
-        "error: the job is at version 3, not 2\nhint: look at it first\n",
+        "error: the job is at version 3, not 2\nhint: review the changes first\n",
     );
     assert_eq!(server.script().puts.len(), 1);
     assert_eq!(server.script().puts[0].expected_version, Some(2));
 
-    world.file("api.yml", &WEB.replace("web", "api"));
-    server.script().trouble = VecDeque::from([]);
-    server.script().trouble.push_back(Trouble::Refuse(stale));
-    let both = world.ask(&server.url(), &["run", "api.yml", "web.yml"]);
+    sandbox.file("api.yml", &WEB.replace("web", "api"));
+    server.script().faults = VecDeque::from([]);
+    server.script().faults.push_back(WriteFault::Reject(stale));
+    let both = sandbox.run_against(&server.url(), &["run", "api.yml", "web.yml"]);
     assert!(both.stderr.contains("error: api: the job is at version 3"), "{both:?}");
-    assert!(both.stderr.contains("none of 2 jobs was submitted"), "{both:?}");
+    assert!(both.stderr.contains("none of the 2 jobs was submitted"), "{both:?}");
 }
 
 #[test]
-fn the_end_of_a_service_is_not_waited_for() {
+fn run_wait_rejects_a_service() {
     let server = Server::start(Script::default());
-    let said = "error: `web` is a service, which never ends\n\
-                hint: --wait is for batch jobs (`--batch`, `type: batch`); \
-                without it a service is followed until it is healthy\n";
-    world().ask(&server.url(), &["run", "--wait", "web.yml"]).expect(2, "", said);
+    let expected = "error: `web` is a service and never finishes\n\
+                hint: --wait is for batch jobs (`--batch` or `type: batch`); \
+                omit it to wait until the service is healthy\n";
+    setup().run_against(&server.url(), &["run", "--wait", "web.yml"]).expect(2, "", expected);
     assert!(server.script().puts.is_empty(), "nothing was submitted");
 }
 
-/// What `plan` says of a job `sleep` that is there, and would change as said.
-fn plan_of_sleep(changes: Vec<Change>) -> serde_json::Value {
+/// Returns a plan with the given changes for the existing job `sleep`.
+fn sleep_plan(changes: Vec<Change>) -> serde_json::Value {
     let plan = Plan {
         namespace: "default".into(),
         name: "sleep".into(),
@@ -373,67 +387,70 @@ fn plan_of_sleep(changes: Vec<Change>) -> serde_json::Value {
         changed: !changes.is_empty(),
         starts: false,
         changes,
-        changes_left_out: 0,
+        changes_omitted: 0,
         groups: BTreeMap::new(),
         preempted: BTreeMap::new(),
         revision: Revision(10),
     };
-    serde_json::to_value(plan).expect("serialises")
+    serde_json::to_value(plan).expect("serializes")
 }
 
-fn exists() -> VecDeque<Trouble> {
-    VecDeque::from([Trouble::Refuse(Error::new(Kind::Conflict, "job `sleep` exists already, at version 3"))])
+fn already_exists() -> VecDeque<WriteFault> {
+    VecDeque::from([WriteFault::Reject(Error::new(
+        Kind::Conflict,
+        "job `sleep` already exists at version 3",
+    ))])
 }
 
 #[test]
-fn a_command_does_not_replace_a_job_whose_name_nobody_chose() {
+fn command_with_a_derived_name_does_not_replace_a_job() {
     let change = Change {
         key: "groups.sleep.tasks.sleep.args".into(),
         before: Some("- 9".into()),
         after: Some("- 200".into()),
     };
-    let documents = BTreeMap::from([("plan_job", plan_of_sleep(vec![change]))]);
-    let server = Server::start(Script { trouble: exists(), documents, ..Script::default() });
-    World::new().ask(&server.url(), &["run", "--detach", "--", "sleep", "200"]).expect(
+    let documents = BTreeMap::from([("plan_job", sleep_plan(vec![change]))]);
+    let server = Server::start(Script { faults: already_exists(), documents, ..Script::default() });
+    Sandbox::new().run_against(&server.url(), &["run", "--detach", "--", "sleep", "200"]).expect(
         1,
         "",
-        "error: there is a job `sleep` already\n\
-         hint: give this one a name of its own (`--name`), or say `--name sleep` to change that one\n",
+        "error: job `sleep` already exists\n\
+         hint: choose another name with `--name`, or pass `--name sleep` to update the existing job\n",
     );
     let expected: Vec<_> = server.script().puts.iter().map(|put| put.expected_version).collect();
-    assert_eq!(expected, [Some(0)], "it is never sent as a change");
+    assert_eq!(expected, [Some(0)], "the job is never submitted as an update");
 
-    let named =
-        World::new().ask(&server.url(), &["run", "--detach", "--name", "sleep", "--", "sleep", "200"]);
+    let named = Sandbox::new()
+        .run_against(&server.url(), &["run", "--detach", "--name", "sleep", "--", "sleep", "200"]);
     assert_eq!(named.code, Some(0), "{named:?}");
-    assert_eq!(server.script().puts[1].expected_version, None, "whoever names it means it");
+    assert_eq!(server.script().puts[1].expected_version, None, "an explicit name allows the update");
 }
 
 #[test]
-fn the_same_command_again_is_the_job_that_is_there() {
-    let documents = BTreeMap::from([("plan_job", plan_of_sleep(Vec::new()))]);
-    let unchanged = v1::PutJobReply { changed: false, version: 3, ..placed(1, &[], None) };
-    let script = Script { trouble: exists(), documents, reply: Some(unchanged), ..Script::default() };
+fn repeating_a_command_reuses_the_existing_job() {
+    let documents = BTreeMap::from([("plan_job", sleep_plan(Vec::new()))]);
+    let unchanged = v1::PutJobReply { changed: false, version: 3, ..placement_reply(1, &[], None) };
+    let script = Script { faults: already_exists(), documents, reply: Some(unchanged), ..Script::default() };
     let server = Server::start(script);
-    let again = World::new().ask(&server.url(), &["run", "--detach", "--", "sleep", "200"]);
+    let again = Sandbox::new().run_against(&server.url(), &["run", "--detach", "--", "sleep", "200"]);
     assert!(again.stdout.starts_with("sleep: nothing changed, version 3\n"), "{again:?}");
     let puts = server.script().puts.clone();
-    assert_eq!(puts[1].expected_version, Some(3), "no other than the one that was compared");
+    assert_eq!(puts[1].expected_version, Some(3), "the write expects the version that was compared");
     assert_ne!(puts[0].request_id, puts[1].request_id);
 }
 
 #[test]
-fn an_invalid_file_is_exit_2_with_every_error_and_nothing_is_submitted() {
+fn invalid_file_reports_all_errors_and_submits_nothing() {
     let server = Server::start(Script::default());
-    let world = world();
-    world.file("bad.yml", "name: web\ncomand: /bin/web\ncount: many\n");
-    let shown = world.ask(&server.url(), &["run", "web.yml", "bad.yml", "missing.yml"]);
-    assert_eq!((shown.code, shown.stdout.as_str()), (Some(2), ""));
+    let sandbox = setup();
+    sandbox.file("bad.yml", "name: web\ncomand: /bin/web\ncount: many\n");
+    let output = sandbox.run_against(&server.url(), &["run", "web.yml", "bad.yml", "missing.yml"]);
+    assert_eq!((output.code, output.stdout.as_str()), (Some(2), ""));
     for part in ["bad.yml:2:1", "bad.yml:3:8", "missing.yml: cannot read it", "hint: nothing was submitted"] {
-        assert!(shown.stderr.contains(part), "{part} in {}", shown.stderr);
+        assert!(output.stderr.contains(part), "{part} in {}", output.stderr);
     }
     assert!(server.script().puts.is_empty());
-    let json = world.ask(&server.url(), &["run", "--json", "bad.yml"]);
+    let json = sandbox.run_against(&server.url(), &["run", "--json", "bad.yml"]);
     assert_eq!(json.error_json()["kind"], "invalid");
     assert!(json.error_json()["details"].as_array().is_some_and(|details| details.len() >= 2), "{json:?}");
 }
@@ -441,24 +458,24 @@ fn an_invalid_file_is_exit_2_with_every_error_and_nothing_is_submitted() {
 #[test]
 fn a_job_file_is_read_from_standard_input() {
     let server = Server::with_job(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]);
-    let world = world();
-    let mut command = world.command(&["run", "--detach", "-"]);
+    let sandbox = setup();
+    let mut command = sandbox.command(&["run", "--detach", "-"]);
     command.env("MINIJOB_ADDR", server.url()).env("MINIJOB_TOKEN", crate::server::TOKEN);
-    command.stdin(std::fs::File::open(world.path("web.yml")).expect("there"));
-    assert_eq!(outcome(command.spawn().expect("it starts")).code, Some(0));
+    command.stdin(std::fs::File::open(sandbox.path("web.yml")).expect("exists"));
+    assert_eq!(wait_for_outcome(command.spawn().expect("the command starts")).code, Some(0));
     assert_eq!(server.script().puts.len(), 1);
 }
 
 #[test]
-fn stop_says_what_happens_and_answers_what_was_written() {
+fn stop_sends_the_request_and_prints_the_result() {
     let server = Server::start(Script::default());
-    let world = World::new();
-    world.ask(&server.url(), &["stop", "dmz/web"]).expect(
+    let sandbox = Sandbox::new();
+    sandbox.run_against(&server.url(), &["stop", "dmz/web"]).expect(
         0,
-        "dmz/web: stops now; `minijob status dmz/web` shows what still runs\n",
+        "dmz/web: stopping; run `minijob status dmz/web` to see progress\n",
         "",
     );
-    let json = world.ask(&server.url(), &["stop", "web", "--purge", "--json"]).json();
+    let json = sandbox.run_against(&server.url(), &["stop", "web", "--purge", "--json"]).json();
     assert_eq!(
         (&json["changed"], &json["version"], &json["revision"]),
         (&true.into(), &2.into(), &11.into())
@@ -469,42 +486,46 @@ fn stop_says_what_happens_and_answers_what_was_written() {
 }
 
 #[test]
-fn stop_of_a_job_that_does_not_exist_is_exit_3_unless_that_is_well() {
-    let missing = || Trouble::Refuse(Error::new(Kind::NotFound, "there is no job `web`"));
-    let trouble = VecDeque::from([missing(), missing(), missing()]);
-    let server = Server::start(Script { trouble, ..Script::default() });
-    let world = World::new();
-    world.ask(&server.url(), &["stop", "web"]).expect(3, "", "error: there is no job `web`\n");
-    world.ask(&server.url(), &["stop", "web", "--if-exists"]).expect(0, "web: there is no such job\n", "");
-    let json = world.ask(&server.url(), &["stop", "web", "--if-exists", "--json"]).json();
+fn stopping_a_missing_job_fails_without_if_exists() {
+    let missing = || WriteFault::Reject(Error::new(Kind::NotFound, "job `web` not found"));
+    let faults = VecDeque::from([missing(), missing(), missing()]);
+    let server = Server::start(Script { faults, ..Script::default() });
+    let sandbox = Sandbox::new();
+    sandbox.run_against(&server.url(), &["stop", "web"]).expect(3, "", "error: job `web` not found\n");
+    sandbox.run_against(&server.url(), &["stop", "web", "--if-exists"]).expect(0, "web: job not found\n", "");
+    let json = sandbox.run_against(&server.url(), &["stop", "web", "--if-exists", "--json"]).json();
     assert_eq!(json["changed"], false);
 }
 
 #[test]
-fn a_job_outside_of_the_default_namespace_is_always_shown_with_it() {
-    let server = Server::start(Script { reply: Some(placed(1, &[("n1", 1)], None)), ..Script::default() });
-    let world = world();
-    let run = world.ask(&server.url(), &["run", "--namespace", "foo", "--detach", "web.yml"]);
+fn job_names_include_a_non_default_namespace() {
+    let server =
+        Server::start(Script { reply: Some(placement_reply(1, &[("n1", 1)], None)), ..Script::default() });
+    let sandbox = setup();
+    let run = sandbox.run_against(&server.url(), &["run", "--namespace", "foo", "--detach", "web.yml"]);
     run.expect(0, "foo/web: submitted, version 1\nfoo/web: 1 placed on n1\n", "");
-    let stopped = "foo/web: stops now; `minijob status foo/web` shows what still runs\n";
-    world.ask(&server.url(), &["stop", "--namespace", "foo", "web"]).expect(0, stopped, "");
-    let scaled = world.ask(&server.url(), &["scale", "--namespace", "foo", "web", "3"]);
-    assert!(scaled.stdout.starts_with("foo/web: wants 3 now"), "{scaled:?}");
-    let started = world.ask(&server.url(), &["start", "foo/web"]);
-    assert!(started.stdout.starts_with("foo/web: starts again"), "{started:?}");
-    let help = world.run(&["status", "--help"]).stdout;
+    let stopped = "foo/web: stopping; run `minijob status foo/web` to see progress\n";
+    sandbox.run_against(&server.url(), &["stop", "--namespace", "foo", "web"]).expect(0, stopped, "");
+    let scaled = sandbox.run_against(&server.url(), &["scale", "--namespace", "foo", "web", "3"]);
+    assert!(scaled.stdout.starts_with("foo/web: scaled to 3"), "{scaled:?}");
+    let started = sandbox.run_against(&server.url(), &["start", "foo/web"]);
+    assert!(started.stdout.starts_with("foo/web: starting"), "{started:?}");
+    let help = sandbox.run(&["status", "--help"]).stdout;
     assert!(
-        help.split_whitespace().collect::<Vec<_>>().join(" ").contains("all jobs of all namespaces"),
+        help.split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .contains("all jobs, filtered by --namespace if given"),
         "{help}"
     );
 }
 
 #[test]
-fn several_jobs_are_stopped_one_after_the_other() {
+fn several_jobs_are_stopped_in_order() {
     let server = Server::start(Script::default());
-    let shown = World::new().ask(&server.url(), &["stop", "web", "dmz/db"]);
-    let lines: Vec<&str> = shown.stdout.lines().map(|line| line.split(';').next().unwrap_or(line)).collect();
-    assert_eq!(lines, ["web: stops now", "dmz/db: stops now"], "{shown:?}");
+    let output = Sandbox::new().run_against(&server.url(), &["stop", "web", "dmz/db"]);
+    let lines: Vec<&str> = output.stdout.lines().map(|line| line.split(';').next().unwrap_or(line)).collect();
+    assert_eq!(lines, ["web: stopping", "dmz/db: stopping"], "{output:?}");
     let names: Vec<String> = server.script().stops.iter().map(|stop| stop.name.clone()).collect();
     assert_eq!(names, ["web", "db"]);
 }

@@ -1,17 +1,17 @@
-//! The command line as people and scripts meet it: the built program against a scripted server on a real socket.
+//! Tests of the built CLI against a scripted server on a real socket.
 
-mod asking;
+mod commands;
 mod completion;
 mod config;
-mod connecting; // which server is asked, with which token, how often
+mod connecting;
 mod convert;
-mod dev; // dev, for real
-mod drain; // node drain
-mod jobs; // run, stop
-mod reading; // status, logs, events
-mod server; // the scripted server
-mod settings; // operator settings
-mod snapshot; // operator snapshot
-mod usage; // validate, version, help, wrong usage, closed pipes
-mod views; // documents to answer with
-mod world; // the program, in an environment of its own
+mod dev;
+mod drain;
+mod jobs;
+mod reading;
+mod sandbox;
+mod server;
+mod settings;
+mod snapshot;
+mod usage;
+mod views;

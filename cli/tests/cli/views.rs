@@ -1,14 +1,14 @@
-//! Documents to answer with: a job `web` on nodes n1, n2, as a server would show it.
+//! Fixtures for the responses of the scripted server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId, Revision};
-use proto::model::{AllocState, EndReason, Event, EventKind, JobType, Severity, Subject, TaskEnd};
+use proto::model::{AllocState, Event, EventKind, ExitReason, JobType, Severity, Subject, TaskExit};
 use proto::time::Timestamp;
 use proto::view::{AllocView, GroupStatus, Health, JobStatus, JobSummary, TaskView};
 
-/// A moment that stays `3m ago` for as long as a test takes.
+/// Returns a timestamp that is formatted as `3m ago` for the duration of a test.
 pub fn three_minutes_ago() -> Timestamp {
     Timestamp(proto::time::now().0 - 181_000)
 }
@@ -20,20 +20,20 @@ pub fn summary(name: &str, health: Health) -> JobSummary {
         kind: JobType::Service,
         version: JobVersion(1),
         health,
-        wanted: 1,
+        desired: 1,
         running: 1,
         healthy: u32::from(health == Health::Healthy),
         down_since: None,
-        why: String::new(),
+        message: String::new(),
         origin: None,
     }
 }
 
-/// A job with one group of its own name.
+/// Returns a job with a single group that is named after the job.
 pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) -> JobStatus {
     let summary = summary(name, health);
     let group = GroupStatus {
-        wanted: summary.wanted,
+        desired: summary.desired,
         running: allocs.iter().filter(|alloc| alloc.state == AllocState::Running).count() as u32,
         healthy: summary.healthy,
         complete: allocs.iter().filter(|alloc| alloc.state == AllocState::Complete).count() as u32,
@@ -69,7 +69,7 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         lost: false,
         draining: false,
         created_at: three_minutes_ago(),
-        ended_at: state.has_ended().then(three_minutes_ago),
+        ended_at: state.is_terminal().then(three_minutes_ago),
         ports: BTreeMap::new(),
         replaces: None,
         replacements: 0,
@@ -87,28 +87,28 @@ pub fn task(name: &str, phase: &str) -> TaskView {
         name: name.into(),
         phase: phase.into(),
         attempt: 1,
-        window_try: 1,
-        window_tries: Some(4),
+        restart_attempt: 1,
+        max_attempts: Some(4),
         pid: (phase == "running").then_some(4711),
         started_at: Some(three_minutes_ago()),
         next_start_at: None,
-        last_end: None,
-        last_end_text: String::new(),
-        checked: None,
+        last_exit: None,
+        last_exit_text: String::new(),
+        health: None,
         usage: None,
         pull: None,
     }
 }
 
-/// An allocation that failed with exit code 7 on its fourth try.
+/// Returns an allocation that failed with exit code 7 on its fourth attempt.
 pub fn failed(job: &str, index: u32) -> AllocView {
-    let end = TaskEnd {
-        reason: EndReason::Exit(7),
+    let exit = TaskExit {
+        reason: ExitReason::Exit(7),
         at: three_minutes_ago(),
         ran: Duration::from_secs(2),
         tail: "starting\nno database\n".into(),
     };
-    let task = TaskView { attempt: 4, window_try: 4, last_end: Some(end), ..task(job, "ended") };
+    let task = TaskView { attempt: 4, restart_attempt: 4, last_exit: Some(exit), ..task(job, "ended") };
     AllocView { tasks: vec![task], ..alloc(job, index, AllocState::Failed) }
 }
 
@@ -119,7 +119,7 @@ pub fn event(revision: u64, ordinal: u32, severity: Severity, message: &str) -> 
         revision: Revision(revision),
         ordinal,
         time: Timestamp(1_700_000_000_125),
-        kind: EventKind::TaskEnded,
+        kind: EventKind::TaskExited,
         severity,
         subject,
         reason: "exit".into(),

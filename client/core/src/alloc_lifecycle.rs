@@ -1,29 +1,30 @@
-//! Allocation-level lifecycle flags, kept beside the state of each task.
+//! Allocation-level lifecycle flags, stored alongside the state of each task.
 
 use proto::time::BootTime;
 
-/// See the module. Everything else about the order of tasks follows from their states.
+/// The lifecycle flags of an allocation. Together with the task states, they determine which tasks start and
+/// stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocLifecycle {
-    /// Servers, or the owner of the agent, want it to end.
-    pub stop_ordered: bool,
-    /// The machine goes down: what runs ends in its order, and nothing begins, hooks after the end neither. Never saved: when the
-    /// machine is back, it goes on from before.
-    pub halts: bool,
-    /// It ran longer than it may; its main tasks end as failed.
+    /// The servers or the local operator requested a stop.
+    pub stop_requested: bool,
+    /// The node is shutting down. Running tasks stop in their usual order and no task starts, including
+    /// poststop tasks. This flag is not persisted, so the allocation resumes after the reboot.
+    pub node_shutdown: bool,
+    /// The allocation exceeded `max_run`, so its main tasks are stopped and count as failed.
     pub timed_out: bool,
-    /// When a main task started first. Kept only where `max_run` counts from it.
+    /// When the first main task started. Set only if the group has a `max_run`.
     pub main_started: Option<BootTime>,
-    /// When all but the poststop tasks had ended: from then on those are on the clock.
+    /// When the last task other than a poststop task ended. The poststop deadline counts from this time.
     pub poststop_since: Option<BootTime>,
 }
 
 impl AllocLifecycle {
-    /// Returns what is remembered when the machine has booted since: what counts time counts anew. Nothing ran while the machine
-    /// was down, and how long that was no clock of this boot can tell.
+    /// Restarts the `max_run` and poststop timers after a reboot, because times from the previous boot cannot
+    /// be compared with the current boot clock.
     #[must_use]
     pub fn after_reboot(self, now: BootTime) -> Self {
-        let anew = |since: Option<BootTime>| since.map(|_| now);
-        Self { main_started: anew(self.main_started), poststop_since: anew(self.poststop_since), ..self }
+        let reset = |since: Option<BootTime>| since.map(|_| now);
+        Self { main_started: reset(self.main_started), poststop_since: reset(self.poststop_since), ..self }
     }
 }

@@ -5,30 +5,36 @@ use std::collections::BTreeMap;
 use proto::model::{AllocState, Group, Lifecycle, Task};
 
 use crate::alloc_lifecycle::AllocLifecycle;
-use crate::lifecycle::{Tasks, decides, has_ended};
+use crate::lifecycle::{Tasks, has_ended, is_critical};
 use crate::task_machine::{Outcome, Phase, TaskState};
 
-/// Returns the state of an allocation that was in `before`: forward only, and an end is final.
+/// Returns the new state of an allocation whose previous state was `before`. The state only moves forward,
+/// and terminal states are final.
 ///
-/// It ends when all of its tasks have. It has failed when it ran too long, or a task that is not a poststop task has failed, unless that one
-/// fails alone and others did their part; else it ends as its critical tasks do, if one of them has ended by itself; else it was stopped if a main task was; else it is
-/// complete. What a poststop task comes to is shown with the task and changes nothing: work that is done must not be done again
-/// because sweeping up failed.
+/// An allocation is terminal once all of its tasks have ended. The first matching rule decides the result:
+///
+/// 1. Failed, if it timed out or a task failed. A task that may fail alone counts only if no main task was
+///    stopped.
+/// 2. Complete, if a critical task completed.
+/// 3. Stopped, if a main task was stopped.
+/// 4. Complete otherwise.
+///
+/// Poststop tasks never affect the result, so a failed cleanup does not make finished work run again.
 #[must_use]
 pub fn alloc_state(
     before: AllocState,
     group: &Group,
     states: &BTreeMap<String, TaskState>,
-    course: AllocLifecycle,
+    flags: AllocLifecycle,
 ) -> AllocState {
-    let present = present_state(Tasks { group, states }, course);
-    if before.may_become(present) { present } else { before }
+    let current = current_state(Tasks { group, states }, flags);
+    if before.can_transition_to(current) { current } else { before }
 }
 
-fn present_state(tasks: Tasks<'_>, course: AllocLifecycle) -> AllocState {
+fn current_state(tasks: Tasks<'_>, flags: AllocLifecycle) -> AllocState {
     if has_ended(tasks.states) {
-        final_state(tasks, course)
-    } else if tasks.must_end(course) || tasks.main_have_ended() {
+        final_state(tasks, flags)
+    } else if tasks.must_end(flags) || tasks.main_have_ended() {
         AllocState::Stopping
     } else if tasks.main_have_started() {
         AllocState::Running
@@ -39,7 +45,7 @@ fn present_state(tasks: Tasks<'_>, course: AllocLifecycle) -> AllocState {
     }
 }
 
-fn final_state(tasks: Tasks<'_>, course: AllocLifecycle) -> AllocState {
+fn final_state(tasks: Tasks<'_>, flags: AllocLifecycle) -> AllocState {
     let ended = |state: &TaskState, outcome| state.phase == Phase::Ended(outcome);
     let counts = |task: &Task| task.lifecycle != Lifecycle::Poststop;
     let failed = |alone: bool| {
@@ -47,13 +53,14 @@ fn final_state(tasks: Tasks<'_>, course: AllocLifecycle) -> AllocState {
             counts(task) && task.fails_alone() == alone && ended(state, Outcome::Failed)
         })
     };
-    // What fails alone is the end of the allocation where nobody stopped it, and all others are done.
-    let nobody_stopped = !tasks.main().any(|state| ended(state, Outcome::Stopped));
-    if failed(false) || (failed(true) && nobody_stopped) || course.timed_out {
+    // A task that may fail alone still fails the allocation if no main task was stopped.
+    let none_stopped = !tasks.main().any(|state| ended(state, Outcome::Stopped));
+    if failed(false) || (failed(true) && none_stopped) || flags.timed_out {
         return AllocState::Failed;
     }
-    let decided = tasks.iter().any(|(_, task, state)| decides(task) && ended(state, Outcome::Complete));
-    if !decided && tasks.main().any(|state| ended(state, Outcome::Stopped)) {
+    let critical_completed =
+        tasks.iter().any(|(_, task, state)| is_critical(task) && ended(state, Outcome::Complete));
+    if !critical_completed && tasks.main().any(|state| ended(state, Outcome::Stopped)) {
         AllocState::Stopped
     } else {
         AllocState::Complete
@@ -73,16 +80,17 @@ mod tests {
     const BACKOFF: Phase = Phase::Backoff(BootTime(9));
     const PRESTART: Lifecycle = Lifecycle::Prestart { sidecar: false };
 
-    /// The state of an allocation of these tasks; what does not wait and is not being started has started.
-    fn state_of(course: AllocLifecycle, tasks: &[(Lifecycle, bool, Phase)]) -> AllocState {
-        let (mut models, mut states) = (BTreeMap::new(), BTreeMap::new());
+    /// Returns the state of an allocation with these tasks. Tasks past `Waiting` and `Starting` get a start
+    /// time.
+    fn state_of(flags: AllocLifecycle, tasks: &[(Lifecycle, bool, Phase)]) -> AllocState {
+        let (mut specs, mut states) = (BTreeMap::new(), BTreeMap::new());
         for (at, (lifecycle, critical, phase)) in tasks.iter().enumerate() {
             let started_at = (!matches!(phase, Phase::Waiting | Phase::Starting)).then_some(Timestamp(1));
             let model = Task { lifecycle: *lifecycle, critical: *critical, ..Task::new("/bin/true") };
-            models.insert(at.to_string(), model);
+            specs.insert(at.to_string(), model);
             states.insert(at.to_string(), TaskState { phase: *phase, started_at, ..TaskState::default() });
         }
-        alloc_state(AllocState::Pending, &Group::new(JobType::Batch, models), &states, course)
+        alloc_state(AllocState::Pending, &Group::new(JobType::Batch, specs), &states, flags)
     }
 
     fn state(phases: &[Phase]) -> AllocState {
@@ -91,12 +99,12 @@ mod tests {
     }
 
     #[test]
-    fn a_task_between_two_tries_counts_as_running() {
+    fn task_in_backoff_counts_as_running() {
         assert_eq!(state(&[Phase::Running, BACKOFF]), AllocState::Running);
     }
 
     #[test]
-    fn it_is_starting_until_every_main_task_has_started_once() {
+    fn starting_until_every_main_task_has_started() {
         assert_eq!(state(&[Phase::Waiting, Phase::Waiting]), AllocState::Pending);
         assert_eq!(state(&[Phase::Running, Phase::Starting]), AllocState::Starting);
         let before = [(PRESTART, false, Phase::Running), (Lifecycle::Main, false, Phase::Waiting)];
@@ -109,17 +117,21 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_only_when_all_of_its_tasks_have() {
+    fn terminal_only_after_all_tasks_end() {
         assert_eq!(state(&[COMPLETE, Phase::Running]), AllocState::Running);
         assert_eq!(state(&[COMPLETE, COMPLETE]), AllocState::Complete);
-        let swept = |phase| [(Lifecycle::Main, false, COMPLETE), (Lifecycle::Poststop, false, phase)];
-        assert_eq!(state_of(AllocLifecycle::default(), &swept(Phase::Running)), AllocState::Stopping);
-        assert_eq!(state_of(AllocLifecycle::default(), &swept(FAILED)), AllocState::Complete, "done is done");
-        assert_eq!(state_of(AllocLifecycle::default(), &swept(STOPPED)), AllocState::Complete);
+        let with_poststop = |phase| [(Lifecycle::Main, false, COMPLETE), (Lifecycle::Poststop, false, phase)];
+        assert_eq!(state_of(AllocLifecycle::default(), &with_poststop(Phase::Running)), AllocState::Stopping);
+        assert_eq!(
+            state_of(AllocLifecycle::default(), &with_poststop(FAILED)),
+            AllocState::Complete,
+            "poststop is ignored"
+        );
+        assert_eq!(state_of(AllocLifecycle::default(), &with_poststop(STOPPED)), AllocState::Complete);
     }
 
     #[test]
-    fn one_exhausted_task_fails_it_once_its_siblings_are_stopped() {
+    fn failed_task_fails_allocation_after_siblings_stop() {
         assert_eq!(state(&[FAILED, Phase::Stopping]), AllocState::Stopping);
         assert_eq!(state(&[FAILED, STOPPED]), AllocState::Failed);
         let before = [(PRESTART, false, FAILED), (Lifecycle::Main, false, STOPPED)];
@@ -127,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_as_its_critical_task_does() {
+    fn critical_task_decides_final_state() {
         let ends = |outcome| [(Lifecycle::Main, true, outcome), (Lifecycle::Main, false, STOPPED)];
         assert_eq!(state_of(AllocLifecycle::default(), &ends(COMPLETE)), AllocState::Complete);
         assert_eq!(state_of(AllocLifecycle::default(), &ends(FAILED)), AllocState::Failed);
@@ -135,19 +147,19 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_by_order_is_stopped_even_when_a_task_was_done() {
+    fn stopped_even_if_one_task_completed() {
         assert_eq!(state(&[COMPLETE, STOPPED]), AllocState::Stopped);
     }
 
     #[test]
-    fn what_ran_too_long_has_failed() {
-        let course = AllocLifecycle { timed_out: true, ..AllocLifecycle::default() };
-        assert_eq!(state_of(course, &[(Lifecycle::Main, false, Phase::Stopping)]), AllocState::Stopping);
-        assert_eq!(state_of(course, &[(Lifecycle::Main, false, FAILED)]), AllocState::Failed);
+    fn timed_out_allocation_fails() {
+        let flags = AllocLifecycle { timed_out: true, ..AllocLifecycle::default() };
+        assert_eq!(state_of(flags, &[(Lifecycle::Main, false, Phase::Stopping)]), AllocState::Stopping);
+        assert_eq!(state_of(flags, &[(Lifecycle::Main, false, FAILED)]), AllocState::Failed);
     }
 
     #[test]
-    fn it_never_moves_backward() {
+    fn state_never_moves_backward() {
         let group = Group::new(JobType::Batch, [("web".to_owned(), Task::new("/bin/true"))]);
         let states = BTreeMap::from([("web".to_owned(), TaskState::default())]);
         let after = |before| alloc_state(before, &group, &states, AllocLifecycle::default());

@@ -5,26 +5,34 @@ use std::time::Duration;
 
 use proto::time::Timestamp;
 
-use crate::retention::Space;
+use crate::retention::DiskSpace;
 
 /// Minimum retention of an image when the disk is nearly full. Its container may be about to be created.
 pub const IMAGE_MIN_AGE: Duration = Duration::from_secs(600);
 
 /// An image that this agent has pulled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
-    /// The engine's id of it.
+pub struct PulledImage {
+    /// The Docker image ID.
     pub id: String,
-    /// When a container of it was last seen or started, else when it was pulled.
+    /// When a container last used the image, or the pull time if none has.
     pub used_at: Timestamp,
-    /// Whether there is a container of it, running or not.
+    /// Whether any container, running or stopped, uses the image.
     pub is_in_use: bool,
 }
 
-/// Returns the image that goes next: the one unused for longest, if that is `keep`, or [`IMAGE_MIN_AGE`] on a disk that is nearly full. To be
-/// asked again when it has gone: how much room that makes only the disk knows, because images share layers.
+/// Returns the least recently used image if it has been unused for `keep`. On a nearly full disk,
+/// [`IMAGE_MIN_AGE`] is enough.
+///
+/// Call this again with fresh disk usage after each removal. Images share layers, so the freed space cannot
+/// be predicted.
 #[must_use]
-pub fn next_to_go(images: &[Kept], keep: Duration, space: Space, now: Timestamp) -> Option<&Kept> {
+pub fn next_to_remove(
+    images: &[PulledImage],
+    keep: Duration,
+    space: DiskSpace,
+    now: Timestamp,
+) -> Option<&PulledImage> {
     let unused = images.iter().filter(|image| !image.is_in_use);
     let oldest = unused.min_by_key(|image| (image.used_at, &image.id))?;
     let keep = if space.is_low() { keep.min(IMAGE_MIN_AGE) } else { keep };
@@ -36,40 +44,36 @@ mod tests {
     use super::*;
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
-    const ROOM: Space = Space { free: 1 << 39, total: 1 << 40 };
-    const FULL: Space = Space { free: 1 << 20, total: 1 << 40 };
+    const PLENTY: DiskSpace = DiskSpace { free: 1 << 39, total: 1 << 40 };
+    const FULL: DiskSpace = DiskSpace { free: 1 << 20, total: 1 << 40 };
 
-    fn image(id: &str, used_hours: u64, is_in_use: bool) -> Kept {
-        Kept { id: id.into(), used_at: Timestamp(used_hours * 3_600_000), is_in_use }
+    fn image(id: &str, used_hours: u64, is_in_use: bool) -> PulledImage {
+        PulledImage { id: id.into(), used_at: Timestamp(used_hours * 3_600_000), is_in_use }
     }
 
-    fn goes(images: &[Kept], space: Space, hours: u64) -> Option<&str> {
-        next_to_go(images, DAY, space, Timestamp(hours * 3_600_000)).map(|image| image.id.as_str())
+    fn removed(images: &[PulledImage], space: DiskSpace, hours: u64) -> Option<&str> {
+        next_to_remove(images, DAY, space, Timestamp(hours * 3_600_000)).map(|image| image.id.as_str())
     }
 
     #[test]
-    fn what_was_not_used_for_long_goes_and_the_oldest_first() {
+    fn oldest_unused_image_is_removed_first() {
         let images = [image("new", 20, false), image("old", 10, false), image("runs", 0, true)];
-        assert_eq!(goes(&images, ROOM, 33), None);
-        assert_eq!(goes(&images, ROOM, 34), Some("old"));
-        assert_eq!(goes(&images[..1], ROOM, 34), None);
-        assert_eq!(
-            goes(&images[2..], FULL, 9999),
-            None,
-            "what has a container stays, whatever the disk says"
-        );
+        assert_eq!(removed(&images, PLENTY, 33), None);
+        assert_eq!(removed(&images, PLENTY, 34), Some("old"));
+        assert_eq!(removed(&images[..1], PLENTY, 34), None);
+        assert_eq!(removed(&images[2..], FULL, 9999), None, "an image in use is kept even on a full disk");
     }
 
     #[test]
-    fn a_full_disk_spares_only_what_was_just_used() {
+    fn full_disk_keeps_only_recently_used_images() {
         let images = [image("new", 20, false), image("old", 10, false)];
-        assert_eq!(goes(&images, FULL, 21), Some("old"));
-        assert_eq!(goes(&images[..1], FULL, 21), Some("new"));
-        assert_eq!(goes(&images[..1], FULL, 20), None, "a container of it is about to be made");
+        assert_eq!(removed(&images, FULL, 21), Some("old"));
+        assert_eq!(removed(&images[..1], FULL, 21), Some("new"));
+        assert_eq!(removed(&images[..1], FULL, 20), None, "its container may be about to be created");
     }
 
     #[test]
-    fn a_clock_that_was_set_back_removes_nothing() {
-        assert_eq!(goes(&[image("later", 90, false)], ROOM, 1), None);
+    fn clock_set_back_removes_nothing() {
+        assert_eq!(removed(&[image("later", 90, false)], PLENTY, 1), None);
     }
 }

@@ -11,56 +11,52 @@ use proto::wire::{BadMessage, job, v1};
 /// One assigned instance of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
-    /// The namespace of its job.
     pub namespace: String,
-    /// The name of its job.
     pub job: String,
-    /// The version of its job.
     pub version: JobVersion,
-    /// The name of its group.
     pub group_name: String,
-    /// Its place in the group.
+    /// The index of the allocation within its group.
     pub index: u32,
-    /// Whether exit 0 is the end.
+    /// The job type, which decides whether exit code 0 completes a task.
     pub kind: JobType,
-    /// Free text of the job.
+    /// The job's user-defined metadata.
     pub meta: BTreeMap<String, String>,
-    /// What to run; its count means nothing here.
+    /// The group to run. Its `count` is ignored here.
     pub group: Group,
     /// Host ports by name.
     pub ports: BTreeMap<String, u16>,
-    /// Until when it may run without word from the servers; none: for ever.
+    /// Limits how long the allocation may run without contact with the servers. `None` means no limit.
     pub fence: Option<Fence>,
 }
 
-/// What keeps an allocation from running beside another one of its slot.
+/// Prevents two allocations of the same slot from running at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// So long after a heartbeat that servers have confirmed it has been stopped.
+    /// The allocation must have stopped this long after the last confirmed heartbeat.
     pub after: Duration,
-    /// Of two allocations of the slot the later one has the higher.
+    /// The fencing token. A later allocation of the same slot has a higher token.
     pub token: u64,
 }
 
 impl Spec {
-    /// Returns whether both are the same slot of the same job, whatever their versions.
+    /// Returns whether both specs belong to the same slot of the same job, ignoring the job version.
     #[must_use]
     pub fn same_slot(&self, other: &Self) -> bool {
         (&self.namespace, &self.job, &self.group_name, self.index)
             == (&other.namespace, &other.job, &other.group_name, other.index)
     }
 
-    /// Takes over what may change while the tasks run: restart, reschedule and logs. A spec of other work is left out:
-    /// servers replace an allocation for that, they never change it.
+    /// Applies the settings that can change while tasks run: restart, reschedule and logs. Ignores a spec
+    /// with any other change, because the servers replace the allocation in that case.
     pub fn update_in_place(&mut self, newer: &Self) {
-        if self.same_slot(newer) && self.group.same_work(&newer.group) {
+        if self.same_slot(newer) && self.group.can_update_in_place(&newer.group) {
             self.version = newer.version;
             self.group = newer.group.clone();
         }
     }
 }
 
-/// Writes a spec.
+/// Encodes a spec as a protobuf message.
 #[must_use]
 pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
     v1::AllocSpec {
@@ -77,11 +73,11 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
     }
 }
 
-/// Reads a spec.
+/// Decodes a spec from a protobuf message.
 ///
 /// # Errors
-/// [`BadMessage`] names the first field that is missing or holds what no allocation can. The names of the job, the group
-/// and the tasks become parts of paths and are refused when they are no names.
+/// [`BadMessage`] names the first missing or invalid field. Names become path components, so invalid names
+/// are rejected.
 pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
     let group = job::group_from_wire(spec.spec.ok_or(BadMessage { field: "spec" })?)?;
     let kind = group.kind;
@@ -101,16 +97,16 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         group,
         ports: ports.collect::<Result<_, _>>()?,
     };
-    if spec.group.tasks.is_empty() || !spec.group.tasks.keys().all(|name| is_path_part(name)) {
+    if spec.group.tasks.is_empty() || !spec.group.tasks.keys().all(|name| is_path_component(name)) {
         return Err(BadMessage { field: "tasks" });
     }
     Ok(spec)
 }
 
-/// Tasks have a directory each, beside the record and the directory of logs.
-fn is_path_part(name: &str) -> bool {
+/// Returns whether a task name is safe to use as the name of the task's directory.
+fn is_path_component(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    !name.is_empty() && name.len() <= proto::names::NAME_CHARS && name.bytes().all(plain)
+    !name.is_empty() && name.len() <= proto::names::MAX_NAME_LEN && name.bytes().all(plain)
 }
 
 #[cfg(test)]
@@ -121,14 +117,14 @@ mod tests {
     use crate::testing::spec;
 
     #[test]
-    fn a_spec_reads_back_as_it_was_written() {
+    fn spec_round_trips() {
         let fence = Some(Fence { after: Duration::from_secs(10), token: 7 });
         let spec = Spec { fence, ..spec(JobType::Batch, &["web", "log-shipper"]) };
         assert_eq!(from_wire(to_wire(&spec)), Ok(spec));
     }
 
     #[test]
-    fn a_task_whose_name_leaves_its_directory_is_refused() {
+    fn task_name_that_escapes_its_directory_is_rejected() {
         for name in ["..", "a/b", ""] {
             let wire = to_wire(&spec(JobType::Batch, &[name]));
             assert_eq!(from_wire(wire), Err(BadMessage { field: "tasks" }), "{name:?}");
@@ -136,19 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn other_work_never_changes_what_runs() {
-        let mut held = spec(JobType::Service, &["web"]);
-        let mut newer = held.clone();
+    fn destructive_change_is_not_applied_in_place() {
+        let mut local = spec(JobType::Service, &["web"]);
+        let mut newer = local.clone();
         newer.version = JobVersion(2);
         newer.group.restart.attempts = None;
-        held.update_in_place(&newer);
-        assert_eq!((held.version, held.group.restart.attempts), (JobVersion(2), None));
+        local.update_in_place(&newer);
+        assert_eq!((local.version, local.group.restart.attempts), (JobVersion(2), None));
 
-        let before = held.clone();
+        let before = local.clone();
         newer.version = JobVersion(3);
-        newer.group.tasks.get_mut("web").expect("it is there").program =
+        newer.group.tasks.get_mut("web").expect("the task exists").program =
             Program::Command("/bin/false".into());
-        held.update_in_place(&newer);
-        assert_eq!(held, before);
+        local.update_in_place(&newer);
+        assert_eq!(local, before);
     }
 }

@@ -7,7 +7,7 @@ use proto::model::{Group, JobType, Resources, Restart, Task};
 
 use crate::spec::Spec;
 
-/// Returns a spec of one group `api` with these tasks, which all run `/bin/true`.
+/// Returns a spec for the group `api` with the given tasks, which all run `/bin/true`.
 pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
     let resources = Resources { cpu_millis: 100, memory_bytes: 1 << 20 };
     let task = Task { resources, ..Task::new("/bin/true") };

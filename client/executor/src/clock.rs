@@ -1,11 +1,11 @@
 //! Boot time and wall time in milliseconds, as the protocol carries them.
 
-/// Returns milliseconds since boot, suspend included.
+/// Returns the milliseconds since boot, including time spent in suspend.
 pub fn boot_ms() -> u64 {
     proto::time::boottime().0
 }
 
-/// Returns milliseconds since 1970 by the wall clock, which may jump.
+/// Returns the wall-clock time in milliseconds since the Unix epoch. This clock can jump.
 pub fn wall_ms() -> u64 {
     proto::time::now().0
 }

@@ -13,126 +13,117 @@ use nix::unistd::{ForkResult, fork};
 use proto::fs::write_atomic;
 use rustix::fs::FlockOperation;
 
-use crate::cgroup::{Choice, Groups};
-use crate::protocol::{Answer, Ask, Hello, Leave, Request, Say, VERSION, Welcome, frame};
+use crate::cgroup::{CgroupMode, Cgroups};
+use crate::protocol::{
+    Hello, Request, RequestBody, Response, ResponseBody, Shutdown, VERSION, Welcome, frame,
+};
 use crate::service::{Removal, Shared};
 use crate::{process, reaper};
 
 /// How long the agent waits for the executor that holds the lock to answer.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an executor is made for.
+/// Settings for a new executor.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The agent's data directory; made when it is missing. One executor serves one directory.
+    /// The agent's data directory, created if missing. Each directory has its own executor.
     pub data_dir: PathBuf,
-    /// When set (`dev`): this long after its last agent disconnected the executor ends all tasks and leaves.
-    pub end_with_agent: Option<Duration>,
-    /// Which control groups to use.
-    pub cgroups: Choice,
-    /// What is removed when the last of the executor leaves, so that a killed `dev` leaves nothing behind.
-    pub remove_at_end: Vec<Removal>,
+    /// If set, the executor stops all tasks and exits this long after its last agent disconnects. Used by
+    /// `minijob dev`.
+    pub exit_with_agent: Option<Duration>,
+    /// The cgroup version to use.
+    pub cgroups: CgroupMode,
+    /// Paths that the reaper removes on exit, so that a killed `minijob dev` leaves no files behind.
+    pub remove_on_exit: Vec<Removal>,
 }
 
 impl Config {
-    /// Returns the configuration of an executor that stays for its tasks.
+    /// Returns the default configuration, in which the executor outlives its agent.
     pub fn new(data_dir: impl Into<PathBuf>) -> Config {
         Config {
             data_dir: data_dir.into(),
-            end_with_agent: None,
-            cgroups: Choice::Auto,
-            remove_at_end: Vec::new(),
+            exit_with_agent: None,
+            cgroups: CgroupMode::Auto,
+            remove_on_exit: Vec::new(),
         }
     }
 }
 
-/// The way to an executor that answered.
+/// The socket path and process IDs of a running executor.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    /// Path of its socket.
     pub socket: PathBuf,
-    /// The executor's process.
     pub executor_pid: u32,
-    /// The reaper's process.
     pub reaper_pid: u32,
-    /// Whether it was there before.
-    pub found: bool,
+    /// Whether the executor was already running.
+    pub reused: bool,
 }
 
-/// Why there is no executor to work with.
+/// An error while connecting to or starting the executor.
 #[derive(Debug, thiserror::Error)]
 pub enum EnsureError {
-    /// This process has threads, so it cannot be forked.
-    #[error("the keeper must be made before any thread is started ({count} are running)")]
-    Threads {
-        /// How many.
-        count: usize,
-    },
+    /// The process already has several threads, so it cannot fork safely.
+    #[error("the executor must be started before any other thread ({count} threads are running)")]
+    Threads { count: usize },
     /// The data directory cannot be used.
-    #[error("cannot {what} {}", path.display())]
+    #[error("cannot {action} {}", path.display())]
     Directory {
-        /// What was tried.
-        what: &'static str,
-        /// On what.
+        action: &'static str,
         path: PathBuf,
-        /// Why not.
         #[source]
         source: io::Error,
     },
-    /// Another process holds the lock and does not answer.
-    #[error("another keeper holds {} and does not answer", lock.display())]
-    Held {
-        /// The lock file.
-        lock: PathBuf,
-    },
-    /// The running executor has another protocol version and still has tasks.
+    /// Another process holds the lock file and does not respond.
+    #[error("another executor holds {} and is not responding", lock.display())]
+    Locked { lock: PathBuf },
+    /// The running executor uses a different protocol version and still has tasks.
     #[error(
-        "the running keeper speaks protocol {version} and has {attempts} tasks, this program speaks {VERSION}"
+        "the running executor uses protocol version {version} and has {attempts} tasks, but this binary uses version {VERSION}"
     )]
     Incompatible {
-        /// Its protocol version.
         version: u32,
-        /// Attempts it holds.
+        /// The number of running and uncollected attempts.
         attempts: u32,
     },
-    /// The new executor did not get to serve.
-    #[error("the new keeper did not start: {why}")]
-    NotReady {
-        /// What it said.
-        why: String,
-    },
+    /// The new executor failed during startup.
+    #[error("the executor failed to start: {message}")]
+    NotReady { message: String },
     /// The process cannot be forked.
     #[error("cannot fork")]
     Fork(#[source] io::Error),
 }
 
-/// Returns the way to the executor of `config.data_dir`, forking one if none answers. A second call finds the first's.
+/// Connects to the executor of `config.data_dir`, forking a new one if none responds. A second call finds the
+/// same executor.
 ///
-/// Must be called before any thread or runtime exists: the executor is a copy of this process that goes on alone.
+/// Call this before starting any thread or async runtime, because the executor is a fork of this process.
 ///
 /// # Errors
-/// See [`EnsureError`]; nothing is left behind then.
+/// Fails if the process has threads, the data directory is unusable, or no compatible executor can be reached
+/// or started. See [`EnsureError`].
 pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
     let count =
-        process::threads().map_err(|source| directory("read", Path::new("/proc/self/task"), source))?;
+        process::threads().map_err(|source| directory_error("read", Path::new("/proc/self/task"), source))?;
     if count != 1 {
         return Err(EnsureError::Threads { count });
     }
-    let dir = config.data_dir.join("keeper");
-    fs::create_dir_all(&dir).map_err(|source| directory("make", &dir, source))?;
+    let dir = config.data_dir.join("executor");
+    fs::create_dir_all(&dir).map_err(|source| directory_error("create", &dir, source))?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))
-        .map_err(|source| directory("protect", &dir, source))?;
-    // A relative path would change its meaning when the executor changes to `/`.
-    let data_dir =
-        fs::canonicalize(&config.data_dir).map_err(|source| directory("find", &config.data_dir, source))?;
-    let (socket, dir) = (data_dir.join("keeper.sock"), data_dir.join("keeper"));
-    let lock_path = data_dir.join("keeper.lock");
-    let image = process::image();
+        .map_err(|source| directory_error("set permissions on", &dir, source))?;
+    // Use an absolute path, because the executor changes its working directory to `/`.
+    let data_dir = fs::canonicalize(&config.data_dir)
+        .map_err(|source| directory_error("resolve", &config.data_dir, source))?;
+    let (socket, dir) = (data_dir.join("executor.sock"), data_dir.join("executor"));
+    let lock_path = data_dir.join("executor.lock");
+    let image = process::binary_id();
     let until = Instant::now() + READY_TIMEOUT;
     loop {
-        if let Some(welcome) = greet(&socket, false) {
-            // An empty executor of another program makes room for one of this; a busy one is used if it can be.
-            let replaced = welcome.attempts == 0 && welcome.image != image && greet(&socket, true).is_some();
+        if let Some(welcome) = handshake(&socket, false) {
+            // Replace an idle executor that runs a different binary. Reuse a busy one if its protocol version
+            // matches.
+            let replaced =
+                welcome.attempts == 0 && welcome.binary_id != image && handshake(&socket, true).is_some();
             if !replaced && welcome.version == VERSION {
                 return Ok(connector(socket, &welcome, true));
             }
@@ -142,51 +133,55 @@ pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
             }
         }
         if let Some(lock) = try_lock(&lock_path)? {
-            return make(config, lock, socket, dir, image);
+            return launch(config, lock, socket, dir, image);
         }
         if Instant::now() > until {
-            return Err(EnsureError::Held { lock: lock_path });
+            return Err(EnsureError::Locked { lock: lock_path });
         }
-        // Another agent is making one, a reaper is restarting its executor, or the old one is on its way out.
+        // Another agent is starting an executor, the reaper is restarting one, or the old one is exiting.
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-fn directory(what: &'static str, path: &Path, source: io::Error) -> EnsureError {
-    EnsureError::Directory { what, path: path.to_owned(), source }
+fn directory_error(action: &'static str, path: &Path, source: io::Error) -> EnsureError {
+    EnsureError::Directory { action, path: path.to_owned(), source }
 }
 
-fn connector(socket: PathBuf, welcome: &Welcome, found: bool) -> Connector {
-    Connector { socket, executor_pid: welcome.executor_pid, reaper_pid: welcome.reaper_pid, found }
+fn connector(socket: PathBuf, welcome: &Welcome, reused: bool) -> Connector {
+    Connector { socket, executor_pid: welcome.executor_pid, reaper_pid: welcome.reaper_pid, reused }
 }
 
-/// Tells an empty executor to leave now rather than when it finds that nobody needs it. Returns whether it does.
-pub fn dismiss(connector: &Connector) -> bool {
-    greet(&connector.socket, true).is_some()
+/// Asks an idle executor to exit now instead of after its idle timeout. Returns whether the executor agreed.
+pub fn shut_down(connector: &Connector) -> bool {
+    handshake(&connector.socket, true).is_some()
 }
 
-/// Asks who serves `socket`, and then tells it to leave if `leave`. `None` when nobody answers properly.
-fn greet(socket: &Path, leave: bool) -> Option<Welcome> {
+/// Performs the handshake on `socket` and, if `shutdown` is set, asks the executor to exit. Returns `None` on
+/// any failure.
+fn handshake(socket: &Path, shutdown: bool) -> Option<Welcome> {
     let mut stream = with_short_path(socket, |path| UnixStream::connect(path)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
     stream.set_write_timeout(Some(Duration::from_secs(2))).ok()?;
     let mut buffer = BytesMut::new();
-    let hello = Ask::Hello(Hello { version: VERSION, watch: false });
-    let Say::Welcome(welcome) = ask(&mut stream, &mut buffer, hello)? else { return None };
-    if leave {
-        let Say::Done(_) = ask(&mut stream, &mut buffer, Ask::Leave(Leave {}))? else { return None };
+    let hello = RequestBody::Hello(Hello { version: VERSION, watch: false });
+    let ResponseBody::Welcome(welcome) = call(&mut stream, &mut buffer, hello)? else { return None };
+    if shutdown {
+        let ResponseBody::Done(_) = call(&mut stream, &mut buffer, RequestBody::Shutdown(Shutdown {}))?
+        else {
+            return None;
+        };
     }
     Some(welcome)
 }
 
-fn ask(stream: &mut UnixStream, buffer: &mut BytesMut, ask: Ask) -> Option<Say> {
+fn call(stream: &mut UnixStream, buffer: &mut BytesMut, body: RequestBody) -> Option<ResponseBody> {
     let mut out = Vec::new();
-    frame::encode(&Request { seq: 1, ask: Some(ask) }, &mut out).ok()?;
+    frame::encode(&Request { seq: 1, body: Some(body) }, &mut out).ok()?;
     stream.write_all(&out).ok()?;
     let mut bytes = [0u8; 4096];
     loop {
-        if let Some(answer) = frame::decode::<Answer>(buffer).ok()? {
-            return answer.say;
+        if let Some(response) = frame::decode::<Response>(buffer).ok()? {
+            return response.body;
         }
         match stream.read(&mut bytes) {
             Ok(0) | Err(_) => return None,
@@ -195,7 +190,8 @@ fn ask(stream: &mut UnixStream, buffer: &mut BytesMut, ask: Ask) -> Option<Say> 
     }
 }
 
-/// Calls `f` with a path to `socket` that fits a socket address (107 bytes), through an open directory if need be.
+/// Calls `f` with a path to `socket` that fits into a socket address (107 bytes). A longer path is shortened
+/// by going through `/proc/self/fd`.
 pub fn with_short_path<T>(socket: &Path, f: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     if socket.as_os_str().len() <= 107 {
         return f(socket);
@@ -213,37 +209,39 @@ fn try_lock(path: &Path) -> Result<Option<OwnedFd>, EnsureError> {
         .write(true)
         .mode(0o600)
         .open(path)
-        .map_err(|source| directory("open", path, source))?;
+        .map_err(|source| directory_error("open", path, source))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        // The lock lives as long as the last copy of this descriptor: those of reaper and executor.
+        // The lock is held until both the reaper and the executor have closed their copies of this
+        // descriptor.
         Ok(()) => Ok(Some(file.into())),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
-        Err(errno) => Err(directory("lock", path, errno.into())),
+        Err(errno) => Err(directory_error("lock", path, errno.into())),
     }
 }
 
-fn make(
+fn launch(
     config: &Config,
     lock: OwnedFd,
     socket: PathBuf,
     dir: PathBuf,
-    image: String,
+    binary_id: String,
 ) -> Result<Connector, EnsureError> {
-    let name = own_name(&dir)?;
-    let listener = bind(&socket).map_err(|source| directory("listen on", &socket, source))?;
-    let (mut told, ready) = io::pipe().map_err(EnsureError::Fork)?;
+    let name = load_or_create_name(&dir)?;
+    let listener = bind(&socket).map_err(|source| directory_error("listen on", &socket, source))?;
+    let (mut ready_reader, ready) = io::pipe().map_err(EnsureError::Fork)?;
     // SAFETY: `ensure` verified that this process has one thread, so the child inherits no held locks and may
     // run any code.
     match unsafe { fork() }.map_err(|errno| EnsureError::Fork(errno.into()))? {
         ForkResult::Child => {
-            // Once more, so that the reaper is nobody's child who would have to reap it.
+            // Fork twice, so that the agent does not have to reap the reaper.
+            //
             // SAFETY: A forked child has one thread.
             match unsafe { fork() } {
                 Ok(ForkResult::Child) => {}
                 Ok(ForkResult::Parent { .. }) => process::exit(0),
                 Err(_) => process::exit(1),
             }
-            drop(told);
+            drop(ready_reader);
             let ready = File::from(OwnedFd::from(ready));
             let shared = Shared {
                 listener,
@@ -251,13 +249,13 @@ fn make(
                 socket,
                 dir,
                 name,
-                end_with_agent: config.end_with_agent,
-                remove_at_end: config.remove_at_end.clone(),
-                cgroups: Groups::none(),
-                origin: process::origin(),
+                exit_with_agent: config.exit_with_agent,
+                remove_on_exit: config.remove_on_exit.clone(),
+                cgroups: Cgroups::none(),
+                inherited: process::inherited(),
                 reaper_pid: 0,
-                deaths: 0,
-                image,
+                crashes: 0,
+                binary_id,
                 ready: Some(ready),
             };
             become_reaper(shared, config.cgroups)
@@ -265,42 +263,43 @@ fn make(
         ForkResult::Parent { child } => {
             drop((ready, listener, lock));
             let _ = nix::sys::wait::waitpid(child, None);
-            let mut why = String::new();
-            let _ = told.read_to_string(&mut why);
-            match why.trim_end() {
-                "ok" => greet(&socket, false)
+            let mut message = String::new();
+            let _ = ready_reader.read_to_string(&mut message);
+            match message.trim_end() {
+                "ok" => handshake(&socket, false)
                     .map(|welcome| connector(socket, &welcome, false))
-                    .ok_or_else(|| EnsureError::NotReady { why: "it does not answer".into() }),
-                "" => Err(EnsureError::NotReady { why: "it died without a word".into() }),
-                why => Err(EnsureError::NotReady { why: why.into() }),
+                    .ok_or_else(|| EnsureError::NotReady { message: "it is not responding".into() }),
+                "" => Err(EnsureError::NotReady { message: "it exited without reporting an error".into() }),
+                message => Err(EnsureError::NotReady { message: message.into() }),
             }
         }
     }
 }
 
-fn become_reaper(mut shared: Shared, cgroups: Choice) -> ! {
-    let kept: Vec<_> =
+fn become_reaper(mut shared: Shared, cgroups: CgroupMode) -> ! {
+    let keep_fds: Vec<_> =
         shared.ready.iter().map(AsFd::as_fd).chain([shared._lock.as_fd(), shared.listener.as_fd()]).collect();
-    let setup = process::detach(&shared.dir.join("log")).and_then(|()| process::close_all_but(&kept));
+    let setup = process::detach(&shared.dir.join("log")).and_then(|()| process::close_all_but(&keep_fds));
     if let Err(error) = setup {
         shared.report_ready(&Err(error.to_string()));
         process::exit(1)
     }
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-    process::take_protection(&shared.origin);
-    shared.cgroups = Groups::find(cgroups, &shared.name);
+    process::raise_limits(&shared.inherited);
+    shared.cgroups = Cgroups::detect(cgroups, &shared.name);
     if let Err(error) = shared.cgroups.enter() {
-        process::note(&format!("the guard stays in the agent's control group: {error}"));
+        process::log_line(&format!("cannot move the reaper out of the agent's cgroup: {error}"));
     }
-    process::note(&format!(
-        "guard for {}, control groups: {}",
+    process::log_line(&format!(
+        "reaper started for {}, cgroups: {}",
         shared.socket.display(),
         shared.cgroups.describe()
     ));
     reaper::run(shared, Vec::new())
 }
 
-/// Binds the socket for its owner alone. The lock is held, so an old one belongs to nobody.
+/// Binds the socket with owner-only permissions. The caller holds the lock, so an existing socket file is
+/// stale.
 fn bind(socket: &Path) -> io::Result<UnixListener> {
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -312,18 +311,20 @@ fn bind(socket: &Path) -> io::Result<UnixListener> {
     bound
 }
 
-/// Returns the name of this directory's executors, made at random once: marks and control groups must not be mistaken for
-/// those of another directory, and must be known again when reaper and executor have died.
-fn own_name(dir: &Path) -> Result<String, EnsureError> {
+/// Returns the random name of this directory's executors, creating it on first use.
+///
+/// The name keeps process marks and cgroups of different data directories apart. It is stored on disk so that
+/// they can be found again after both reaper and executor have died.
+fn load_or_create_name(dir: &Path) -> Result<String, EnsureError> {
     let path = dir.join("name");
     let valid = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     match fs::read_to_string(&path) {
         Ok(name) if valid(&name) => return Ok(name),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(source) => return Err(directory("read", &path, source)),
+        Err(source) => return Err(directory_error("read", &path, source)),
     }
     let name = format!("{:016x}", proto::ids::random_u64());
-    write_atomic(&path, name.as_bytes(), 0o600).map_err(|source| directory("write", &path, source))?;
+    write_atomic(&path, name.as_bytes(), 0o600).map_err(|source| directory_error("write", &path, source))?;
     Ok(name)
 }

@@ -13,7 +13,7 @@
 //! [`ensure`] forks one *reaper* per data directory from the agent, before the agent has threads and without
 //! `exec`, so that both share the binary's pages. The reaper forks the *executor*, which serves the
 //! [`protocol`], spawns tasks, writes their [`logs`], and enforces stops and fences. In `ps` the two appear
-//! as `minijob guard` and `minijob keeper`.
+//! as `minijob reaper` and `minijob executor`.
 //!
 //! Tasks are created with `CLONE_PARENT`, so only the reaper collects exit statuses and the executor is
 //! replaceable. The executor sends the reaper an opaque record and duplicates of the output pipes *before* it
@@ -52,7 +52,7 @@ mod reaper;
 mod service;
 mod spawn;
 
-pub use cgroup::Choice;
-pub use launch::{Config, Connector, EnsureError, dismiss, ensure, with_short_path};
-pub use process::tree::{all as processes, born};
+pub use cgroup::CgroupMode;
+pub use launch::{Config, Connector, EnsureError, ensure, shut_down, with_short_path};
+pub use process::tree::{all as processes, start_ticks};
 pub use service::Removal;

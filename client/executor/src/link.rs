@@ -17,37 +17,43 @@ use crate::process::pidfd::{self, STATUS_LOST};
 /// Maximum size of a message: a record with two paths of `PATH_MAX` bytes and an output tail.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
 
-/// What the reaper holds of one attempt.
+/// The reaper's state for one attempt.
 #[derive(Debug)]
-pub(crate) struct Held {
-    /// The executor's number of it.
+pub(crate) struct ReaperEntry {
+    /// The number that the executor assigned to the attempt.
     pub(crate) slot: u64,
-    /// The executor's record, as it last sent it.
+    /// The latest record from the executor. It is opaque to the reaper.
     pub(crate) record: Vec<u8>,
-    /// Read ends of stdout and stderr.
+    /// The read ends of stdout and stderr.
     pub(crate) pipes: Vec<OwnedFd>,
-    /// Main process; 0 while no process has reported for the slot.
+    /// The PID of the main process, or 0 until the process has reported it.
     pub(crate) pid: u32,
-    /// Wait status of the main process once it has ended, [`STATUS_LOST`] where nobody can tell.
+    /// The wait status once the main process has exited, or [`STATUS_LOST`] if the status is unavailable.
     pub(crate) status: Option<i32>,
-    /// Of a main process that is another reaper's child: what says that it has ended.
-    pub(crate) foreign: Option<OwnedFd>,
+    /// A pidfd that signals the exit of a main process that is not a child of this reaper.
+    pub(crate) pidfd: Option<OwnedFd>,
     /// Whether the exit status was sent to the executor.
-    pub(crate) told: bool,
+    pub(crate) reported: bool,
 }
 
-impl Held {
-    /// Holds what another reaper held before it died, from its executor's knowledge.
-    pub(crate) fn foreign(slot: u64, record: Vec<u8>, pipes: Vec<OwnedFd>, pid: u32, ended: bool) -> Held {
-        let foreign = if ended { None } else { pidfd::open(pid) };
-        let status = (!ended && foreign.is_none()).then_some(STATUS_LOST);
-        Held { slot, record, pipes, pid, status, foreign, told: false }
+impl ReaperEntry {
+    /// Creates an entry for an attempt whose previous reaper died, from the executor's state.
+    pub(crate) fn inherited(
+        slot: u64,
+        record: Vec<u8>,
+        pipes: Vec<OwnedFd>,
+        pid: u32,
+        ended: bool,
+    ) -> ReaperEntry {
+        let pidfd = if ended { None } else { pidfd::open(pid) };
+        let status = (!ended && pidfd.is_none()).then_some(STATUS_LOST);
+        ReaperEntry { slot, record, pipes, pid, status, pidfd, reported: false }
     }
 }
 
-/// Bytes of a message before its record: kind and slot.
-pub(crate) const HEAD_BYTES: usize = 9;
-/// The kind byte of [`Message::Pid`], which `spawn` writes by hand.
+/// The size of the message header: one byte for the kind and eight for the slot.
+pub(crate) const HEADER_BYTES: usize = 9;
+/// The kind byte of [`Message::Pid`], which `spawn` encodes manually.
 pub(crate) const KIND_PID: u8 = 2;
 
 const KIND_KEEP: u8 = 1;
@@ -56,20 +62,21 @@ const KIND_FORGET: u8 = 4;
 const KIND_REAPED: u8 = 5;
 const KIND_WATCH: u8 = 6;
 
-/// One message, either way.
+/// A message between the reaper and the executor.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// To the reaper: hold these pipes (stdout, stderr) and this record.
+    /// To the reaper: store this record and these pipes (stdout, stderr).
     Keep { slot: u64, record: Vec<u8>, pipes: Vec<OwnedFd> },
-    /// To the reaper: the slot's main process, from that process itself.
+    /// To the reaper: the PID of the slot's main process, sent by that process.
     Pid { slot: u64, pid: u32 },
-    /// To the reaper: the slot's main process is nobody's child here; the handle that was kept with the slot says when it has ended.
+    /// To the reaper: the slot's main process is not its child. The descriptor sent with `Keep` is a pidfd
+    /// that signals the exit.
     Watch { slot: u64, pid: u32 },
-    /// To the reaper: the record has changed.
+    /// To the reaper: replace the slot's record.
     Update { slot: u64, record: Vec<u8> },
-    /// To the reaper: drop record, pipes and status.
+    /// To the reaper: discard the slot's record, pipes and status.
     Forget { slot: u64 },
-    /// To the executor: a child was reaped; it may be a main process or an orphan.
+    /// To the executor: a main process or an orphan was reaped.
     Reaped { pid: u32, status: i32 },
 }
 
@@ -80,7 +87,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Makes both ends. They block; [`Link::receive`] does not.
+    /// Creates both ends. The sockets are blocking, but [`Link::receive`] never blocks.
     pub(crate) fn pair() -> io::Result<(Link, Link)> {
         let (a, b) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
         Ok((Link { socket: a }, Link { socket: b }))
@@ -92,18 +99,18 @@ impl Link {
         self.socket.as_fd()
     }
 
-    /// Sends `message`, waiting for room.
+    /// Sends `message`, blocking while the socket buffer is full.
     pub(crate) fn send(&self, message: &Message) -> io::Result<()> {
         self.send_with(message, MsgFlags::MSG_NOSIGNAL)
     }
 
-    /// Sends `message` if there is room, else fails with `WouldBlock`.
+    /// Sends `message`, or fails with `WouldBlock` if the socket buffer is full.
     pub(crate) fn try_send(&self, message: &Message) -> io::Result<()> {
         self.send_with(message, MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT)
     }
 
     fn send_with(&self, message: &Message, flags: MsgFlags) -> io::Result<()> {
-        let mut head = [0u8; HEAD_BYTES];
+        let mut head = [0u8; HEADER_BYTES];
         let mut small = [0u8; 8];
         let (kind, slot, body, pipes): (u8, u64, &[u8], &[OwnedFd]) = match message {
             Message::Keep { slot, record, pipes } => (KIND_KEEP, *slot, record, pipes),
@@ -138,10 +145,10 @@ impl Link {
         }
     }
 
-    /// Takes the next message, `None` when there is none yet.
+    /// Returns the next message, or `None` if none is queued.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the other side is gone; what it sent before that has been delivered by then.
+    /// `UnexpectedEof` once the peer is gone and all of its messages have been read.
     pub(crate) fn receive(&self) -> io::Result<Option<Message>> {
         let mut bytes = [0u8; MESSAGE_BYTES_MAX];
         let mut control = nix::cmsg_space!([RawFd; 2]);
@@ -162,8 +169,8 @@ impl Link {
                 }
                 Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => return Ok(None),
-                // Said once, and before what is queued, when the other side died with messages unread. Giving up here
-                // would lose its last words, the pid of a child among them.
+                // If the peer died with unread messages, the kernel reports a reset once, ahead of the queued
+                // data. Keep reading, because that data may include a child's PID.
                 Err(Errno::ECONNRESET) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -176,22 +183,22 @@ impl Link {
 }
 
 fn parse(bytes: &[u8], pipes: Vec<OwnedFd>) -> io::Result<Message> {
-    let broken =
-        || io::Error::new(io::ErrorKind::InvalidData, "a message on the guard's link makes no sense");
-    let (head, body) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or_else(broken)?;
-    let slot = u64::from_le_bytes(head[1..].try_into().expect("nine bytes less one are eight"));
-    let word = |at: usize| {
-        let four = body.get(at..at + 4).ok_or_else(broken)?;
-        Ok::<_, io::Error>(u32::from_le_bytes(four.try_into().expect("a range of four is four bytes")))
+    let malformed =
+        || io::Error::new(io::ErrorKind::InvalidData, "malformed message between reaper and executor");
+    let (head, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(malformed)?;
+    let slot = u64::from_le_bytes(head[1..].try_into().expect("the header has eight bytes after the kind"));
+    let read_u32 = |at: usize| {
+        let four = body.get(at..at + 4).ok_or_else(malformed)?;
+        Ok::<_, io::Error>(u32::from_le_bytes(four.try_into().expect("the slice has four bytes")))
     };
     match head[0] {
         KIND_KEEP => Ok(Message::Keep { slot, record: body.to_vec(), pipes }),
-        KIND_PID => Ok(Message::Pid { slot, pid: word(0)? }),
-        KIND_WATCH => Ok(Message::Watch { slot, pid: word(0)? }),
+        KIND_PID => Ok(Message::Pid { slot, pid: read_u32(0)? }),
+        KIND_WATCH => Ok(Message::Watch { slot, pid: read_u32(0)? }),
         KIND_UPDATE => Ok(Message::Update { slot, record: body.to_vec() }),
         KIND_FORGET => Ok(Message::Forget { slot }),
-        KIND_REAPED => Ok(Message::Reaped { pid: word(0)?, status: word(4)? as i32 }),
-        _ => Err(broken()),
+        KIND_REAPED => Ok(Message::Reaped { pid: read_u32(0)?, status: read_u32(4)? as i32 }),
+        _ => Err(malformed()),
     }
 }
 
@@ -202,14 +209,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pipes_cross_the_link_with_their_record() {
+    fn pipes_are_passed_with_their_record() {
         let (a, b) = Link::pair().unwrap();
         let (mut reader, writer) = io::pipe().unwrap();
         let keep = Message::Keep { slot: 7, record: b"record".to_vec(), pipes: vec![writer.into()] };
         a.send(&keep).unwrap();
         drop(keep);
         let Some(Message::Keep { slot: 7, record, mut pipes }) = b.receive().unwrap() else {
-            panic!("no Keep")
+            panic!("expected a Keep message")
         };
         assert_eq!(record, b"record");
         let mut file = std::fs::File::from(pipes.pop().unwrap());
@@ -221,10 +228,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_before_death_is_read_after_it() {
+    fn queued_messages_are_read_after_peer_closes() {
         let (a, b) = Link::pair().unwrap();
         a.send(&Message::Reaped { pid: 5, status: -1 }).unwrap();
-        // Unread by the dying side: the kernel reports that as a reset before it delivers what is queued.
+        // The closing side never reads this message, so the kernel reports a reset before delivering the
+        // queued data.
         b.send(&Message::Forget { slot: 1 }).unwrap();
         drop(a);
         assert!(matches!(b.receive().unwrap(), Some(Message::Reaped { pid: 5, status: -1 })));

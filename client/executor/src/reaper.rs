@@ -14,38 +14,41 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{ForkResult, Pid, fork};
 use rustix::process::WaitOptions;
 
-use crate::link::{Held, Link, Message};
+use crate::link::{Link, Message, ReaperEntry};
 use crate::process::pidfd;
 use crate::service::{self, Shared};
 
 /// Maximum delay before the reaper restarts an executor that keeps crashing.
 const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The reaper's state.
 #[derive(Debug)]
 struct Reaper {
-    held: BTreeMap<u64, Held>,
+    entries: BTreeMap<u64, ReaperEntry>,
     signals: SignalFd,
     executor: Pid,
     link: Option<Link>,
 }
 
-/// How an executor ended.
-enum Death {
-    /// It left on purpose: nothing is to be guarded.
-    Left,
-    /// It died and has to be replaced.
-    Died,
+/// How an executor exited.
+enum ExecutorExit {
+    /// The executor exited deliberately, so the reaper exits too.
+    Clean,
+    /// The executor crashed and must be replaced.
+    Crashed,
 }
 
-/// Runs as the reaper until the executor leaves on purpose. The calling process must have one thread and be set up (`shared`).
+/// Runs the reaper until the executor exits deliberately. The calling process must have one thread and must
+/// already be detached and set up.
 ///
-/// `held` is what a reaper before this one left behind.
-pub(crate) fn run(mut shared: Shared, held: Vec<Held>) -> ! {
-    crate::process::rename(c"minijob guard");
+/// `inherited` holds the entries of a previous reaper.
+pub(crate) fn run(mut shared: Shared, inherited: Vec<ReaperEntry>) -> ! {
+    crate::process::rename(c"minijob reaper");
     shared.reaper_pid = std::process::id();
     if let Err(errno) = nix::sys::prctl::set_child_subreaper(true) {
-        crate::process::note(&format!("orphans of tasks will not be found: {}", errno.desc()));
+        crate::process::log_line(&format!(
+            "cannot become a subreaper, so orphaned task processes will not be tracked: {}",
+            errno.desc()
+        ));
     }
     let mask = crate::process::block_all_signals([Signal::SIGCHLD, Signal::SIGTERM]);
     let signals = match SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK) {
@@ -56,117 +59,123 @@ pub(crate) fn run(mut shared: Shared, held: Vec<Held>) -> ! {
         }
     };
     let mut reaper = Reaper {
-        held: held.into_iter().map(|held| (held.slot, held)).collect(),
+        entries: inherited.into_iter().map(|entry| (entry.slot, entry)).collect(),
         signals,
         executor: Pid::from_raw(0),
         link: None,
     };
-    let mut pause = Duration::from_millis(10);
+    let mut backoff = Duration::from_millis(10);
     loop {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         shared = reaper.fork_executor(shared);
-        if matches!(reaper.watch(), Death::Left) {
+        if matches!(reaper.watch(), ExecutorExit::Clean) {
             shared.cgroups.leave();
-            shared.remove_at_end.iter().for_each(crate::service::Removal::perform);
+            shared.remove_on_exit.iter().for_each(crate::service::Removal::perform);
             crate::process::exit(0)
         }
-        shared.deaths += 1;
-        crate::process::note(&format!("the keeper died ({} so far); starting another", shared.deaths));
-        // An executor that dies at once must not eat the machine; meanwhile ends wait in the kernel as zombies.
-        pause = if begun.elapsed() > Duration::from_secs(5) {
+        shared.crashes += 1;
+        crate::process::log_line(&format!(
+            "the executor died ({} crashes so far); restarting it",
+            shared.crashes
+        ));
+        // Back off so that a crash loop does not use all CPU. Meanwhile, exited tasks remain zombies and keep
+        // their status.
+        backoff = if started_at.elapsed() > Duration::from_secs(5) {
             Duration::from_millis(10)
         } else {
-            (pause * 2).min(RESTART_BACKOFF_MAX)
+            (backoff * 2).min(RESTART_BACKOFF_MAX)
         };
-        std::thread::sleep(pause);
+        std::thread::sleep(backoff);
     }
 }
 
 impl Reaper {
-    /// Forks the next executor, which never returns from here.
+    /// Forks the next executor. Only the reaper returns from this function.
     fn fork_executor(&mut self, shared: Shared) -> Shared {
         loop {
             let pair = Link::pair().map_err(|error| error.to_string());
-            let Ok((mine, theirs)) = pair else {
+            let Ok((reaper_end, executor_end)) = pair else {
                 std::thread::sleep(RESTART_BACKOFF_MAX);
                 continue;
             };
             // SAFETY: The reaper has one thread, so the child inherits no held locks and may run any code.
             match unsafe { fork() } {
                 Ok(ForkResult::Child) => {
-                    drop(mine);
-                    let held = std::mem::take(&mut self.held).into_values().collect();
-                    let serve = std::panic::AssertUnwindSafe(|| service::run(shared, theirs, held));
+                    drop(reaper_end);
+                    let entries = std::mem::take(&mut self.entries).into_values().collect();
+                    let serve = std::panic::AssertUnwindSafe(|| service::run(shared, executor_end, entries));
                     match std::panic::catch_unwind(serve) {
                         Ok(service::Outcome::Exit(code)) => crate::process::exit(code),
-                        Ok(service::Outcome::Orphaned(shared, held)) => run(*shared, held),
+                        Ok(service::Outcome::Orphaned(shared, entries)) => run(*shared, entries),
                         Err(_) => crate::process::exit(101),
                     }
                 }
                 Ok(ForkResult::Parent { child }) => {
                     self.executor = child;
-                    self.link = Some(mine);
+                    self.link = Some(reaper_end);
                     return Shared { ready: None, ..shared };
                 }
                 Err(errno) => {
-                    crate::process::note(&format!("cannot fork a keeper: {}", errno.desc()));
+                    crate::process::log_line(&format!("cannot fork the executor: {}", errno.desc()));
                     std::thread::sleep(RESTART_BACKOFF_MAX);
                 }
             }
         }
     }
 
-    /// Reaps and holds until the executor has ended.
-    fn watch(&mut self) -> Death {
+    /// Reaps children and handles messages until the executor exits.
+    fn watch(&mut self) -> ExecutorExit {
         loop {
             self.wait();
             while let Ok(Some(signal)) = self.signals.read_signal() {
                 if signal.ssi_signo == Signal::SIGTERM as u32 {
-                    // A failure means that it has just died, which SIGCHLD says too.
+                    // If this fails, the executor has just died and SIGCHLD will report it.
                     let _ = nix::sys::signal::kill(self.executor, Signal::SIGTERM);
                 }
             }
-            self.listen();
-            for held in self.held.values_mut() {
-                if let Some(status) = held.foreign.as_ref().and_then(pidfd::ended) {
-                    held.status = Some(status);
-                    held.foreign = None;
+            self.receive_all();
+            for entry in self.entries.values_mut() {
+                if let Some(status) = entry.pidfd.as_ref().and_then(pidfd::try_wait) {
+                    entry.status = Some(status);
+                    entry.pidfd = None;
                 }
             }
             if let Some(status) = self.reap() {
-                self.last_words();
-                let left = libc::WIFEXITED(status) && libc::WEXITSTATUS(status) == 0;
-                return if left { Death::Left } else { Death::Died };
+                self.drain_link();
+                let clean_exit = libc::WIFEXITED(status) && libc::WEXITSTATUS(status) == 0;
+                return if clean_exit { ExecutorExit::Clean } else { ExecutorExit::Crashed };
             }
-            self.tell();
+            self.report_exits();
         }
     }
 
     fn wait(&self) {
-        let untold = self.held.values().any(|held| held.status.is_some() && !held.told);
+        let has_unreported = self.entries.values().any(|entry| entry.status.is_some() && !entry.reported);
         let mut polled = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
         if let Some(link) = &self.link {
-            let wanted = if untold { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN };
-            polled.push(PollFd::new(link.fd(), wanted));
+            let events =
+                if has_unreported { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN };
+            polled.push(PollFd::new(link.fd(), events));
         }
         polled.extend(
-            self.held
+            self.entries
                 .values()
-                .filter_map(|held| Some(PollFd::new(held.foreign.as_ref()?.as_fd(), PollFlags::POLLIN))),
+                .filter_map(|entry| Some(PollFd::new(entry.pidfd.as_ref()?.as_fd(), PollFlags::POLLIN))),
         );
-        // EINTR cannot be (all signals are blocked), and any other failure only costs another turn.
+        // EINTR cannot occur because all signals are blocked. Any other error only causes an extra loop
+        // iteration.
         let _ = poll(&mut polled, PollTimeout::NONE);
     }
 
-    /// Takes all messages that are there.
-    fn listen(&mut self) {
+    /// Handles all queued messages.
+    fn receive_all(&mut self) {
         while let Some(link) = &self.link {
             match link.receive() {
                 Ok(Some(message)) => self.handle(message),
                 Ok(None) => return,
                 Err(error) => {
                     if error.kind() != std::io::ErrorKind::UnexpectedEof {
-                        crate::process::note(&format!("guard: {error}"));
+                        crate::process::log_line(&format!("reaper: {error}"));
                     }
                     self.link = None;
                 }
@@ -177,26 +186,27 @@ impl Reaper {
     fn handle(&mut self, message: Message) {
         match message {
             Message::Keep { slot, record, pipes } => {
-                let held = Held { slot, record, pipes, pid: 0, status: None, foreign: None, told: false };
-                self.held.insert(slot, held);
+                let entry =
+                    ReaperEntry { slot, record, pipes, pid: 0, status: None, pidfd: None, reported: false };
+                self.entries.insert(slot, entry);
             }
             Message::Pid { slot, pid } => {
-                self.held.entry(slot).and_modify(|held| held.pid = pid);
+                self.entries.entry(slot).and_modify(|entry| entry.pid = pid);
             }
             Message::Watch { slot, pid } => {
-                self.held.entry(slot).and_modify(|held| {
-                    (held.pid, held.foreign) = (pid, held.pipes.pop());
+                self.entries.entry(slot).and_modify(|entry| {
+                    (entry.pid, entry.pidfd) = (pid, entry.pipes.pop());
                 });
             }
             Message::Update { slot, record } => {
-                self.held.entry(slot).and_modify(|held| held.record = record);
+                self.entries.entry(slot).and_modify(|entry| entry.record = record);
             }
-            Message::Forget { slot } => drop(self.held.remove(&slot)),
+            Message::Forget { slot } => drop(self.entries.remove(&slot)),
             Message::Reaped { .. } => {}
         }
     }
 
-    /// Reaps all that have ended; returns the executor's wait status when it is among them.
+    /// Reaps all exited children. Returns the executor's wait status if the executor was among them.
     fn reap(&mut self) -> Option<i32> {
         let mut executor = None;
         loop {
@@ -206,41 +216,42 @@ impl Reaper {
                 executor = Some(status);
                 continue;
             }
-            // A process says its pid before it executes: that message is here before its end is.
-            self.listen();
+            // A child sends its PID before `exec`, so that message is already queued when its exit is reaped.
+            self.receive_all();
             let pid = pid as u32;
-            match self.held.values_mut().find(|held| held.pid == pid && held.status.is_none()) {
-                Some(held) => held.status = Some(status),
-                // An orphan. The executor looks at its leftovers again; a lost hint costs it one poll.
+            match self.entries.values_mut().find(|entry| entry.pid == pid && entry.status.is_none()) {
+                Some(entry) => entry.status = Some(status),
+                // This is an orphan. Prompt the executor to check for remaining processes. If the message is
+                // dropped, the next poll finds them.
                 None => drop(self.link.as_ref().map(|link| link.try_send(&Message::Reaped { pid, status }))),
             }
         }
     }
 
-    fn tell(&mut self) {
+    fn report_exits(&mut self) {
         let Some(link) = &self.link else { return };
-        for held in self.held.values_mut() {
-            let (Some(status), false) = (held.status, held.told) else { continue };
-            if link.try_send(&Message::Reaped { pid: held.pid, status }).is_err() {
+        for entry in self.entries.values_mut() {
+            let (Some(status), false) = (entry.status, entry.reported) else { continue };
+            if link.try_send(&Message::Reaped { pid: entry.pid, status }).is_err() {
                 return;
             }
-            held.told = true;
+            entry.reported = true;
         }
     }
 
-    /// Reads what the dead executor sent, and what a child of its that has not executed yet may still send.
-    fn last_words(&mut self) {
+    /// Reads the remaining messages of the dead executor, and of any child that has not called `exec` yet.
+    fn drain_link(&mut self) {
         let until = Instant::now() + Duration::from_secs(1);
         while self.link.is_some() && Instant::now() < until {
-            self.listen();
+            self.receive_all();
             if let Some(link) = &self.link {
                 let _ = poll(&mut [PollFd::new(link.fd(), PollFlags::POLLIN)], PollTimeout::from(50u16));
             }
         }
         self.link = None;
-        for held in self.held.values_mut() {
-            // The next executor sees the status in what it inherits.
-            held.told = held.status.is_some();
+        for entry in self.entries.values_mut() {
+            // The next executor inherits the status through `fork`, so it needs no message.
+            entry.reported = entry.status.is_some();
         }
     }
 }

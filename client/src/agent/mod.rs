@@ -1,4 +1,4 @@
-//! The agent, put together.
+//! Starts the agent's components and connects them to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,27 +14,27 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::discovery;
 use crate::discovery::desired::DesiredServices;
-use crate::discovery::lookup::Lookup;
+use crate::discovery::lookup::Resolver;
 use crate::discovery::registrator;
 use crate::drivers::{Driver, docker};
 use crate::enrollment::{EnrollmentError, Membership};
 use crate::node::{Observations, conditions, external_services, fingerprint};
 use crate::runner::allocs::alloc::Shared;
-use crate::runner::allocs::manager::{self, Gone, Parts};
+use crate::runner::allocs::manager::{self, AgentStopping, ManagerConfig};
 use crate::runner::allocs::outbox::Outbox;
 use crate::runner::allocs::reattach;
-use crate::runner::allocs::shutdown::Closing;
+use crate::runner::allocs::shutdown::ShutdownReason;
 use crate::runner::allocs::template_restarts::PendingRestarts;
 use crate::runner::allocs::view::View;
 use crate::runner::checks::CheckRunner;
 use crate::runner::tasks::node_settings::NodeSettings;
-use crate::runner::tasks::perform::{Context, DISK_AT_ONCE};
+use crate::runner::tasks::perform::{Context, MAX_DISK_OPS};
 use crate::runner::tasks::user::UserPolicy;
 use crate::runner::tasks::variables::{NodeVariables, inherited};
-use crate::session::connection::{self, Link, Needs};
-use crate::session::dial::Way;
-use crate::session::reach::Reach;
-use crate::store::allocs::{Allocs, AllocsError};
+use crate::session::connection::{self, LinkStatus, SessionContext};
+use crate::session::dial::Dialer;
+use crate::session::task_ops::TaskOps;
+use crate::store::allocs::{AllocStore, LoadError};
 use crate::store::data_dir::{DataDir, DataDirError};
 use crate::store::position::{self, PositionError};
 
@@ -44,130 +44,128 @@ pub const LEAVE_GRACE: Duration = Duration::from_secs(60);
 /// How often a leaving agent checks for remaining allocations.
 const LEAVE_POLL: Duration = Duration::from_millis(100);
 
-/// Where Docker keeps images and volumes unless it is told otherwise: often a disk of its own.
-const ENGINE_ROOT: &str = "/var/lib/docker";
+/// Docker's default directory for images and volumes, which is often on a separate disk.
+const DOCKER_ROOT: &str = "/var/lib/docker";
 
-/// Why an agent does not start.
+/// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data directory cannot be used.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// It cannot know what it has seen.
+    /// The last seen cluster position cannot be loaded.
     #[error(transparent)]
     Position(#[from] PositionError),
-    /// Its certificate cannot be used.
+    /// The certificate cannot be loaded.
     #[error(transparent)]
-    Enrolment(#[from] EnrollmentError),
-    /// It cannot know what it runs.
+    Enrollment(#[from] EnrollmentError),
+    /// The allocation records cannot be loaded.
     #[error(transparent)]
-    Allocs(#[from] AllocsError),
+    Allocs(#[from] LoadError),
 }
 
-/// What an agent is doing.
+/// A snapshot of the agent's state.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Who it is.
     pub node: NodeId,
-    /// Its name.
     pub name: String,
-    /// Its connection.
-    pub link: Link,
-    /// Its allocations.
+    /// State of the connection to the servers.
+    pub link: LinkStatus,
     pub allocs: BTreeMap<AllocId, View>,
-    /// Of what something runs here though no record says why; left alone.
-    pub leftovers: BTreeSet<AllocId>,
-    /// How many of them servers have still to learn something of.
+    /// Allocations that have running tasks but no record. The agent leaves them running.
+    pub orphans: BTreeSet<AllocId>,
+    /// Number of allocations with status changes that the servers have not acknowledged.
     pub unreported: usize,
-    /// How many services a registry should show, and whether it does; none: none is told.
-    pub announced: Option<(usize, discovery::Status)>,
+    /// Number of desired services and the status of the registries. `None` if no registry is configured.
+    pub registry: Option<(usize, discovery::Status)>,
 }
 
-/// Starts agents.
+/// Entry point for starting an agent.
 #[derive(Clone, Copy, Debug)]
 pub struct Agent;
 
-/// A running agent. Dropping it leaves it running until the runtime ends; call [`Handle::stop`].
+/// A running agent. Dropping the handle does not stop the agent; call [`Handle::stop`].
 #[derive(Debug)]
 pub struct Handle {
     identity: watch::Sender<NodeIdentity>,
-    local: watch::Sender<Arc<NodeSettings>>,
+    settings: watch::Sender<Arc<NodeSettings>>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
-    board: Option<Arc<DesiredServices>>,
-    link: watch::Receiver<Link>,
+    services: Option<Arc<DesiredServices>>,
+    link: watch::Receiver<LinkStatus>,
     cancel: CancellationToken,
     tracker: TaskTracker,
 }
 
 impl Agent {
-    /// Takes the data directory, finds what runs here already, and connects to the servers in the background. Waits for the
-    /// driver to answer.
+    /// Locks the data directory, reattaches to running tasks, and connects to the servers in the background.
+    /// Waits until the driver responds.
     ///
     /// # Errors
-    /// When the data directory is in use, or what is in it cannot be read.
+    /// If the data directory is in use or its contents cannot be read.
     pub async fn start(config: Config, driver: Arc<dyn Driver>) -> Result<Handle, StartError> {
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
-        let identity = identity_of(&config, dir.node_id()?);
-        let own = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
-        let membership = Membership::open(&config.data_dir, own, config.key.as_ref())?;
+        let identity = node_identity(&config, dir.node_id()?);
+        let member = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
+        let membership = Membership::open(&config.data_dir, member, config.key.as_ref())?;
         let newest = position::load(&dir)?;
-        let store = Allocs::new(dir.clone());
-        let found = reattach::find(&store, driver.as_ref(), config.clock, &identity.boot_id).await?;
-        tracing::info!(node = %identity.id, allocations = found.allocs.len(), "agent starts");
+        let store = AllocStore::new(dir.clone());
+        let found = reattach::restore(&store, driver.as_ref(), config.clock, &identity.boot_id).await?;
+        tracing::info!(node = %identity.id, allocations = found.allocs.len(), "starting agent");
 
         let cancel = CancellationToken::new();
         let tracker = TaskTracker::new();
-        let (outbox, stale) = (Arc::new(Outbox::default()), Arc::new(PendingRestarts::default()));
+        let (outbox, restarts) = (Arc::new(Outbox::default()), Arc::new(PendingRestarts::default()));
         let (gate, may_start) = watch::channel(!found.has_rebooted);
-        let ends = driver.ends();
-        let asker = CheckRunner::new(driver.clone(), config.clock);
-        let (local_sender, local) = watch::channel(Arc::new(local_of(&config, &identity)));
-        let lookup = Lookup::new(consul_of(&config), tracker.clone(), cancel.clone());
-        let disk = Semaphore::new(DISK_AT_ONCE);
-        let tasks = Arc::new(Context { driver, store, local, tracker: tracker.clone(), lookup, disk });
-        let board = (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::default()));
+        let exits = driver.exits();
+        let check_runner = CheckRunner::new(driver.clone(), config.clock);
+        let (settings_sender, settings) = watch::channel(Arc::new(node_settings(&config, &identity)));
+        let lookup = Resolver::new(consul_config(&config), tracker.clone(), cancel.clone());
+        let disk = Semaphore::new(MAX_DISK_OPS);
+        let tasks = Arc::new(Context { driver, store, settings, tracker: tracker.clone(), lookup, disk });
+        let services = (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::default()));
         let shared = Shared {
             tasks: tasks.clone(),
-            asker,
+            check_runner,
             outbox: outbox.clone(),
-            stale: stale.clone(),
-            registry: board.clone().map(|board| (identity.id, board)),
+            restarts: restarts.clone(),
+            registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
             may_start,
             token: cancel.clone(),
             tracker: tracker.clone(),
         };
         let allocs = dir.allocs();
-        let parts = Parts {
+        let parts = ManagerConfig {
             shared: Arc::new(shared),
             gate,
             dir,
             newest,
             boot_id: identity.boot_id.clone(),
-            gauge: config.gauge.clone(),
-            sweep_every: config.sweep_every,
-            found: found.allocs,
-            leftovers: found.leftovers,
+            disk_usage: config.disk_usage.clone(),
+            sweep_interval: config.sweep_interval,
+            restored: found.allocs,
+            orphans: found.orphans,
         };
         let (node, stop) = (identity.id, cancel.clone());
-        let manager = manager::spawn(parts, ends);
-        let neighbours = watched(&config, membership.as_ref(), &tracker, &stop);
-        // All that was found is on the board now: a registry is not told that it had gone.
-        if let Some(board) = &board {
-            announce(&config, node, (board, &neighbours), &tracker, &stop);
+        let manager = manager::spawn(parts, exits);
+        let monitored = spawn_monitors(&config, membership.as_ref(), &tracker, &stop);
+        // The services of all restored allocations are published by now, so the first sync does not
+        // deregister them.
+        if let Some(services) = &services {
+            spawn_discovery(&config, node, (services, &monitored), &tracker, &stop);
         }
-        let (link_sender, link) = watch::channel(Link::default());
+        let (link_sender, link) = watch::channel(LinkStatus::default());
         let (identity_sender, identity) = watch::channel(identity);
-        let needs = Needs {
+        let needs = SessionContext {
             identity,
-            way: Way::new(config.token.as_deref(), membership.clone()),
+            dialer: Dialer::new(config.token.as_deref(), membership.clone()),
             manager: manager.clone(),
             outbox: outbox.clone(),
-            stale,
-            neighbours,
+            restarts,
+            monitored,
             clock: config.clock,
-            reach: Arc::new(Reach::new(tasks, manager.clone())),
+            ops: Arc::new(TaskOps::new(tasks, manager.clone())),
             allocs,
             cancel: cancel.clone(),
         };
@@ -175,217 +173,227 @@ impl Agent {
             tracker.spawn(cancel.clone().run_until_cancelled_owned(membership.run(config.servers.clone())));
         }
         tracker.spawn(connection::run(needs, config.servers, link_sender));
-        let (identity, local) = (identity_sender, local_sender);
-        Ok(Handle { identity, local, manager, outbox, board, link, cancel, tracker })
+        let (identity, settings) = (identity_sender, settings_sender);
+        Ok(Handle { identity, settings, manager, outbox, services, link, cancel, tracker })
     }
 }
 
-/// Returns the Consul that templates ask: the one that is told of services.
-fn consul_of(config: &Config) -> Option<discovery::consul::Config> {
+/// Returns the Consul registry, which templates also use for lookups.
+fn consul_config(config: &Config) -> Option<discovery::consul::Config> {
     config.registries.iter().find_map(|registry| match registry {
         discovery::Config::Consul(consul) => Some(consul.clone()),
-        discovery::Config::Keys(_) => None,
+        discovery::Config::Kv(_) => None,
     })
 }
 
-/// Looks at the machine and at the units that a person named, and returns where it is seen how they are.
-fn watched(
+/// Starts monitoring node conditions and the configured systemd units. Returns the shared results.
+fn spawn_monitors(
     config: &Config,
     membership: Option<&Membership>,
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) -> Observations {
-    let neighbours = Observations::default();
+    let monitored = Observations::default();
     let named = config.volumes.named.values().chain(&config.volumes.allowed).cloned();
-    let paths = named.chain([config.data_dir.clone(), "/".into(), ENGINE_ROOT.into()]).collect();
+    let paths = named.chain([config.data_dir.clone(), "/".into(), DOCKER_ROOT.into()]).collect();
     let credentials = membership.map(|membership| membership.credentials().clone());
-    let looking = conditions::follow(paths, config.gauge.clone(), credentials, neighbours.clone());
-    tracker.spawn(stop.clone().run_until_cancelled_owned(looking));
+    let monitor = conditions::monitor(paths, config.disk_usage.clone(), credentials, monitored.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     if !config.watch.is_empty() {
-        let looking = external_services::follow(config.watch.clone(), neighbours.clone());
-        tracker.spawn(stop.clone().run_until_cancelled_owned(looking));
+        let monitor = external_services::monitor(config.watch.clone(), monitored.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     }
-    neighbours
+    monitored
 }
 
-/// Lets registries show what is on the board.
-fn announce(
+/// Starts a syncer for each registry, and the registrator if it is enabled.
+fn spawn_discovery(
     config: &Config,
     node: NodeId,
-    (board, neighbours): (&Arc<DesiredServices>, &Observations),
+    (services, monitored): (&Arc<DesiredServices>, &Observations),
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) {
-    if let Some(adopt) = config.adopt.clone() {
+    if let Some(registrator_config) = config.registrator_config.clone() {
         tracker.spawn(stop.clone().run_until_cancelled_owned(registrator::run(
-            adopt,
-            board.clone(),
-            neighbours.clone(),
+            registrator_config,
+            services.clone(),
+            monitored.clone(),
         )));
     }
     for registry in config.registries.clone() {
-        tracker.spawn(discovery::announce(registry, node, board.clone(), config.clock, stop.clone()));
+        tracker.spawn(discovery::sync(registry, node, services.clone(), config.clock, stop.clone()));
     }
 }
 
-/// Sees what an agent is doing. Cheap to clone; it keeps nothing running.
+/// A read-only handle to the agent's status. It is cheap to clone and does not keep the agent running.
 #[derive(Clone, Debug)]
 pub struct Observer {
     identity: watch::Receiver<NodeIdentity>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
-    board: Option<Arc<DesiredServices>>,
-    link: watch::Receiver<Link>,
+    services: Option<Arc<DesiredServices>>,
+    link: watch::Receiver<LinkStatus>,
 }
 
 impl Observer {
-    /// Returns what the agent is doing.
+    /// Returns the agent's current status.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn status(&self) -> Result<Status, Gone> {
+    /// If the agent is stopping.
+    pub async fn status(&self) -> Result<Status, AgentStopping> {
         let allocs = self.manager.views().await?;
-        let leftovers = self.manager.leftovers().borrow().clone();
-        // After the wait: the session must be able to write what is borrowed here.
+        let orphans = self.manager.orphans().borrow().clone();
+        // Borrow only after the await, so that the session is not blocked from updating these values.
         let link = self.link.borrow().clone();
         let identity = self.identity.borrow().clone();
         let unreported = self.outbox.len();
-        let announced = self.board.as_ref().map(|board| (board.len(), board.status().borrow().clone()));
-        Ok(Status { node: identity.id, name: identity.name, link, allocs, leftovers, unreported, announced })
+        let registry =
+            self.services.as_ref().map(|services| (services.len(), services.status().borrow().clone()));
+        Ok(Status { node: identity.id, name: identity.name, link, allocs, orphans, unreported, registry })
     }
 }
 
 impl Handle {
-    /// Takes over what may change while it runs: meta, failure domain, capacity, reserve, volumes, users and the states of the engine and the registry; the rest of `config` is left
-    /// alone. Servers learn of a new identity at once, by a new session; tasks that run go on as they are, the next start goes
-    /// by the new rules. The same configuration again changes nothing.
-    pub fn adopt(&self, config: &Config) {
+    /// Applies the reloadable settings: metadata, failure domain, capacity, reserve, volumes, users, and the
+    /// Docker and registry status. Other fields of `config` are ignored.
+    ///
+    /// If the node identity changes, the agent opens a new session to report it. Running tasks are not
+    /// affected; the new settings apply from their next start. Reloading the same configuration has no
+    /// effect.
+    pub fn reload(&self, config: &Config) {
         let before = self.identity.borrow().clone();
-        let machine = identity_of(config, before.id);
-        let NodeIdentity { capacity, attributes, failure_domain, .. } = machine;
+        let detected = node_identity(config, before.id);
+        let NodeIdentity { capacity, attributes, failure_domain, .. } = detected;
         let identity = NodeIdentity { capacity, attributes, failure_domain, ..before.clone() };
-        let local = Arc::new(local_of(config, &identity));
-        self.local.send_replace(local);
+        let settings = Arc::new(node_settings(config, &identity));
+        self.settings.send_replace(settings);
         if identity != before {
             self.identity.send_replace(identity);
         }
     }
 
-    /// Ends the agent, and returns when its data directory is free. Tasks go on; the next agent there finds them.
+    /// Stops the agent and waits until the data directory is unlocked. Tasks keep running, and the next agent
+    /// reattaches to them.
     pub async fn stop(self) {
         self.cancel.cancel();
         self.tracker.close();
         self.tracker.wait().await;
     }
 
-    /// Asks the servers to drain this node within so long, and waits until nothing of them runs here; they let it take work again when an agent is
-    /// back on this node. Returns how many allocations were left when the time, and [`LEAVE_GRACE`] for stops, was over: they run on.
+    /// Requests a drain of this node with a deadline of `timeout`, and waits until all allocations have
+    /// stopped. The node becomes schedulable again when an agent restarts on it.
+    ///
+    /// Returns the number of allocations that are still running after the deadline plus [`LEAVE_GRACE`]. They
+    /// keep running.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn leave(&self, within: Duration) -> Result<usize, Gone> {
-        self.identity.send_if_modified(|identity| identity.leaving.replace(within) != Some(within));
-        let over = tokio::time::Instant::now() + within + LEAVE_GRACE;
+    /// If the agent is stopping.
+    pub async fn leave(&self, timeout: Duration) -> Result<usize, AgentStopping> {
+        self.identity.send_if_modified(|identity| identity.leaving.replace(timeout) != Some(timeout));
+        let deadline = tokio::time::Instant::now() + timeout + LEAVE_GRACE;
         loop {
             let status = self.status().await?;
-            let left = status.allocs.values().filter(|view| !view.status.state.has_ended()).count();
-            // What servers have not learned they would take for lost.
-            if (left == 0 && status.unreported == 0) || tokio::time::Instant::now() >= over {
-                return Ok(left);
+            let remaining = status.allocs.values().filter(|view| !view.status.state.is_terminal()).count();
+            // Wait for acknowledgments too, or the servers would consider the allocations lost.
+            if (remaining == 0 && status.unreported == 0) || tokio::time::Instant::now() >= deadline {
+                return Ok(remaining);
             }
             tokio::time::sleep(LEAVE_POLL).await;
         }
     }
 
-    /// Ends all tasks and waits until nothing runs any more; nothing new is begun from then on. For `dev`.
+    /// Stops all tasks and waits for them to exit. No new task starts afterward. Used by `dev`.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn stop_tasks(&self) -> Result<(), Gone> {
-        self.manager.end_all(Closing::Asked).await
+    /// If the agent is stopping.
+    pub async fn stop_tasks(&self) -> Result<(), AgentStopping> {
+        self.manager.stop_all(ShutdownReason::Requested).await
     }
 
-    /// Ends all tasks in their order because the machine goes down, and waits for that. Servers are not told, and nothing is remembered of it:
-    /// when the machine is back, its work goes on from what they want then.
+    /// Stops all tasks in lifecycle order for a host shutdown, and waits for them to exit. The stop is
+    /// neither reported nor persisted, so after the reboot the allocations resume if the servers still assign
+    /// them.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn halt(&self) -> Result<(), Gone> {
-        self.manager.end_all(Closing::MachineHalts).await
+    /// If the agent is stopping.
+    pub async fn halt(&self) -> Result<(), AgentStopping> {
+        self.manager.stop_all(ShutdownReason::HostShutdown).await
     }
 
-    /// Returns what the agent is doing.
+    /// Returns the agent's current status.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn status(&self) -> Result<Status, Gone> {
+    /// If the agent is stopping.
+    pub async fn status(&self) -> Result<Status, AgentStopping> {
         self.observer().status().await
     }
 
-    /// Returns what sees this agent's doing.
+    /// Returns a read-only handle to the agent's status.
     #[must_use]
     pub fn observer(&self) -> Observer {
         Observer {
             identity: self.identity.subscribe(),
             manager: self.manager.clone(),
             outbox: self.outbox.clone(),
-            board: self.board.clone(),
+            services: self.services.clone(),
             link: self.link.clone(),
         }
     }
 
-    /// Returns whether the registry shows what it should, as that changes; none: none is told.
+    /// Subscribes to the status of the registries. Returns `None` if no registry is configured.
     #[must_use]
-    pub fn announced(&self) -> Option<watch::Receiver<discovery::Status>> {
-        self.board.as_ref().map(|board| board.status())
+    pub fn registry_status(&self) -> Option<watch::Receiver<discovery::Status>> {
+        self.services.as_ref().map(|services| services.status())
     }
 
-    /// Reaches what follows orders, for who gives them in the place of servers.
+    /// Returns the allocation manager, so that standalone mode can assign allocations without servers.
     #[must_use]
     pub(crate) const fn manager(&self) -> &manager::Handle {
         &self.manager
     }
 
-    /// Returns who this node is, as servers are told.
+    /// Returns the node identity that is reported to the servers.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
         self.identity.borrow().clone()
     }
 }
 
-/// Who this node is, by its configuration and its machine.
-fn identity_of(config: &Config, id: NodeId) -> NodeIdentity {
-    let machine = fingerprint::read();
+/// Builds the node identity from the configuration and the host fingerprint.
+fn node_identity(config: &Config, id: NodeId) -> NodeIdentity {
+    let host = fingerprint::read();
     let meta = config.meta.iter().map(|(key, value)| (format!("meta.{key}"), value.clone()));
     let networks = config.networks.iter().map(|(name, address)| (format!("network.{name}"), address.clone()));
     let allowed = config.volumes.allowed.iter().map(|path| path.display().to_string());
     let volumes = config.volumes.named.keys().cloned().chain(allowed);
     let volumes = volumes.map(|volume| (format!("volume.{volume}"), "1".to_owned()));
-    let engine = config.engine.clone().map(|status| match status {
+    let docker_attribute = config.docker_attribute.clone().map(|status| match status {
         docker::Status::Up { version } => ("driver.docker".to_owned(), version),
-        docker::Status::Away { why } => ("docker.away".to_owned(), why),
+        docker::Status::Unavailable { message } => ("docker.away".to_owned(), message),
     });
-    let registry = match &config.announced {
+    let registry = match &config.registry_status {
         discovery::Status::Up => None,
-        discovery::Status::Refuses { registry, why } | discovery::Status::Away { registry, why } => {
-            Some((format!("{registry}.away"), why.clone()))
+        discovery::Status::Rejected { registry, message }
+        | discovery::Status::Unavailable { registry, message } => {
+            Some((format!("{registry}.away"), message.clone()))
         }
     };
     NodeIdentity {
         id,
-        name: config.name.clone().unwrap_or(machine.host_name),
-        machine_id: machine.machine_id,
-        boot_id: machine.boot_id,
+        name: config.name.clone().unwrap_or(host.host_name),
+        machine_id: host.machine_id,
+        boot_id: host.boot_id,
         address: config.address.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        capacity: less(config.capacity.unwrap_or(machine.capacity), config.reserve),
-        attributes: machine
+        capacity: allocatable(config.capacity.unwrap_or(host.capacity), config.reserve),
+        attributes: host
             .attributes
             .into_iter()
             .chain(meta)
             .chain(networks)
             .chain(volumes)
-            .chain(engine)
+            .chain(docker_attribute)
             .chain(registry)
             .collect(),
         failure_domain: config.failure_domain.clone(),
@@ -393,16 +401,16 @@ fn identity_of(config: &Config, id: NodeId) -> NodeIdentity {
     }
 }
 
-/// What tasks may take when some of it is kept; nothing where more is kept than there is.
-const fn less(all: Resources, kept: Resources) -> Resources {
+/// Subtracts the reserved resources from the total, saturating at zero.
+const fn allocatable(total: Resources, reserved: Resources) -> Resources {
     Resources {
-        cpu_millis: all.cpu_millis.saturating_sub(kept.cpu_millis),
-        memory_bytes: all.memory_bytes.saturating_sub(kept.memory_bytes),
+        cpu_millis: total.cpu_millis.saturating_sub(reserved.cpu_millis),
+        memory_bytes: total.memory_bytes.saturating_sub(reserved.memory_bytes),
     }
 }
 
-/// What tasks find here.
-fn local_of(config: &Config, identity: &NodeIdentity) -> NodeSettings {
+/// Builds the node settings that tasks start with.
+fn node_settings(config: &Config, identity: &NodeIdentity) -> NodeSettings {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     NodeSettings {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client_core::registry::{Entry, TASK};
 use proto::ids::AllocId;
-use proto::model::Additions;
+use proto::model::ServiceOverlays;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -16,34 +16,35 @@ use super::Status;
 /// stopped.
 pub(crate) const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The desired services of this node, and each registry's progress in syncing them.
 #[derive(Debug)]
 pub struct DesiredServices {
     entries: Mutex<Entries>,
-    /// Grows with every change of the entries.
+    /// Incremented whenever the entries change.
     version: watch::Sender<u64>,
-    /// How far the registries are, by their names.
-    followers: watch::Sender<BTreeMap<&'static str, Follower>>,
-    /// Of the first that is not as it should be.
+    /// Sync progress by registry name.
+    registries: watch::Sender<BTreeMap<&'static str, SyncProgress>>,
+    /// Status of the first failing registry, or `Up`.
     status: watch::Sender<Status>,
 }
 
-/// How far a registry is.
+/// Sync progress of one registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Follower {
-    /// Up to which version all that went from the board has gone from it.
-    withdrawn: u64,
+struct SyncProgress {
+    /// All services removed up to this version have been deregistered.
+    deregistered: u64,
     status: Status,
 }
 
-/// Everything that is to be shown.
+/// All services that should be registered.
 #[derive(Debug, Default)]
 struct Entries {
     allocs: BTreeMap<AllocId, Vec<Arc<Entry>>>,
-    /// What running tasks add to their services.
-    additions: BTreeMap<(AllocId, String), Additions>,
-    adopted: Vec<Arc<Entry>>,
-    /// The name of the machine whose containers these are; none: nobody has looked at them yet, or they are not ours to announce.
+    /// Tags and metadata that running tasks add to their services.
+    additions: BTreeMap<(AllocId, String), ServiceOverlays>,
+    unmanaged: Vec<Arc<Entry>>,
+    /// Host name of the unmanaged containers. `None` before they are first listed, or if registrator mode is
+    /// off.
     host: Option<Arc<str>>,
 }
 
@@ -52,14 +53,14 @@ impl Default for DesiredServices {
         Self {
             entries: Mutex::default(),
             version: watch::Sender::new(0),
-            followers: watch::Sender::default(),
+            registries: watch::Sender::default(),
             status: watch::Sender::new(Status::Up),
         }
     }
 }
 
 impl DesiredServices {
-    /// Puts what is to be shown of an allocation in the place of what was there. Returns the version of the board that has it.
+    /// Replaces the services of an allocation. Returns the version that includes the change.
     pub fn put(&self, alloc: AllocId, entries: Vec<Entry>) -> u64 {
         let all = &mut self.lock().allocs;
         let before = all.get(&alloc).map_or(&[][..], Vec::as_slice);
@@ -73,131 +74,134 @@ impl DesiredServices {
         *self.version.borrow()
     }
 
-    /// Puts what is to be shown of all containers that others have started in the place of what was there. From then on what a registry has under
-    /// ids of `host`, and nobody wants, goes from it.
-    pub fn adopt(&self, host: &str, entries: Vec<Arc<Entry>>) {
+    /// Replaces the services of all unmanaged containers. From then on, registered services with IDs of
+    /// `host` are deregistered unless they are desired.
+    pub fn set_unmanaged(&self, host: &str, entries: Vec<Arc<Entry>>) {
         let mut all = self.lock();
-        if all.host.as_deref() != Some(host) || all.adopted != entries {
-            all.adopted = entries;
+        if all.host.as_deref() != Some(host) || all.unmanaged != entries {
+            all.unmanaged = entries;
             all.host = Some(host.into());
             self.version.send_modify(|version| *version += 1);
         }
     }
 
-    /// Returns the tasks of which something is shown.
-    pub(crate) fn offering(&self) -> BTreeSet<(AllocId, String)> {
+    /// Returns the tasks that have at least one desired service.
+    pub(crate) fn tasks(&self) -> BTreeSet<(AllocId, String)> {
         let all = self.lock();
         let of_alloc = |(id, entries): (&AllocId, &Vec<Arc<Entry>>)| {
-            let tasks = entries.iter().filter_map(|entry| entry.facts.meta.get(TASK));
+            let tasks = entries.iter().filter_map(|entry| entry.service.meta.get(TASK));
             tasks.map(|task| (*id, task.clone())).collect::<Vec<_>>()
         };
         all.allocs.iter().flat_map(of_alloc).collect()
     }
 
-    /// Puts what a task adds to its services in the place of what it added before.
-    pub(crate) fn add(&self, of: &(AllocId, String), additions: Additions) {
+    /// Replaces the tags and metadata that a task adds to its services.
+    pub(crate) fn set_additions(&self, task: &(AllocId, String), additions: ServiceOverlays) {
         let all = &mut self.lock().additions;
         let before = match additions.is_empty() {
-            true => all.remove(of),
-            false => all.insert(of.clone(), additions.clone()),
+            true => all.remove(task),
+            false => all.insert(task.clone(), additions.clone()),
         };
         if before.unwrap_or_default() != additions {
             self.version.send_modify(|version| *version += 1);
         }
     }
 
-    /// Waits until no registry shows anything any more that was not on the board in that version; not for one that is away, and never long.
-    pub async fn withdrawn(&self, version: u64) {
-        let mut followers = self.followers.subscribe();
-        let is_done = |one: &Follower| one.withdrawn >= version || matches!(one.status, Status::Away { .. });
-        let done = followers.wait_for(|all| all.values().all(is_done));
+    /// Waits until every registry has deregistered the services that were removed as of `version`. Skips
+    /// unavailable registries, and gives up after `DEREGISTER_TIMEOUT`.
+    pub async fn wait_deregistered(&self, version: u64) {
+        let mut registries = self.registries.subscribe();
+        let is_done = |progress: &SyncProgress| {
+            progress.deregistered >= version || matches!(progress.status, Status::Unavailable { .. })
+        };
+        let done = registries.wait_for(|all| all.values().all(is_done));
         if timeout(DEREGISTER_TIMEOUT, done).await.is_err() {
-            tracing::warn!("a registry does not answer; the task is told to end all the same");
+            tracing::warn!("timed out waiting for service deregistration; stopping the task anyway");
         }
     }
 
-    /// Returns whether registries show what they should, as that changes: of several that do not, what is wrong with the first.
+    /// Subscribes to the registry status. If several registries are failing, it is the status of the first.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
     }
 
-    /// Returns how many services are to be shown.
+    /// Returns the number of desired services.
     #[must_use]
     pub fn len(&self) -> usize {
         let all = self.lock();
-        all.allocs.values().map(Vec::len).sum::<usize>() + all.adopted.len()
+        all.allocs.values().map(Vec::len).sum::<usize>() + all.unmanaged.len()
     }
 
-    /// Returns whether nothing is to be shown.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the name of the machine whose containers are announced too; none: none are.
+    /// Returns the host name of the unmanaged containers, or `None` if they are not being registered.
     pub(super) fn host(&self) -> Option<Arc<str>> {
         self.lock().host.clone()
     }
 
-    /// Returns all that a registry is to show, by id, and the version that this is.
-    pub(super) fn wanted(&self, registry: &str) -> (u64, BTreeMap<String, Arc<Entry>>) {
+    /// Returns the current version and the desired services of `registry` by ID.
+    pub(super) fn snapshot(&self, registry: &str) -> (u64, BTreeMap<String, Arc<Entry>>) {
         let all = self.lock();
         let added = |alloc: &AllocId, entry: &Arc<Entry>| {
-            let task = entry.facts.meta.get(TASK).filter(|_| !all.additions.is_empty())?;
-            let addition = all.additions.get(&(*alloc, task.clone()))?.get(&entry.facts.name)?;
-            Some(Arc::new(Entry { facts: entry.facts.with(addition), ..Entry::clone(entry) }))
+            let task = entry.service.meta.get(TASK).filter(|_| !all.additions.is_empty())?;
+            let addition = all.additions.get(&(*alloc, task.clone()))?.get(&entry.service.name)?;
+            Some(Arc::new(Entry { service: entry.service.with(addition), ..Entry::clone(entry) }))
         };
-        let own = all.allocs.iter().flat_map(|(alloc, entries)| {
+        let managed = all.allocs.iter().flat_map(|(alloc, entries)| {
             entries.iter().map(move |entry| added(alloc, entry).unwrap_or_else(|| entry.clone()))
         });
-        let entries = all.adopted.iter().cloned().chain(own);
+        let entries = all.unmanaged.iter().cloned().chain(managed);
         let entries = entries.filter(|entry| entry.is_for(registry));
         let entries = entries.map(|entry| (entry.id.clone(), entry));
         (*self.version.borrow(), entries.collect())
     }
 
-    /// Returns the version as it changes.
+    /// Subscribes to version changes.
     pub(crate) fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
-    /// Notes that a registry follows: from then on ends wait for it.
-    pub(super) fn follow(&self, registry: &'static str) {
-        self.followers.send_modify(|all| {
-            all.entry(registry).or_insert(Follower { withdrawn: 0, status: Status::Up });
+    /// Starts tracking a registry. From then on, task stops wait for it to deregister their services.
+    pub(super) fn add_registry(&self, registry: &'static str) {
+        self.registries.send_modify(|all| {
+            all.entry(registry).or_insert(SyncProgress { deregistered: 0, status: Status::Up });
         });
     }
 
-    /// Notes up to which version a registry shows nothing that went.
-    pub(super) fn note_withdrawn(&self, registry: &'static str, version: u64) {
-        self.followers.send_if_modified(|all| {
-            all.get_mut(registry).is_some_and(|one| std::mem::replace(&mut one.withdrawn, version) != version)
+    /// Records that a registry has deregistered all services that were removed as of `version`.
+    pub(super) fn set_deregistered(&self, registry: &'static str, version: u64) {
+        self.registries.send_if_modified(|all| {
+            all.get_mut(registry)
+                .is_some_and(|progress| std::mem::replace(&mut progress.deregistered, version) != version)
         });
     }
 
-    /// Notes how a registry is; returns whether that is news.
-    pub(super) fn note_status(&self, registry: &'static str, status: Status) -> bool {
-        let is_news = self.followers.send_if_modified(|all| {
-            let known = all.get_mut(registry);
-            known.is_some_and(|one| {
-                one.status != status && {
-                    one.status = status;
+    /// Records the status of a registry. Returns whether the status changed.
+    pub(super) fn set_status(&self, registry: &'static str, status: Status) -> bool {
+        let changed = self.registries.send_if_modified(|all| {
+            let progress = all.get_mut(registry);
+            progress.is_some_and(|progress| {
+                progress.status != status && {
+                    progress.status = status;
                     true
                 }
             })
         });
-        if is_news {
-            let all = self.followers.borrow();
-            let worst = all.values().map(|one| &one.status).find(|status| **status != Status::Up);
+        if changed {
+            let all = self.registries.borrow();
+            let worst = all.values().map(|progress| &progress.status).find(|status| **status != Status::Up);
             let worst = worst.cloned().unwrap_or(Status::Up);
-            self.status.send_if_modified(|known| {
-                let differs = *known != worst;
-                *known = worst;
+            self.status.send_if_modified(|current| {
+                let differs = *current != worst;
+                *current = worst;
                 differs
             });
         }
-        is_news
+        changed
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {

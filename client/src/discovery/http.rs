@@ -13,159 +13,162 @@ use hyper::client::conn::http1::{Connection, SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use pki::tls::{ExternalTls, Files, TlsStream};
+use pki::tls::{ExternalTls, ExternalTlsOptions, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{REGISTRY_ANSWER_BYTES, REGISTRY_TIMEOUT};
+use super::{MAX_RESPONSE_BYTES, REGISTRY_TIMEOUT};
 
-/// See the module.
-pub(super) struct Link {
-    place: Endpoint,
-    open: Option<Open>,
+/// An HTTP client for one registry endpoint.
+pub(super) struct HttpClient {
+    endpoint: Endpoint,
+    conn: Option<OpenConnection>,
 }
 
-/// Where a registry is, and how it is spoken to.
+/// Address and TLS settings of a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// `host:port`.
     pub address: String,
-    /// Whom to believe there, and what to show; none: plain HTTP.
-    pub tls: Option<Files>,
+    /// CA and client certificate files. `None` means plain HTTP.
+    pub tls: Option<ExternalTlsOptions>,
 }
 
-/// Bytes to and from a registry, with TLS or without.
-trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A byte stream to a registry, with or without TLS.
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-type BoxedWire = Box<dyn Wire>;
+type BoxedTransport = Box<dyn Transport>;
 
-/// A connection. It moves only while somebody waits for an answer, so that one that was lost meanwhile is found by the next request.
-struct Open {
+/// An open connection. It is polled only during a request, so a disconnect is detected by the next request.
+struct OpenConnection {
     sender: SendRequest<String>,
-    connection: Pin<Box<Connection<TokioIo<BoxedWire>, String>>>,
+    connection: Pin<Box<Connection<TokioIo<BoxedTransport>, String>>>,
 }
 
-/// What is asked.
-pub(super) struct Question<'a> {
+pub(super) struct HttpRequest<'a> {
     pub method: Method,
-    /// With its query.
+    /// Path and query string.
     pub path: &'a str,
-    /// Headers beside `host`.
+    /// Headers other than `host`.
     pub headers: &'a [(&'static str, String)],
     pub body: String,
 }
 
-/// What is answered.
-pub(super) struct Reply {
+pub(super) struct HttpResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Link {
-    pub(super) const fn new(place: Endpoint) -> Self {
-        Self { place, open: None }
+impl HttpClient {
+    pub(super) const fn new(endpoint: Endpoint) -> Self {
+        Self { endpoint, conn: None }
     }
 
-    /// Asks, and returns what is answered whatever it says.
+    /// Sends a request and returns the response, whatever its status code.
     ///
     /// # Errors
-    /// Why there is no answer; the next request then begins with a new connection. Whether this one was done is not known.
-    pub(super) async fn ask(&mut self, question: Question<'_>) -> Result<(StatusCode, Bytes), String> {
-        self.ask_within(REGISTRY_TIMEOUT, question).await.map(|reply| (reply.status, reply.body))
+    /// If no response arrives. The request may or may not have been processed. The next request opens a new
+    /// connection.
+    pub(super) async fn send(&mut self, request: HttpRequest<'_>) -> Result<(StatusCode, Bytes), String> {
+        self.send_with_timeout(REGISTRY_TIMEOUT, request).await.map(|reply| (reply.status, reply.body))
     }
 
-    /// The same with another patience, for what is answered when there is news.
+    /// Sends a request with a custom timeout, for blocking queries.
     ///
     /// # Errors
-    /// See [`Link::ask`].
-    pub(super) async fn ask_within(
+    /// See [`HttpClient::send`].
+    pub(super) async fn send_with_timeout(
         &mut self,
-        patience: Duration,
-        question: Question<'_>,
-    ) -> Result<Reply, String> {
-        let answer = timeout(patience, self.exchange(question)).await;
-        let answer = answer.unwrap_or_else(|_| Err("no answer".into()));
-        if answer.is_err() {
-            self.open = None;
+        limit: Duration,
+        request: HttpRequest<'_>,
+    ) -> Result<HttpResponse, String> {
+        let response = timeout(limit, self.exchange(request)).await;
+        let response = response.unwrap_or_else(|_| Err("timed out".into()));
+        if response.is_err() {
+            self.conn = None;
         }
-        answer.map_err(|why| format!("{}: {why}", self.place.address))
+        response.map_err(|message| format!("{}: {message}", self.endpoint.address))
     }
 
-    async fn exchange(&mut self, question: Question<'_>) -> Result<Reply, String> {
-        let Open { mut sender, mut connection } = match self.open.take() {
+    async fn exchange(&mut self, spec: HttpRequest<'_>) -> Result<HttpResponse, String> {
+        let OpenConnection { mut sender, mut connection } = match self.conn.take() {
             Some(open) => open,
-            None => dial(self.place.clone()).await?,
+            None => dial(self.endpoint.clone()).await?,
         };
-        let mut request = Request::builder().method(question.method).uri(question.path);
-        request = request.header(header::HOST, &self.place.address);
-        for (name, text) in question.headers {
-            request = request.header(*name, text);
+        let mut builder = Request::builder().method(spec.method).uri(spec.path);
+        builder = builder.header(header::HOST, &self.endpoint.address);
+        for (name, text) in spec.headers {
+            builder = builder.header(*name, text);
         }
-        let request = request.body(question.body).map_err(|error| format!("it cannot be asked: {error}"))?;
-        let mut has_hung_up = false;
-        let answer = {
+        let request = builder.body(spec.body).map_err(|error| format!("invalid request: {error}"))?;
+        let mut is_closed = false;
+        let response = {
             let mut exchange = std::pin::pin!(async {
-                let answer = sender.send_request(request).await.map_err(said)?;
-                let (status, headers) = (answer.status(), answer.headers().clone());
-                Ok::<_, String>(Reply { status, headers, body: read(answer.into_body()).await? })
+                let response = sender.send_request(request).await.map_err(describe_error)?;
+                let (status, headers) = (response.status(), response.headers().clone());
+                Ok::<_, String>(HttpResponse { status, headers, body: read(response.into_body()).await? })
             });
             loop {
                 tokio::select! {
-                    answer = &mut exchange => break answer?,
-                    // Its answer may have come before.
-                    ended = &mut connection, if !has_hung_up => {
-                        ended.map_err(said)?;
-                        has_hung_up = true;
+                    response = &mut exchange => break response?,
+                    // The response may have arrived before the connection closed.
+                    ended = &mut connection, if !is_closed => {
+                        ended.map_err(describe_error)?;
+                        is_closed = true;
                     }
                 }
             }
         };
-        self.open = (!has_hung_up).then_some(Open { sender, connection });
-        Ok(answer)
+        self.conn = (!is_closed).then_some(OpenConnection { sender, connection });
+        Ok(response)
     }
 }
 
-async fn dial(Endpoint { address, tls }: Endpoint) -> Result<Open, String> {
+async fn dial(Endpoint { address, tls }: Endpoint) -> Result<OpenConnection, String> {
     let stream = TcpStream::connect(&address).await.map_err(|error| match error.raw_os_error() {
         Some(number) => nix::errno::Errno::from_raw(number).desc().to_lowercase(),
         None => error.to_string(),
     })?;
-    // Small requests, each waited for.
+    // Requests are small and sequential, so Nagle's algorithm would only add latency.
     let _ = stream.set_nodelay(true);
-    let stream: BoxedWire = match tls {
+    let stream: BoxedTransport = match tls {
         None => Box::new(stream),
-        Some(files) => Box::new(secured(&address, files, stream).await?),
+        Some(files) => Box::new(connect_tls(&address, files, stream).await?),
     };
-    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(said)?;
-    Ok(Open { sender, connection: Box::pin(connection) })
+    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(describe_error)?;
+    Ok(OpenConnection { sender, connection: Box::pin(connection) })
 }
 
-/// Shakes hands. Files are read anew each time, so that they may be replaced.
-async fn secured(address: &str, files: Files, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
+/// Performs the TLS handshake. The files are read for every connection, so they can be rotated.
+async fn connect_tls(
+    address: &str,
+    files: ExternalTlsOptions,
+    stream: TcpStream,
+) -> Result<TlsStream<TcpStream>, String> {
     let opened = tokio::task::spawn_blocking(move || ExternalTls::open(&files)).await;
-    let outside = opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    let tls = opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    outside.connect(host, stream).await.map_err(|error| format!("no TLS: {error}"))
+    tls.connect(host, stream).await.map_err(|error| format!("TLS handshake failed: {error}"))
 }
 
 async fn read(body: Incoming) -> Result<Bytes, String> {
-    let collected = Limited::new(body, REGISTRY_ANSWER_BYTES).collect().await;
+    let collected = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
     collected.map(Collected::to_bytes).map_err(|error| match error.downcast::<hyper::Error>() {
-        Ok(error) => said(*error),
-        Err(_) => format!("an answer of more than {REGISTRY_ANSWER_BYTES} bytes"),
+        Ok(error) => describe_error(*error),
+        Err(_) => format!("response exceeds {MAX_RESPONSE_BYTES} bytes"),
     })
 }
 
-fn said(error: hyper::Error) -> String {
-    format!("no answer of HTTP: {error}")
+fn describe_error(error: hyper::Error) -> String {
+    format!("HTTP request failed: {error}")
 }
 
 /// Percent-encodes a URL path, query value or form value. `/` and `:` are kept.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     const RESERVED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
     utf8_percent_encode(text, RESERVED).to_string()

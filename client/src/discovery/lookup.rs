@@ -7,14 +7,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hyper::{Method, StatusCode};
-use jobspec::template::{Answer, Instance, Need};
+use jobspec::template::{Instance, Lookup, LookupResult};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::consul::Config;
-use super::http::{Link, Question, Reply, escaped};
+use super::http::{HttpClient, HttpRequest, HttpResponse, percent_encode};
 use super::{REGISTRY_RETRY_FIRST, REGISTRY_RETRY_MAX, RegistryError};
 
 /// Wait time of a Consul blocking query.
@@ -24,161 +24,163 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(60);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Maximum number of services and keys that templates watch. Each one uses a connection.
-const LOOKUPS_AT_ONCE: usize = 500;
+const MAX_LOOKUPS: usize = 500;
 
-/// What is known of one question.
+/// The latest state of a watched service or key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
-    /// The last answer; none: there was none yet. It stays while Consul is away.
-    pub answer: Option<Answer>,
-    /// Why nobody answers now.
-    pub trouble: Option<String>,
+pub struct LookupState {
+    /// The last result, or `None` before the first. It is kept while Consul is unavailable.
+    pub value: Option<LookupResult>,
+    /// The error of the last query, if it failed.
+    pub error: Option<String>,
 }
 
-/// Why something is not looked up.
+/// The reason that a lookup cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotAsked {
-    /// There is nobody to ask.
-    #[error("this node knows no Consul: its agent.yml has to say `registries: {{consul: {{}}}}`")]
+pub enum LookupError {
+    #[error("Consul is not configured on this node: add `registries: {{consul: {{}}}}` to agent.yml")]
     NoConsul,
-    /// Too much is asked already.
-    #[error("the templates of this node ask for more than {LOOKUPS_AT_ONCE} services and keys")]
+    #[error("templates on this node watch more than {MAX_LOOKUPS} services and keys")]
     TooMany,
 }
 
-/// Asks Consul for all templates of a node. Clones are the same.
+/// Runs the Consul queries for all templates of a node. Clones share the same watchers.
 #[derive(Clone)]
-pub struct Lookup {
+pub struct Resolver {
     shared: Arc<Shared>,
 }
 
 struct Shared {
     consul: Option<Config>,
-    watched: Mutex<BTreeMap<Need, watch::Sender<News>>>,
+    watched: Mutex<BTreeMap<Lookup, watch::Sender<LookupState>>>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
-impl Lookup {
-    /// Asks this Consul, if there is one, until `stop`.
+impl Resolver {
+    /// Creates a lookup client whose watchers run until `stop` is canceled.
     #[must_use]
     pub fn new(consul: Option<Config>, tracker: TaskTracker, stop: CancellationToken) -> Self {
         Self { shared: Arc::new(Shared { consul, watched: Mutex::default(), tracker, stop }) }
     }
 
-    /// Returns whether there is a Consul to ask, which is told of services too.
+    /// Returns whether Consul is configured, both for lookups and for service registration.
     #[must_use]
-    pub fn knows_consul(&self) -> bool {
+    pub fn has_consul(&self) -> bool {
         self.shared.consul.is_some()
     }
 
-    /// Returns what is known of a question, as that changes. Asked again it is the same watcher's; it ends when nobody listens.
+    /// Subscribes to a service or key. Subscribers to the same query share one watcher, which stops when the
+    /// last receiver is dropped.
     ///
     /// # Errors
-    /// See [`NotAsked`].
-    pub fn ask(&self, need: &Need) -> Result<watch::Receiver<News>, NotAsked> {
-        let consul = self.shared.consul.clone().ok_or(NotAsked::NoConsul)?;
+    /// If Consul is not configured or the node has too many lookups. See [`LookupError`].
+    pub fn subscribe(&self, need: &Lookup) -> Result<watch::Receiver<LookupState>, LookupError> {
+        let consul = self.shared.consul.clone().ok_or(LookupError::NoConsul)?;
         let mut watched = self.shared.watched();
-        if let Some(known) = watched.get(need) {
-            return Ok(known.subscribe());
+        if let Some(existing) = watched.get(need) {
+            return Ok(existing.subscribe());
         }
-        if watched.len() >= LOOKUPS_AT_ONCE {
-            return Err(NotAsked::TooMany);
+        if watched.len() >= MAX_LOOKUPS {
+            return Err(LookupError::TooMany);
         }
-        let (sender, news) = watch::channel(News::default());
+        let (sender, state) = watch::channel(LookupState::default());
         watched.insert(need.clone(), sender.clone());
-        let follow = follow(self.shared.clone(), consul, need.clone(), sender);
-        self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(follow));
-        Ok(news)
+        let watcher = watcher(self.shared.clone(), consul, need.clone(), sender);
+        self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(watcher));
+        Ok(state)
     }
 }
 
 impl Shared {
-    fn watched(&self) -> MutexGuard<'_, BTreeMap<Need, watch::Sender<News>>> {
+    fn watched(&self) -> MutexGuard<'_, BTreeMap<Lookup, watch::Sender<LookupState>>> {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets a question, unless somebody listens again.
-    fn forget(&self, need: &Need, sender: &watch::Sender<News>) -> bool {
+    /// Removes a watcher unless it has new subscribers. Returns whether it was removed.
+    fn remove_if_unused(&self, need: &Lookup, sender: &watch::Sender<LookupState>) -> bool {
         let mut watched = self.watched();
-        let is_over = sender.receiver_count() == 0;
-        if is_over {
+        let is_unused = sender.receiver_count() == 0;
+        if is_unused {
             watched.remove(need);
         }
-        is_over
+        is_unused
     }
 }
 
-async fn follow(shared: Arc<Shared>, consul: Config, need: Need, sender: watch::Sender<News>) {
-    let mut asking = Asking { link: Link::new(consul.place.clone()), consul, seen: 0 };
-    let mut pause = REGISTRY_RETRY_FIRST;
+async fn watcher(shared: Arc<Shared>, consul: Config, need: Lookup, sender: watch::Sender<LookupState>) {
+    let mut query = BlockingQuery { client: HttpClient::new(consul.endpoint.clone()), consul, index: 0 };
+    let mut backoff = REGISTRY_RETRY_FIRST;
     loop {
-        let asked = tokio::select! {
-            asked = asking.ask(&need) => asked,
-            () = sender.closed() => match shared.forget(&need, &sender) {
+        let result = tokio::select! {
+            result = query.poll(&need) => result,
+            () = sender.closed() => match shared.remove_if_unused(&need, &sender) {
                 true => return,
                 false => continue,
             },
         };
-        match asked {
-            Ok(answer) => {
-                pause = REGISTRY_RETRY_FIRST;
-                let now = News { answer: Some(answer), trouble: None };
-                sender.send_if_modified(|news| std::mem::replace(news, now.clone()) != now);
+        match result {
+            Ok(value) => {
+                backoff = REGISTRY_RETRY_FIRST;
+                let now = LookupState { value: Some(value), error: None };
+                sender.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
             }
-            Err(trouble) => {
-                tracing::debug!(%need, %trouble, "cannot be looked up");
-                let trouble = Some(trouble.to_string());
-                sender.send_if_modified(|news| {
-                    std::mem::replace(&mut news.trouble, trouble.clone()) != trouble
-                });
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(REGISTRY_RETRY_MAX);
+            Err(error) => {
+                tracing::debug!(%need, %error, "Consul lookup failed");
+                let error = Some(error.to_string());
+                sender.send_if_modified(|state| std::mem::replace(&mut state.error, error.clone()) != error);
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(REGISTRY_RETRY_MAX);
             }
         }
     }
 }
 
-/// One question, asked again and again.
-struct Asking {
+/// A repeated Consul blocking query.
+struct BlockingQuery {
     consul: Config,
-    link: Link,
-    /// The number of the last answer; 0: the next one comes at once.
-    seen: u64,
+    client: HttpClient,
+    /// The `X-Consul-Index` of the last response. With 0, the next query returns immediately.
+    index: u64,
 }
 
-impl Asking {
-    /// Returns the next answer, which may be the same as before.
-    async fn ask(&mut self, need: &Need) -> Result<Answer, RegistryError> {
+impl BlockingQuery {
+    /// Waits for the next result, which may equal the previous one.
+    async fn poll(&mut self, need: &Lookup) -> Result<LookupResult, RegistryError> {
         let path = match need {
-            Need::Service(name) => {
-                format!("/v1/health/service/{}?passing=1", escaped(name).replace('/', "%2F"))
+            Lookup::Service(name) => {
+                format!("/v1/health/service/{}?passing=1", percent_encode(name).replace('/', "%2F"))
             }
-            Need::Key(path) => format!("/v1/kv/{}?", escaped(path.trim_matches('/'))),
+            Lookup::Key(path) => format!("/v1/kv/{}?", percent_encode(path.trim_matches('/'))),
         };
-        let path = format!("{path}&index={}&wait={}s", self.seen, LOOKUP_WAIT.as_secs());
+        let path = format!("{path}&index={}&wait={}s", self.index, LOOKUP_WAIT.as_secs());
         let headers = self.consul.token.header().await?;
-        let question = Question { method: Method::GET, path: &path, headers: &headers, body: String::new() };
-        let Reply { status, headers, body } =
-            self.link.ask_within(LOOKUP_TIMEOUT, question).await.map_err(RegistryError::Away)?;
-        let is_missing_key = status == StatusCode::NOT_FOUND && matches!(need, Need::Key(_));
+        let request =
+            HttpRequest { method: Method::GET, path: &path, headers: &headers, body: String::new() };
+        let HttpResponse { status, headers, body } = self
+            .client
+            .send_with_timeout(LOOKUP_TIMEOUT, request)
+            .await
+            .map_err(RegistryError::Unavailable)?;
+        let is_missing_key = status == StatusCode::NOT_FOUND && matches!(need, Lookup::Key(_));
         if !status.is_success() && !is_missing_key {
-            self.seen = 0;
-            let said = String::from_utf8_lossy(&body);
-            return Err(RegistryError::Refused(format!(
+            self.index = 0;
+            let message = String::from_utf8_lossy(&body);
+            return Err(RegistryError::Rejected(format!(
                 "{status}: {}",
-                said.lines().next().unwrap_or_default()
+                message.lines().next().unwrap_or_default()
             )));
         }
         let index = headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        // As its documentation has it: numbers that go back begin anew, as after a restore.
-        self.seen = index.filter(|index| *index >= self.seen).unwrap_or(0);
-        let unreadable =
-            |error: serde_json::Error| RegistryError::Away(format!("this is no Consul: {error}"));
+        // The Consul documentation requires a reset if the index goes backward, for example after a restore.
+        self.index = index.filter(|index| *index >= self.index).unwrap_or(0);
+        let invalid = |error: serde_json::Error| {
+            RegistryError::Unavailable(format!("invalid response from Consul: {error}"))
+        };
         match need {
-            Need::Key(_) if is_missing_key => Ok(Answer::Key(None)),
-            Need::Key(_) => key(&body).map_err(unreadable),
-            Need::Service(_) => service(&body).map_err(unreadable),
+            Lookup::Key(_) if is_missing_key => Ok(LookupResult::Key(None)),
+            Lookup::Key(_) => parse_key(&body).map_err(invalid),
+            Lookup::Service(_) => parse_service(&body).map_err(invalid),
         }
     }
 }
@@ -186,22 +188,22 @@ impl Asking {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Key {
-    /// None: it is empty.
+    /// `None` if the value is empty.
     value: Option<String>,
 }
 
-fn key(body: &[u8]) -> serde_json::Result<Answer> {
+fn parse_key(body: &[u8]) -> serde_json::Result<LookupResult> {
     let keys: Vec<Key> = serde_json::from_slice(body)?;
     let text = |key: Key| {
         let bytes = BASE64.decode(key.value.unwrap_or_default()).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    Ok(Answer::Key(keys.into_iter().next().map(text)))
+    Ok(LookupResult::Key(keys.into_iter().next().map(text)))
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Found {
+struct ServiceEntry {
     node: Node,
     service: Service,
 }
@@ -225,10 +227,10 @@ struct Service {
     meta: Option<BTreeMap<String, String>>,
 }
 
-/// Reads where a service is found, in an order that changes with nothing but itself.
-fn service(body: &[u8]) -> serde_json::Result<Answer> {
-    let found: Vec<Found> = serde_json::from_slice(body)?;
-    let instance = |Found { node, service }: Found| Instance {
+/// Parses the instances of a service and sorts them, so that the order is deterministic.
+fn parse_service(body: &[u8]) -> serde_json::Result<LookupResult> {
+    let found: Vec<ServiceEntry> = serde_json::from_slice(body)?;
+    let instance = |ServiceEntry { node, service }: ServiceEntry| Instance {
         address: if service.address.is_empty() { node.address } else { service.address },
         port: service.port,
         id: service.id,
@@ -238,7 +240,7 @@ fn service(body: &[u8]) -> serde_json::Result<Answer> {
     };
     let mut instances: Vec<Instance> = found.into_iter().map(instance).collect();
     instances.sort_unstable();
-    Ok(Answer::Service(instances))
+    Ok(LookupResult::Service(instances))
 }
 
 #[cfg(test)]
@@ -246,22 +248,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_consul_are_read() {
+    fn parses_consul_responses() {
         let body = br#"[{"Node":{"Node":"vm2","Address":"10.0.0.2"},"Service":{"ID":"b","Address":"","Port":80,"Tags":null,"Meta":null}},
             {"Node":{"Node":"vm1","Address":"10.0.0.1"},"Service":{"ID":"a","Address":"10.1.0.1","Port":81,"Tags":["x"],"Meta":{"k":"v"}}}]"#;
-        let Ok(Answer::Service(found)) = service(body) else { panic!("it is read") };
-        let places: Vec<_> =
-            found.iter().map(|one| (one.address.as_str(), one.port, one.node.as_str())).collect();
-        assert_eq!(places, [("10.0.0.2", 80, "vm2"), ("10.1.0.1", 81, "vm1")]);
-        let red = key(br#"[{"Key":"color","Value":"cmVk","Flags":0}]"#).expect("it is read");
-        assert_eq!(red, Answer::Key(Some("red".into())));
-        let empty = key(br#"[{"Key":"color","Value":null}]"#).expect("it is read");
-        assert_eq!(empty, Answer::Key(Some(String::new())));
+        let Ok(LookupResult::Service(found)) = parse_service(body) else { panic!("expected a service list") };
+        let addresses: Vec<_> = found
+            .iter()
+            .map(|instance| (instance.address.as_str(), instance.port, instance.node.as_str()))
+            .collect();
+        assert_eq!(addresses, [("10.0.0.2", 80, "vm2"), ("10.1.0.1", 81, "vm1")]);
+        let red = parse_key(br#"[{"Key":"color","Value":"cmVk","Flags":0}]"#).expect("key parses");
+        assert_eq!(red, LookupResult::Key(Some("red".into())));
+        let empty = parse_key(br#"[{"Key":"color","Value":null}]"#).expect("key parses");
+        assert_eq!(empty, LookupResult::Key(Some(String::new())));
     }
 
     #[test]
-    fn without_a_consul_nothing_is_asked() {
-        let lookup = Lookup::new(None, TaskTracker::new(), CancellationToken::new());
-        assert_eq!(lookup.ask(&Need::Key("a".into())).err(), Some(NotAsked::NoConsul));
+    fn lookup_fails_without_consul() {
+        let lookup = Resolver::new(None, TaskTracker::new(), CancellationToken::new());
+        assert_eq!(lookup.subscribe(&Lookup::Key("a".into())).err(), Some(LookupError::NoConsul));
     }
 }

@@ -18,7 +18,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::registry::diff::{Shown, Step};
+use client_core::registry::diff::{Registered, Step};
 use client_core::registry::key::Layout;
 use desired::DesiredServices;
 use proto::ids::NodeId;
@@ -33,104 +33,105 @@ const LIVENESS_TTL: Duration = Duration::from_secs(12);
 /// Initial backoff when a registry is unreachable.
 const REGISTRY_RETRY_FIRST: Duration = Duration::from_millis(100);
 
-/// Maximum backoff when a registry is unreachable. The registry must be correct 10 s after it returns.
+/// Maximum backoff when a registry is unreachable. A registry must be back in sync within 10 s of recovering.
 const REGISTRY_RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Timeout of a registry request. The Consul agent answers from memory.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum size of a registry response. An entry has about 1 KiB, and a node has at most a few thousand.
-const REGISTRY_ANSWER_BYTES: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
-/// Whether the registry shows what it should.
+/// Sync status of a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It does.
+    /// The registry matches the desired services.
     Up,
-    /// It answers, and will not have a service.
-    Refuses {
-        /// Its name.
+    /// The registry is reachable but rejects a service.
+    Rejected {
         registry: &'static str,
-        /// Which, and what it says.
-        why: String,
+        /// The service ID and the registry's error message.
+        message: String,
     },
-    /// Nobody answers.
-    Away {
-        /// Its name.
+    /// The registry is unreachable.
+    Unavailable {
         registry: &'static str,
-        /// What the last try met, in words for people.
-        why: String,
+        /// The error of the last attempt.
+        message: String,
     },
 }
 
-/// Why something could not be done.
+/// A failed registry request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum RegistryError {
-    /// Nobody answers, or not as a registry does.
+    /// The registry is unreachable, or its response is invalid.
     #[error("{0}")]
-    Away(String),
-    /// It will not have this: another try now would end the same way.
-    #[error("refused: {0}")]
-    Refused(String),
+    Unavailable(String),
+    /// The registry rejected the request. An immediate retry would fail the same way.
+    #[error("rejected: {0}")]
+    Rejected(String),
 }
 
-/// A registry, as seen by the one who writes to it for this node.
+/// A registry backend that the syncer writes this node's services to.
 trait Registry: Send {
-    /// Shows that the agent lives, and returns what is shown of this node, by id. With `host` that is all that the machine of that name shows, and what
-    /// Registrator has put in there of its containers is ours.
-    fn begin(
+    /// Renews the agent's liveness and returns this node's registered services by ID.
+    ///
+    /// If `host` is set, the result includes all services on that host, and those that Registrator registered
+    /// for its containers count as ours.
+    fn fetch(
         &mut self,
         host: Option<&str>,
-    ) -> impl Future<Output = Result<BTreeMap<String, Shown>, RegistryError>> + Send;
+    ) -> impl Future<Output = Result<BTreeMap<String, Registered>, RegistryError>> + Send;
 
-    /// Shows that the agent still lives.
+    /// Renews the agent's liveness.
     fn renew(&mut self) -> impl Future<Output = Result<(), RegistryError>> + Send;
 
-    /// Does one thing. Doing it twice does no harm.
-    fn perform(&mut self, step: &Step) -> impl Future<Output = Result<(), RegistryError>> + Send;
+    /// Applies one change. Idempotent.
+    fn apply(&mut self, step: &Step) -> impl Future<Output = Result<(), RegistryError>> + Send;
 
-    /// The agent ends: what is shown of its tasks must not say more than `renew` does. `is_empty`: there is nothing.
-    fn part(&mut self, is_empty: bool) -> impl Future<Output = Result<(), RegistryError>> + Send;
+    /// Called when the agent stops. The services must not stay passing for longer than after a `renew`.
+    /// `is_empty` means that the node has no services.
+    fn close(&mut self, is_empty: bool) -> impl Future<Output = Result<(), RegistryError>> + Send;
 }
 
-/// A registry that this node tells of its services.
+/// Configuration of a registry in which this node registers its services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Config {
-    /// Consul's own, with its checks.
+    /// The Consul service catalog, with health checks.
     Consul(consul::Config),
-    /// A tree of keys.
-    Keys(kv::Config),
+    /// A key-value store.
+    Kv(kv::Config),
 }
 
 impl Config {
-    /// Returns what the registry is called, in agent.yml and where something is said of it.
+    /// Returns the registry's name, as used in agent.yml and in messages.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Consul(_) => "consul",
-            Self::Keys(kv::Config { layout: Layout::Dns { .. }, .. }) => "skydns",
-            Self::Keys(kv::Config { kind: kv::Kind::Consul, .. }) => "consul_kv",
-            Self::Keys(kv::Config { kind: kv::Kind::ZooKeeper, .. }) => "zookeeper",
-            Self::Keys(_) => "etcd",
+            Self::Kv(kv::Config { layout: Layout::Dns { .. }, .. }) => "skydns",
+            Self::Kv(kv::Config { kind: kv::Kind::Consul, .. }) => "consul_kv",
+            Self::Kv(kv::Config { kind: kv::Kind::ZooKeeper, .. }) => "zookeeper",
+            Self::Kv(_) => "etcd",
         }
     }
 }
 
-/// Makes a registry show what is on a board, until `stop`.
-pub async fn announce(
+/// Keeps a registry in sync with the desired services until `stop` is canceled.
+pub async fn sync(
     config: Config,
     node: NodeId,
-    board: Arc<DesiredServices>,
+    services: Arc<DesiredServices>,
     clock: Clock,
     stop: CancellationToken,
 ) {
     let name = config.name();
     match config {
         Config::Consul(config) => {
-            syncer::run(consul::Consul::new(config, node), name, node, &board, clock, stop).await;
+            syncer::run(consul::Consul::new(config, node), name, node, &services, clock, stop).await;
         }
-        Config::Keys(config) => {
-            syncer::run(kv::Keys::new(config), name, node, &board, clock, stop).await;
+        Config::Kv(config) => {
+            syncer::run(kv::KvRegistry::new(config), name, node, &services, clock, stop).await;
         }
     }
 }

@@ -7,127 +7,138 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::registry::diff::Step;
-use client_core::registry::registrator::{Adopted, Container, Policy, adopted, stays};
-use proto::model::{Neighbour, NeighbourKind};
+use client_core::registry::registrator::{
+    Container, ContainerServices, Policy, container_services, stays_registered,
+};
+use proto::model::{MonitoredKind, MonitoredResource};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::discovery::desired::DesiredServices;
 use crate::discovery::{self, consul};
-use crate::drivers::docker::unmanaged::{Known, UnmanagedContainers};
+use crate::drivers::docker::unmanaged::{ContainerMap, UnmanagedContainers};
 use crate::node::Observations;
 use crate::store::data_dir::{DataDir, DataDirError};
 
-/// Which containers are announced, and how.
+/// Settings of registrator mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where their engine listens.
+    /// Socket of the Docker daemon.
     pub socket: PathBuf,
-    /// What is made of them.
+    /// Rules for deriving services from containers.
     pub policy: Policy,
-    /// Whether those that failed by themselves are announced until they are removed.
+    /// Whether to deregister only after a successful exit. A failed container then stays registered until it
+    /// is removed.
     pub on_success: bool,
-    /// How often all are looked at, changed or not.
+    /// Interval between full resyncs of all containers.
     pub resync: Duration,
 }
 
-/// Keeps a board true to what runs, and tells of it all.
-pub async fn run(config: Config, board: Arc<DesiredServices>, neighbours: Observations) -> Infallible {
-    let (host, mut known) = (config.policy.hostname.clone(), Vec::new());
-    let told = |containers: &Known| {
-        let shown = |one: &&Container| one.ended.is_none_or(|code| stays(config.on_success, code));
-        let Adopted { entries, twice } = adopted(containers.values().filter(shown), &config.policy);
-        for (id, container) in twice.iter().filter(|one| !known.contains(*one)) {
-            tracing::error!(id, container, "not announced: another container has the same SERVICE_ID");
+/// Keeps the desired services and the monitored resources in sync with the unmanaged containers.
+pub async fn run(config: Config, services: Arc<DesiredServices>, monitored: Observations) -> Infallible {
+    let (host, mut logged) = (config.policy.hostname.clone(), Vec::new());
+    let on_change = |containers: &ContainerMap| {
+        let is_registered = |container: &&Container| {
+            container.exit_code.is_none_or(|code| stays_registered(config.on_success, code))
+        };
+        let ContainerServices { entries, duplicates } =
+            container_services(containers.values().filter(is_registered), &config.policy);
+        for (id, container) in duplicates.iter().filter(|duplicate| !logged.contains(*duplicate)) {
+            tracing::error!(
+                id,
+                container,
+                "service not registered: another container has the same SERVICE_ID"
+            );
         }
-        known = twice;
-        board.adopt(&host, entries);
-        let mut all: Vec<Neighbour> = containers.values().map(Container::neighbour).collect();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-        neighbours.put(NeighbourKind::Container, all);
+        logged = duplicates;
+        services.set_unmanaged(&host, entries);
+        let mut all: Vec<MonitoredResource> = containers.values().map(Container::to_monitored).collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        monitored.put(MonitoredKind::Container, all);
     };
-    UnmanagedContainers::at(&config.socket).follow(config.resync, told).await
+    UnmanagedContainers::new(&config.socket).watch(config.resync, on_change).await
 }
 
-/// Announces containers without servers and without tasks, until `stop`. What is announced stays.
+/// Runs registrator mode without servers or tasks until `stop` is canceled. Services stay registered
+/// afterward.
 ///
 /// # Errors
-/// When the data directory, which remembers who this node is, cannot be used.
-pub async fn alone(
+/// If the data directory, which stores the node ID, cannot be used.
+pub async fn run_standalone(
     config: Config,
     registries: Vec<discovery::Config>,
     data_dir: &Path,
     stop: CancellationToken,
 ) -> Result<(), DataDirError> {
     let dir = DataDir::open(data_dir)?;
-    let (node, board) = (dir.node_id()?, Arc::new(DesiredServices::default()));
+    let (node, services) = (dir.node_id()?, Arc::new(DesiredServices::default()));
     let all = registries.into_iter();
-    let all = all.map(|one| discovery::announce(one, node, board.clone(), Clock::Machine, stop.clone()));
+    let all =
+        all.map(|registry| discovery::sync(registry, node, services.clone(), Clock::System, stop.clone()));
     tokio::select! {
         _ = futures::future::join_all(all) => Ok(()),
-        never = run(config, board, Observations::default()) => match never {},
+        never = run(config, services, Observations::default()) => match never {},
     }
 }
 
-/// What becomes of one entry of Consul.
+/// The planned change to one Consul service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The entry's id.
     pub id: String,
-    /// The service's name; empty: nothing has this id any more.
+    /// Service name. For a duplicate, the container name.
     pub name: String,
-    /// Where it is; empty as the name.
+    /// `host:port`. Empty for dangling and duplicate services.
     pub address: String,
-    /// What would be done.
-    pub kind: Kind,
+    pub kind: ChangeKind,
 }
 
-/// What would be done with an entry.
+/// The kind of a planned change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// It is put in.
+pub enum ChangeKind {
+    /// The service would be registered.
     New,
-    /// It is there, and says something else.
+    /// The service is registered with different values.
     Changed,
-    /// It is there, and no container runs that it is about.
+    /// The service is registered, but its container is not running.
     Dangling,
-    /// Another container has the same id.
-    Twice,
-    /// It is there as it should be.
-    Same,
+    /// Another container has the same service ID.
+    Duplicate,
+    /// The service is up to date.
+    Unchanged,
 }
 
-/// Compares what runs with what Consul shows, and changes nothing. What needs something done comes first.
+/// Compares the running containers with the services in Consul, without changing anything. Unchanged services
+/// are listed last.
 ///
 /// # Errors
-/// Who does not answer, in words for people.
+/// If Docker or Consul cannot be queried.
 pub async fn preview(config: &Config, consul: consul::Config) -> Result<Vec<Change>, String> {
-    let containers = UnmanagedContainers::at(&config.socket).list().await?;
-    let Adopted { entries, twice } = adopted(&containers, &config.policy);
-    let (shown, steps) = consul::preview(consul, &config.policy.hostname, &entries).await?;
+    let containers = UnmanagedContainers::new(&config.socket).list().await?;
+    let ContainerServices { entries, duplicates } = container_services(&containers, &config.policy);
+    let (registered, steps) = consul::preview(consul, &config.policy.hostname, &entries).await?;
     let mut changes: Vec<Change> = entries
         .iter()
         .map(|entry| {
             let is_put = steps.iter().any(|step| matches!(step, Step::Put(put, _) if put.id == entry.id));
-            let kind = match (is_put, shown.contains_key(&entry.id)) {
-                (true, true) => Kind::Changed,
-                (true, false) => Kind::New,
-                (false, _) => Kind::Same,
+            let kind = match (is_put, registered.contains_key(&entry.id)) {
+                (true, true) => ChangeKind::Changed,
+                (true, false) => ChangeKind::New,
+                (false, _) => ChangeKind::Unchanged,
             };
-            let address = format!("{}:{}", entry.facts.address, entry.facts.port);
-            Change { id: entry.id.clone(), name: entry.facts.name.clone(), address, kind }
+            let address = format!("{}:{}", entry.service.address, entry.service.port);
+            Change { id: entry.id.clone(), name: entry.service.name.clone(), address, kind }
         })
         .collect();
     let bare = |id: String, name: String, kind| Change { id, name, address: String::new(), kind };
-    changes.extend(twice.into_iter().map(|(id, container)| bare(id, container, Kind::Twice)));
+    changes.extend(duplicates.into_iter().map(|(id, container)| bare(id, container, ChangeKind::Duplicate)));
     let dangling = steps.into_iter().filter_map(|step| match step {
         Step::Remove(id) => {
-            let name = shown.get(&id).map(|there| there.facts.name.clone()).unwrap_or_default();
-            Some(bare(id, name, Kind::Dangling))
+            let name = registered.get(&id).map(|existing| existing.service.name.clone()).unwrap_or_default();
+            Some(bare(id, name, ChangeKind::Dangling))
         }
-        Step::Put(..) | Step::Say { .. } => None,
+        Step::Put(..) | Step::UpdateCheck { .. } => None,
     });
     changes.extend(dangling);
-    changes.sort_by(|one, other| (one.kind, &one.id).cmp(&(other.kind, &other.id)));
+    changes.sort_by(|a, b| (a.kind, &a.id).cmp(&(b.kind, &b.id)));
     Ok(changes)
 }

@@ -4,59 +4,56 @@ use std::path::PathBuf;
 
 use proto::model::{self, Protocol};
 
-/// A container that is to be started.
+/// A container to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// What the job says of it.
+    /// Container settings from the job.
     pub settings: model::Container,
-    /// The user it runs as, as its image knows them; none: as the image says.
+    /// The user to run as, resolved inside the image. Defaults to the image's user.
     pub user: Option<String>,
-    /// What the task is called: `shop.api.0/web`.
+    /// Display name of the task, such as `shop.api.0/web`.
     pub label: String,
-    /// Ports of the node that are passed on to it.
+    /// Host ports published to the container.
     pub publish: Vec<Publish>,
-    /// Volumes of the engine that it mounts.
-    pub volumes: Vec<EngineVolume>,
-    /// Whether other containers of its allocation must find it by name, so that they need a network of their own.
+    /// Docker volumes to mount.
+    pub volumes: Vec<DockerVolume>,
+    /// Whether other containers of the allocation must resolve this one by name, which requires a dedicated
+    /// network.
     pub has_siblings: bool,
-    /// Who holds the address that it has in common with others; none: it has its own.
-    pub shares: Option<Box<Container>>,
+    /// The container whose network namespace this one shares. `None` if it has its own.
+    pub sandbox: Option<Box<Container>>,
 }
 
-/// A port of the node that is passed on to a container.
+/// A host port that is published to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Publish {
-    /// Of the node.
-    pub outside: u16,
-    /// Of the container.
-    pub inside: u16,
-    /// What is passed on.
+    pub host_port: u16,
+    pub container_port: u16,
     pub protocol: Protocol,
-    /// The address of the node; none: all of them.
+    /// Host address to bind. `None` binds all addresses.
     pub address: Option<std::net::IpAddr>,
 }
 
-/// A volume that the engine keeps, where a container finds it.
+/// A Docker volume and its mount point in the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EngineVolume {
-    /// Its name there; it is made when there is none.
+pub struct DockerVolume {
+    /// Name of the volume. It is created if it does not exist.
     pub name: String,
-    /// Absolute.
+    /// Absolute path in the container.
     pub target: PathBuf,
-    /// Whether the container may not write to it.
     pub read_only: bool,
-    /// Whether others may write to it meanwhile.
+    /// Whether other containers may write to the volume at the same time.
     pub shared: bool,
 }
 
 impl Container {
-    /// Returns a container of this image with all defaults.
+    /// Returns a container for `image` with default settings.
     pub fn new(image: impl Into<String>) -> Container {
-        Container::new_of(model::Container::new(image))
+        Container::from_settings(model::Container::new(image))
     }
 
-    /// Returns a container with these settings, and nothing of the node.
-    pub fn new_of(settings: model::Container) -> Container {
+    /// Returns a container with the given settings and no node-specific configuration.
+    pub fn from_settings(settings: model::Container) -> Container {
         Container {
             settings,
             user: None,
@@ -64,7 +61,7 @@ impl Container {
             publish: Vec::new(),
             volumes: Vec::new(),
             has_siblings: false,
-            shares: None,
+            sandbox: None,
         }
     }
 }

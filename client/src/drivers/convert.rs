@@ -5,20 +5,20 @@ use std::path::PathBuf;
 use executor::protocol::{self, Cause, Id};
 
 use super::{
-    AttemptId, Bind, EndCause, Ended, Isolation, Limits, Program, Refused, StartFailure, StartSpec, Usage,
+    AttemptId, Bind, ExitCause, Exited, Isolation, Limits, Program, Refused, StartFailure, StartSpec, Usage,
 };
 
-/// Turns a spec into the executor's words.
+/// Converts a spec to the executor's start request.
 ///
 /// # Errors
-/// When a path is not UTF-8.
-pub(super) fn message_of(spec: StartSpec) -> Result<protocol::Start, StartFailure> {
+/// If a path is not UTF-8 or the spec describes a container.
+pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, StartFailure> {
     let text = |step: &str, path: PathBuf| {
         path.into_os_string().into_string().map_err(|path| StartFailure {
             step: step.into(),
             errno: None,
             message: format!("{step}: {} is not UTF-8", path.display()),
-            hopeless: true,
+            permanent: true,
         })
     };
     let bind = |bind: Bind| {
@@ -26,22 +26,22 @@ pub(super) fn message_of(spec: StartSpec) -> Result<protocol::Start, StartFailur
         Ok(protocol::Bind { source, target, read_only: bind.read_only })
     };
     let binds = spec.binds.into_iter().map(bind).collect::<Result<_, _>>()?;
-    let folders = spec.folders.into_iter().map(|path| text("mount", path)).collect::<Result<_, _>>()?;
-    let logs_file = spec.logs_also.file.map(|path| text("logs.file", path)).transpose()?;
-    let also = protocol::Also {
+    let folders = spec.dirs.into_iter().map(|path| text("mount", path)).collect::<Result<_, _>>()?;
+    let logs_file = spec.log_sinks.file.map(|path| text("logs.file", path)).transpose()?;
+    let also = protocol::ExtraOutput {
         file: logs_file.unwrap_or_default(),
-        journal: spec.logs_also.journal.unwrap_or_default(),
+        journal: spec.log_sinks.journal.unwrap_or_default(),
     };
     let Program::Command(command) = spec.program else {
         return Err(StartFailure {
             step: "container".into(),
             errno: None,
-            message: "container: this agent runs no containers".into(),
-            hopeless: true,
+            message: "container: this agent does not support containers".into(),
+            permanent: true,
         });
     };
     Ok(protocol::Start {
-        also: (also != protocol::Also::default()).then_some(also),
+        extra_output: (also != protocol::ExtraOutput::default()).then_some(also),
         id: spec.id.into(),
         command,
         args: spec.args,
@@ -55,16 +55,16 @@ pub(super) fn message_of(spec: StartSpec) -> Result<protocol::Start, StartFailur
         stop_timeout_ms: spec.stop_timeout.as_millis() as u64,
         deadline_boot_ms: spec.deadline_boot_ms.unwrap_or(0),
         fence_grace_ms: spec.fence_grace.as_millis() as u64,
-        isolation: isolation_of(spec.limits, spec.isolation, binds, folders),
+        isolation: to_protocol_isolation(spec.limits, spec.isolation, binds, folders),
         external: None,
     })
 }
 
-fn isolation_of(
+fn to_protocol_isolation(
     limits: Limits,
     isolation: Isolation,
     binds: Vec<protocol::Bind>,
-    folders: Vec<String>,
+    task_dirs: Vec<String>,
 ) -> protocol::Isolation {
     let rlimit = |limit: &super::isolation::Rlimit| protocol::Rlimit {
         resource: limit.resource,
@@ -85,7 +85,7 @@ fn isolation_of(
         mount: isolation.isolate.mount,
         network: isolation.isolate.network,
         binds,
-        folders,
+        task_dirs,
     }
 }
 
@@ -102,8 +102,8 @@ impl From<Id> for AttemptId {
 }
 
 impl From<protocol::Refused> for Refused {
-    fn from(refused: protocol::Refused) -> Refused {
-        Refused { kind: refused.kind, message: refused.message }
+    fn from(rejected: protocol::Refused) -> Refused {
+        Refused { kind: rejected.kind, message: rejected.message }
     }
 }
 
@@ -118,21 +118,21 @@ impl From<protocol::Usage> for Usage {
     }
 }
 
-impl From<protocol::Ended> for Ended {
-    fn from(ended: protocol::Ended) -> Ended {
+impl From<protocol::Exited> for Exited {
+    fn from(ended: protocol::Exited) -> Exited {
         let cause = match Cause::try_from(ended.cause) {
-            Ok(Cause::Exit) => EndCause::Exit(ended.code),
-            Ok(Cause::Signal) => EndCause::Signal(ended.code),
-            Ok(Cause::Oom) => EndCause::Oom,
-            Ok(Cause::Killed) => EndCause::Killed,
-            Ok(Cause::Lease) => EndCause::Lease,
-            // A cause of a newer executor is as unknown as a lost one.
-            Ok(Cause::Lost) | Err(_) => EndCause::Lost,
+            Ok(Cause::Exit) => ExitCause::Exit(ended.code),
+            Ok(Cause::Signal) => ExitCause::Signal(ended.code),
+            Ok(Cause::Oom) => ExitCause::Oom,
+            Ok(Cause::Killed) => ExitCause::Killed,
+            Ok(Cause::Lease) => ExitCause::Lease,
+            // Treat an unknown cause from a newer executor as lost.
+            Ok(Cause::Lost) | Err(_) => ExitCause::Lost,
         };
-        Ended {
+        Exited {
             id: ended.id.into(),
             cause,
-            stopped_by_us: ended.stopped,
+            stop_requested: ended.stopped,
             at_ms: ended.at_wall_ms,
             ran_ms: ended.ran_ms,
             tail: ended.tail,

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
-use super::{AttemptId, Ended};
+use super::{AttemptId, Exited};
 
-/// The list. It grows with attempts that ended and were not collected, which every driver bounds.
+/// The list of uncollected exits. Every driver bounds the number of such attempts, which bounds this list.
 #[derive(Debug, Clone)]
 pub struct ExitQueue {
     shared: Arc<Mutex<Shared>>,
@@ -18,14 +18,14 @@ pub struct ExitQueue {
 
 #[derive(Debug, Default)]
 struct Shared {
-    ends: BTreeMap<u64, Ended>,
-    numbers: HashMap<AttemptId, u64>,
+    exits: BTreeMap<u64, Exited>,
+    seq_by_attempt: HashMap<AttemptId, u64>,
     next: u64,
 }
 
-/// A subscription, to one list or to several.
+/// A subscription to one or more exit queues.
 #[derive(Debug)]
-pub struct Ends {
+pub struct ExitStream {
     sources: Vec<Source>,
 }
 
@@ -43,97 +43,97 @@ impl Default for ExitQueue {
 }
 
 impl ExitQueue {
-    /// Adds an end. One that is known already is replaced and delivered again only if it differs.
-    pub fn put(&self, ended: Ended) {
+    /// Adds an exit. If the attempt already has one, it is replaced and delivered again only if it differs.
+    pub fn put(&self, exit: Exited) {
         let mut shared = lock(&self.shared);
-        if let Some(&number) = shared.numbers.get(&ended.id) {
-            if shared.ends.get(&number) == Some(&ended) {
+        if let Some(&seq) = shared.seq_by_attempt.get(&exit.id) {
+            if shared.exits.get(&seq) == Some(&exit) {
                 return;
             }
-            shared.ends.remove(&number);
+            shared.exits.remove(&seq);
         }
-        let number = shared.next;
+        let seq = shared.next;
         shared.next += 1;
-        shared.numbers.insert(ended.id.clone(), number);
-        shared.ends.insert(number, ended);
+        shared.seq_by_attempt.insert(exit.id.clone(), seq);
+        shared.exits.insert(seq, exit);
         drop(shared);
-        self.newest.send_replace(number + 1);
+        self.newest.send_replace(seq + 1);
     }
 
-    /// Removes an end that was collected.
+    /// Removes a collected exit.
     pub fn remove(&self, id: &AttemptId) {
         let mut shared = lock(&self.shared);
-        if let Some(number) = shared.numbers.remove(id) {
-            shared.ends.remove(&number);
+        if let Some(seq) = shared.seq_by_attempt.remove(id) {
+            shared.exits.remove(&seq);
         }
     }
 
-    /// Returns the end of an attempt, if it is known and not collected.
-    pub fn get(&self, id: &AttemptId) -> Option<Ended> {
+    /// Returns the uncollected exit of an attempt, if any.
+    pub fn get(&self, id: &AttemptId) -> Option<Exited> {
         let shared = lock(&self.shared);
-        shared.ends.get(shared.numbers.get(id)?).cloned()
+        shared.exits.get(shared.seq_by_attempt.get(id)?).cloned()
     }
 
-    /// Subscribes, beginning with all that are there.
-    pub fn subscribe(&self) -> Ends {
+    /// Subscribes to exits, starting with all uncollected ones.
+    pub fn subscribe(&self) -> ExitStream {
         let source = Source { shared: Arc::clone(&self.shared), newest: self.newest.subscribe(), next: 0 };
-        Ends { sources: vec![source] }
+        ExitStream { sources: vec![source] }
     }
 }
 
-impl Ends {
-    /// Waits for the next end that is not collected; `None` when the driver is gone for good. Safe to cancel.
-    pub async fn next(&mut self) -> Option<Ended> {
+impl ExitStream {
+    /// Waits for the next uncollected exit. Returns `None` once all queues are dropped. Cancel safe.
+    pub async fn next(&mut self) -> Option<Exited> {
         loop {
             for source in &mut self.sources {
                 source.newest.borrow_and_update();
-                if let Some(ended) = source.take() {
-                    return Some(ended);
+                if let Some(exit) = source.take() {
+                    return Some(exit);
                 }
             }
             if self.sources.is_empty() {
                 return None;
             }
             let changes = self.sources.iter_mut().map(|source| Box::pin(source.newest.changed()));
-            let (change, at, _) = futures::future::select_all(changes).await;
+            let (change, index, _) = futures::future::select_all(changes).await;
             if change.is_err() {
-                self.sources.remove(at);
+                self.sources.remove(index);
             }
         }
     }
 
-    /// Adds what another subscription hears.
+    /// Merges another subscription into this one.
     #[must_use]
-    pub fn and(mut self, other: Ends) -> Ends {
+    pub fn merge(mut self, other: ExitStream) -> ExitStream {
         self.sources.extend(other.sources);
         self
     }
 }
 
 impl Source {
-    fn take(&mut self) -> Option<Ended> {
+    fn take(&mut self) -> Option<Exited> {
         let shared = lock(&self.shared);
-        let (number, ended) = shared.ends.range(self.next..).next()?;
-        self.next = number + 1;
-        Some(ended.clone())
+        let (seq, exit) = shared.exits.range(self.next..).next()?;
+        self.next = seq + 1;
+        Some(exit.clone())
     }
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    // Nothing in here can panic half way.
+    // No critical section can panic, so poisoning can be ignored.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::EndCause;
+    use super::super::ExitCause;
     use super::*;
 
-    fn end(attempt: u32, code: i32) -> Ended {
-        Ended {
+    fn exit(attempt: u32, code: i32) -> Exited {
+        Exited {
             id: AttemptId { alloc: 1, task: "web".into(), attempt },
-            cause: EndCause::Exit(code),
-            stopped_by_us: false,
+            cause: ExitCause::Exit(code),
+            stop_requested: false,
             at_ms: 0,
             ran_ms: 0,
             tail: String::new(),
@@ -142,31 +142,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_subscription_sees_all_that_is_not_collected() {
-        let board = ExitQueue::default();
-        board.put(end(1, 0));
-        board.put(end(2, 7));
-        board.put(end(2, 7));
-        board.remove(&end(1, 0).id);
-        let (mut first, mut second) = (board.subscribe(), board.subscribe());
-        assert_eq!(first.next().await, Some(end(2, 7)));
-        board.put(end(3, 0));
-        assert_eq!(first.next().await, Some(end(3, 0)));
-        assert_eq!(second.next().await, Some(end(2, 7)));
-        assert_eq!(second.next().await, Some(end(3, 0)));
-        drop(board);
+    async fn every_subscriber_sees_all_uncollected_exits() {
+        let queue = ExitQueue::default();
+        queue.put(exit(1, 0));
+        queue.put(exit(2, 7));
+        queue.put(exit(2, 7));
+        queue.remove(&exit(1, 0).id);
+        let (mut first, mut second) = (queue.subscribe(), queue.subscribe());
+        assert_eq!(first.next().await, Some(exit(2, 7)));
+        queue.put(exit(3, 0));
+        assert_eq!(first.next().await, Some(exit(3, 0)));
+        assert_eq!(second.next().await, Some(exit(2, 7)));
+        assert_eq!(second.next().await, Some(exit(3, 0)));
+        drop(queue);
         assert_eq!(first.next().await, None);
     }
 
     #[tokio::test]
-    async fn two_lists_are_heard_as_one_until_both_have_gone() {
+    async fn merged_stream_ends_when_both_queues_are_dropped() {
         let (one, other) = (ExitQueue::default(), ExitQueue::default());
-        let mut both = one.subscribe().and(other.subscribe());
-        other.put(end(1, 0));
-        assert_eq!(both.next().await, Some(end(1, 0)));
+        let mut both = one.subscribe().merge(other.subscribe());
+        other.put(exit(1, 0));
+        assert_eq!(both.next().await, Some(exit(1, 0)));
         drop(other);
-        one.put(end(2, 0));
-        assert_eq!(both.next().await, Some(end(2, 0)));
+        one.put(exit(2, 0));
+        assert_eq!(both.next().await, Some(exit(2, 0)));
         drop(one);
         assert_eq!(both.next().await, None);
     }

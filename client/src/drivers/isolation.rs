@@ -4,90 +4,89 @@ use std::path::PathBuf;
 
 use proto::model::{CAPABILITIES, Confinement, Isolate, Mount, RLIMITS};
 
-/// How an attempt is confined; the default takes nothing away but the way to new privileges.
+/// Isolation settings of an attempt. The default only prevents gaining new privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Isolation {
-    /// Limits of the kernel, each resource at most once.
+    /// Resource limits, at most one per resource.
     pub rlimits: Vec<Rlimit>,
-    /// -20 to 19; the driver's own without one.
+    /// Scheduling priority from -20 to 19. Defaults to the driver's own.
     pub nice: Option<i8>,
-    /// -1000 to 1000; without one that of the agent, which is raised to 0 if it was protected itself.
+    /// OOM score adjustment from -1000 to 1000. Defaults to the agent's value, but not below 0.
     pub oom_score_adj: Option<i16>,
-    /// Exactly these, bit by number (capabilities(7)); without it those of its user: all for root, none for others.
+    /// The exact capability set as a bit mask (capabilities(7)). By default, root has all capabilities and
+    /// other users have none.
     pub capabilities: Option<u64>,
-    /// Whether a program may gain what the attempt has not, by a set-user-id bit or capabilities of its own.
+    /// Whether programs may gain privileges through set-user-ID bits or file capabilities.
     pub new_privileges: bool,
-    /// Namespaces of its own. Binds imply one of mounts.
+    /// The private namespaces of the attempt. Bind mounts imply a mount namespace.
     pub isolate: Isolate,
 }
 
-/// One limit of the kernel (setrlimit(2)); `None` is unlimited.
+/// A resource limit (setrlimit(2)). `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rlimit {
-    /// The resource's number.
+    /// The `RLIMIT_*` number.
     pub resource: u32,
-    /// What applies.
     pub soft: Option<u64>,
-    /// What the attempt may raise it to.
     pub hard: Option<u64>,
 }
 
-/// A file or directory of the machine that an attempt finds elsewhere.
+/// A host file or directory that is bind-mounted into an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bind {
-    /// Absolute; what is there is mounted with all that is mounted below it.
+    /// Absolute host path. It is mounted recursively.
     pub source: PathBuf,
-    /// Absolute. It must be there, but for what lies below `/tmp` or a folder of the attempt: that is made.
+    /// Absolute path of the mount point. It must exist, unless it is below `/tmp` or one of the attempt's
+    /// directories, where it is created.
     pub target: PathBuf,
-    /// Whether the attempt may not write to it.
     pub read_only: bool,
 }
 
-/// A mount of a volume whose place is not known here.
+/// A task mounts a volume that has no path on this node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{to}: volume `{volume}` has no place on this node")]
-pub struct NoPlace {
+#[error("{to}: volume `{volume}` is not available on this node")]
+pub struct MissingVolume {
     /// The volume's name in the group.
     pub volume: String,
-    /// Where it was to be mounted.
+    /// The mount point.
     pub to: String,
 }
 
 impl Bind {
-    /// Replaces the volumes that a task mounts by their places: a path, and whether nobody may write there.
+    /// Resolves the volume mounts of a task. `lookup` returns a volume's host path and whether it is
+    /// read-only.
     ///
     /// # Errors
-    /// With the first volume that has none: a task must not find an empty directory where its data should be.
+    /// If a volume has no path. A task must not start with an empty directory in place of its data.
     pub fn resolve(
         mounts: &[Mount],
-        place: impl Fn(&str) -> Option<(PathBuf, bool)>,
-    ) -> Result<Vec<Bind>, NoPlace> {
+        lookup: impl Fn(&str) -> Option<(PathBuf, bool)>,
+    ) -> Result<Vec<Bind>, MissingVolume> {
         let bind = |mount: &Mount| {
-            let missing = || NoPlace { volume: mount.volume.clone(), to: mount.to.clone() };
-            let (source, read_only) = place(&mount.volume).ok_or_else(missing)?;
+            let missing = || MissingVolume { volume: mount.volume.clone(), to: mount.to.clone() };
+            let (source, read_only) = lookup(&mount.volume).ok_or_else(missing)?;
             Ok(Bind { source, target: PathBuf::from(&mount.to), read_only: read_only || mount.read_only })
         };
         mounts.iter().map(bind).collect()
     }
 }
 
-/// A name that this program does not know.
+/// An rlimit or capability name that this agent does not recognize.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} `{name}` is not known to this agent; it may know it after an upgrade")]
+#[error("unknown {kind} `{name}`; a newer agent version may support it")]
 pub struct UnknownName {
     /// `rlimit` or `capability`.
-    pub what: &'static str,
-    /// Which.
+    pub kind: &'static str,
     pub name: String,
 }
 
 impl Isolation {
-    /// Replaces the names of a job by the kernel's numbers.
+    /// Converts the rlimit and capability names of a job to kernel numbers.
     ///
     /// # Errors
-    /// With the first name that is not known.
-    pub fn resolve(wanted: &Confinement) -> Result<Isolation, UnknownName> {
-        let unknown = |what, name: &str| UnknownName { what, name: name.to_owned() };
+    /// If a name is unknown.
+    pub fn resolve(requested: &Confinement) -> Result<Isolation, UnknownName> {
+        let unknown = |kind, name: &str| UnknownName { kind, name: name.to_owned() };
         let rlimit = |(name, limit): (&String, &proto::model::Rlimit)| {
             let known = RLIMITS.iter().find(|(known, _)| known == name);
             let (_, resource) = known.ok_or_else(|| unknown("rlimit", name))?;
@@ -99,12 +98,12 @@ impl Isolation {
         };
         let set = |names: &Vec<String>| names.iter().try_fold(0, |set, name| Ok(set | bit(name)?));
         Ok(Isolation {
-            rlimits: wanted.rlimits.iter().map(rlimit).collect::<Result<_, _>>()?,
-            nice: wanted.nice,
-            oom_score_adj: wanted.oom_score_adj,
-            capabilities: wanted.capabilities.as_ref().map(set).transpose()?,
-            new_privileges: wanted.new_privileges,
-            isolate: wanted.isolate,
+            rlimits: requested.rlimits.iter().map(rlimit).collect::<Result<_, _>>()?,
+            nice: requested.nice,
+            oom_score_adj: requested.oom_score_adj,
+            capabilities: requested.capabilities.as_ref().map(set).transpose()?,
+            new_privileges: requested.new_privileges,
+            isolate: requested.isolate,
         })
     }
 }
@@ -114,34 +113,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_become_the_kernels_numbers() {
-        let mut wanted =
+    fn names_resolve_to_kernel_numbers() {
+        let mut requested =
             Confinement { capabilities: Some(vec!["net_raw".into(), "chown".into()]), ..<_>::default() };
         let limit = proto::model::Rlimit { soft: Some(1024), hard: None };
-        wanted.rlimits.insert("nofile".into(), limit);
-        let found = Isolation::resolve(&wanted).expect("all are known");
+        requested.rlimits.insert("nofile".into(), limit);
+        let found = Isolation::resolve(&requested).expect("all names are valid");
         assert_eq!(found.rlimits, [Rlimit { resource: 7, soft: Some(1024), hard: None }]);
         assert_eq!(found.capabilities, Some(1 << 13 | 1));
         assert_eq!(Isolation::resolve(&Confinement::default()), Ok(Isolation::default()));
     }
 
     #[test]
-    fn a_name_of_a_newer_release_is_refused_not_dropped() {
-        let wanted = Confinement { capabilities: Some(vec!["time_travel".into()]), ..<_>::default() };
-        let error = Isolation::resolve(&wanted).expect_err("there is none").to_string();
+    fn unknown_name_is_rejected() {
+        let requested = Confinement { capabilities: Some(vec!["time_travel".into()]), ..<_>::default() };
+        let error = Isolation::resolve(&requested).expect_err("the capability is unknown").to_string();
         assert!(error.contains("capability `time_travel`"), "{error}");
     }
 
     #[test]
-    fn a_volume_is_as_writable_as_both_its_owner_and_the_task_say() {
+    fn volume_is_read_only_if_volume_or_mount_is() {
         let mount = |read_only| Mount { volume: "data".into(), to: "/data".into(), read_only };
-        for (mine, theirs, wanted) in [(false, false, false), (true, false, true), (false, true, true)] {
+        for (mount_read_only, volume_read_only, expected) in
+            [(false, false, false), (true, false, true), (false, true, true)]
+        {
             let found =
-                Bind::resolve(&[mount(mine)], |_| Some(("/srv/pg".into(), theirs))).expect("it has a place");
-            let wanted = Bind { source: "/srv/pg".into(), target: "/data".into(), read_only: wanted };
-            assert_eq!(found, [wanted]);
+                Bind::resolve(&[mount(mount_read_only)], |_| Some(("/srv/pg".into(), volume_read_only)))
+                    .expect("volume resolves");
+            let expected = Bind { source: "/srv/pg".into(), target: "/data".into(), read_only: expected };
+            assert_eq!(found, [expected]);
         }
-        let error = Bind::resolve(&[mount(false)], |_| None).expect_err("it has none").to_string();
-        assert_eq!(error, "/data: volume `data` has no place on this node");
+        let error = Bind::resolve(&[mount(false)], |_| None).expect_err("the volume is missing").to_string();
+        assert_eq!(error, "/data: volume `data` is not available on this node");
     }
 }

@@ -22,8 +22,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub use container::Container;
-pub use executor::logs::{Also as LogAlso, Policy as LogPolicy};
-pub use exits::Ends;
+pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
+pub use exits::ExitStream;
 pub use isolation::{Bind, Isolation};
 use proto::ids::AllocId;
 use proto::model::Auth;
@@ -36,17 +36,15 @@ pub(crate) const DRIVER_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Maximum backoff before retrying a driver that did not answer.
 pub(crate) const DRIVER_RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// A future that can be stored and sent.
+/// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Names one attempt to run one task of one allocation.
+/// Identifies one attempt to run one task of one allocation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct AttemptId {
-    /// The allocation.
     pub alloc: u64,
-    /// The task's name within it.
     pub task: String,
-    /// Counts the attempts of the task.
+    /// Attempt number within the task.
     pub attempt: u32,
 }
 
@@ -56,60 +54,59 @@ impl fmt::Display for AttemptId {
     }
 }
 
-/// The identity a task runs as, looked up by the agent.
+/// The user and groups that a task runs as, resolved by the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserIds {
-    /// User id.
     pub uid: u32,
-    /// Group id.
     pub gid: u32,
-    /// Supplementary groups, complete.
+    /// The complete list of supplementary groups.
     pub groups: Vec<u32>,
 }
 
-/// What is to be started.
+/// Everything that a driver needs to start an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartSpec {
-    /// The attempt.
     pub id: AttemptId,
-    /// What runs.
     pub program: Program,
-    /// Arguments, without the program's name.
+    /// Arguments, excluding the program name.
     pub args: Vec<String>,
-    /// The whole environment; the driver may add variables that begin with `MINIJOB_`.
+    /// The complete environment. The driver may add variables that begin with `MINIJOB_`.
     pub env: Vec<(String, String)>,
-    /// Working directory; without one the root, or what the image says.
+    /// Working directory. Defaults to `/`, or to the image's working directory.
     pub workdir: Option<PathBuf>,
-    /// Identity of a process; the driver's own without one.
+    /// User of a process task. Defaults to the driver's user.
     pub user: Option<UserIds>,
-    /// Absolute directory of the log files.
+    /// Absolute path of the log directory.
     pub log_dir: PathBuf,
-    /// How much output is kept.
+    /// Log rotation limits.
     pub logs: LogPolicy,
-    /// Where else it goes.
-    pub logs_also: LogAlso,
-    /// Signal for what outlives the main process.
+    /// Additional log destinations.
+    pub log_sinks: LogSinks,
+    /// Signal sent to processes that outlive the main process.
     pub stop_signal: i32,
-    /// Time that gets before it is killed.
+    /// Time between the stop signal and SIGKILL for those processes.
     pub stop_timeout: Duration,
-    /// Fence from the first instruction on, in ms of boot time.
+    /// Fence deadline in milliseconds of boot time. It is armed before the task starts.
     pub deadline_boot_ms: Option<u64>,
-    /// How long before that it is told to stop.
+    /// How long before the fence deadline the stop signal is sent.
     pub fence_grace: Duration,
-    /// What it reserves of the CPU: a container's share of it when others want it, too.
+    /// Reserved CPU. It determines a container's CPU share under contention.
     pub cpu_millis: u64,
-    /// What the kernel enforces on all of its processes together. One that cannot be enforced fails the start.
+    /// Kernel-enforced limits for all processes of the attempt together. The start fails if a limit cannot be
+    /// enforced.
     pub limits: Limits,
-    /// What sets it apart from the machine.
+    /// Namespaces, privileges and other isolation settings.
     pub isolation: Isolation,
-    /// What of the machine it finds elsewhere.
+    /// Host paths to bind-mount into the task.
     pub binds: Vec<Bind>,
-    /// Folders of its own: what it mounts may be put below them, and a `/tmp` of its own does not hide them.
-    pub folders: Vec<PathBuf>,
+    /// The task's own directories. Mount points may be created below them, and a private `/tmp` does not hide
+    /// them.
+    pub dirs: Vec<PathBuf>,
 }
 
 impl StartSpec {
-    /// Returns a spec with defaults: no arguments or variables, SIGTERM, 10 s, default logs, no fence, no limits, nothing apart.
+    /// Returns a spec with the defaults: no arguments or variables, SIGTERM with a 10 s timeout, the default
+    /// log policy, and no fence, limits or isolation.
     pub fn new(id: AttemptId, command: impl Into<String>, log_dir: impl Into<PathBuf>) -> StartSpec {
         StartSpec {
             id,
@@ -120,7 +117,7 @@ impl StartSpec {
             user: None,
             log_dir: log_dir.into(),
             logs: LogPolicy::default(),
-            logs_also: LogAlso::default(),
+            log_sinks: LogSinks::default(),
             stop_signal: libc::SIGTERM,
             stop_timeout: Duration::from_secs(10),
             deadline_boot_ms: None,
@@ -129,22 +126,21 @@ impl StartSpec {
             limits: Limits::default(),
             isolation: Isolation::default(),
             binds: Vec::new(),
-            folders: Vec::new(),
+            dirs: Vec::new(),
         }
     }
 }
 
-/// What an attempt runs.
+/// The program or container that an attempt runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Program {
-    /// A program of the node: a path, or a name looked up in the `PATH` of the attempt.
+    /// A program on the host: a path, or a name that is looked up in the attempt's `PATH`.
     Command(String),
-    /// A container.
     Container(Box<Container>),
 }
 
 impl Program {
-    /// Returns what messages call it: the program, or the image whose own program runs.
+    /// Returns the name to use in messages: the command, the entrypoint, or the image.
     pub fn name(&self) -> &str {
         match self {
             Program::Command(command) => command,
@@ -159,202 +155,202 @@ impl Program {
 /// A started attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
-    /// Main process; what the driver calls so.
+    /// PID of the main process, as reported by the driver.
     pub pid: u32,
-    /// Wall time in ms since 1970.
+    /// Start time in Unix milliseconds.
     pub started_at_ms: u64,
 }
 
-/// Why an attempt did not start. Nothing of it is remembered: the same start may be tried again.
+/// The reason that an attempt did not start. The driver keeps no state for it, so the same start can be
+/// retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct StartFailure {
-    /// What failed: `exec`, `workdir`, `user`, ...
+    /// The step that failed, such as `exec`, `workdir` or `user`.
     pub step: String,
-    /// The system's error number.
+    /// The OS error code, if any.
     pub errno: Option<i32>,
-    /// One line for people that names the step, its object and the reason.
+    /// A one-line message with the step, the affected object and the cause.
     pub message: String,
-    /// Whether the same start must fail again.
-    pub hopeless: bool,
+    /// Whether a retry would fail the same way.
+    pub permanent: bool,
 }
 
-/// Nobody answered: the request may or may not have happened.
+/// The driver did not respond. The request may or may not have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the driver is gone: {why}")]
-pub struct Gone {
-    /// What is known about it.
-    pub why: String,
+#[error("driver unavailable: {message}")]
+pub struct Unavailable {
+    pub message: String,
 }
 
-/// The driver understood and will not.
+/// The driver rejected the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
-    /// `unknown`, `running`, `invalid`, `full`, `leaving`.
+    /// One of `unknown`, `running`, `invalid`, `full` or `leaving`.
     pub kind: String,
-    /// One line for people.
     pub message: String,
 }
 
-/// Why the main process ended.
+/// The reason that the main process exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EndCause {
-    /// It exited with this code.
+pub enum ExitCause {
+    /// Exited with this code.
     Exit(i32),
-    /// A signal that was not our SIGKILL.
+    /// Killed by a signal other than the driver's SIGKILL.
     Signal(i32),
-    /// The kernel killed it for memory.
+    /// Killed by the kernel's OOM killer.
     Oom,
-    /// Somebody else removed its container.
+    /// The container was removed externally.
     Removed,
-    /// Our SIGKILL, because a stop took too long.
+    /// Killed by the driver after the stop timeout.
     Killed,
-    /// Its fence: told to stop shortly before the deadline, killed when it came.
+    /// Fenced: signaled shortly before the deadline and killed when it expired.
     Lease,
-    /// Nobody knows.
+    /// The cause is unknown.
     Lost,
 }
 
-/// The end of an attempt: nothing of it runs any more.
+/// The exit of an attempt. None of its processes are running anymore.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
-    /// The attempt.
+pub struct Exited {
     pub id: AttemptId,
-    /// Why the main process ended.
-    pub cause: EndCause,
-    /// Whether a stop was asked for before that.
-    pub stopped_by_us: bool,
-    /// Wall time in ms since 1970.
+    pub cause: ExitCause,
+    /// Whether a stop was requested before the exit.
+    pub stop_requested: bool,
+    /// Exit time in Unix milliseconds.
     pub at_ms: u64,
-    /// From start to end in ms, on a clock that does not jump.
+    /// Run time in milliseconds, measured on a monotonic clock.
     pub ran_ms: u64,
     /// The last output, at most 4 KiB.
     pub tail: String,
-    /// Bytes of output that did not get where they should: a full disk, a slow journal.
+    /// Bytes of output that were dropped, for example because of a full disk or a slow journal.
     pub dropped_bytes: u64,
 }
 
-/// One attempt the driver knows.
+/// An attempt that the driver tracks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
-    /// The attempt.
+pub struct AttemptInfo {
     pub id: AttemptId,
-    /// Its main process.
+    /// PID of the main process.
     pub pid: u32,
-    /// Wall time of its start.
+    /// Start time in Unix milliseconds.
     pub started_at_ms: u64,
-    /// What it does.
-    pub state: KnownState,
+    pub state: AttemptState,
 }
 
-/// What a known attempt does.
+/// The state of a tracked attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum KnownState {
-    /// It runs; `stopping` when a stop was asked for.
-    Running {
-        /// Whether a stop was asked for.
-        stopping: bool,
-    },
-    /// It has ended and was not collected. The tail may be missing here; the stream of ends has it.
-    Ended(Box<Ended>),
+pub enum AttemptState {
+    /// Running. `stopping` is set once a stop has been requested.
+    Running { stopping: bool },
+    /// Exited but not yet collected. The output tail may be missing here; the exit stream always includes it.
+    Exited(Box<Exited>),
 }
 
-/// What an attempt uses of the machine, all of its processes together.
+/// Resource usage of all processes of an attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Memory in bytes without page cache that could be dropped; none: nobody tells. Where no group counts it is the sum of
-    /// what is resident, in which shared pages count once per process.
+    /// Memory in bytes, excluding reclaimable page cache. `None` if unknown. Without a cgroup, this is the
+    /// sum of the resident set sizes, which counts shared pages once per process.
     pub memory_bytes: Option<u64>,
-    /// The most it ever was, page cache included where a group counts. Without a group: of the processes that live.
+    /// Peak memory in bytes. With a cgroup, this includes the page cache. Without one, it covers only live
+    /// processes.
     pub memory_peak_bytes: Option<u64>,
     /// CPU time in µs since the start.
     pub cpu_us: Option<u64>,
-    /// Processes that live; 0 after the end.
+    /// Number of live processes. 0 after the exit.
     pub processes: u32,
 }
 
-/// What a container says of itself, by the health check of its image or its job.
+/// The result of a container's Docker health check, defined by its image or its job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
-    /// It has no such check, or is no container.
+    /// The attempt has no health check or is not a container.
     None,
-    /// It has not passed yet, and has time left to do so; the last line that it said, if any.
+    /// The check has not passed yet and is within its start period. Holds the last line of output, if any.
     Starting(String),
-    /// It passes.
     Healthy,
-    /// It fails; the last line that it said.
+    /// The check is failing. Holds the last line of output.
     Unhealthy(String),
 }
 
-/// The answer of a request: the outer error says that nobody answered, the inner that the answer is no.
-pub type Reply<T, E = Refused> = Result<Result<T, E>, Gone>;
+/// The result of a driver request. The outer error means that the driver did not respond, and the inner error
+/// means that it rejected the request.
+pub type Reply<T, E = Refused> = Result<Result<T, E>, Unavailable>;
 
-/// Runs tasks. Every method may be repeated: it is idempotent per attempt.
+/// Runs tasks. Every method is idempotent per attempt.
 pub trait Driver: Send + Sync {
-    /// Starts an attempt. A second start of the same one answers like the first, also when it has ended, until it is
-    /// collected; a start that failed leaves nothing.
+    /// Starts an attempt. Repeating the call returns the same result until the attempt is collected, even if
+    /// it has exited. A failed start leaves no state behind.
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>>;
 
-    /// Says that nobody wants a start any more that is under way: one that waits for something long, such as an image, fails soon. A start
-    /// that comes to its end nevertheless answers as ever.
-    fn call_off(&self, id: &AttemptId) {
+    /// Cancels a start in progress. A start that is waiting for something slow, such as an image pull, fails
+    /// soon. A start that completes anyway returns its normal result.
+    fn cancel_start(&self, id: &AttemptId) {
         let _ = id;
     }
 
-    /// Sends one signal to the main process and its group; an attempt that has ended is no error.
+    /// Sends a signal to the main process and its process group. Succeeds if the attempt has already exited.
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>>;
 
-    /// Sends `signal` and, `timeout` later, SIGKILL to all that is left, whether the agent lives or not. Answers at once; the
-    /// end comes by itself. A second stop can only shorten the time.
+    /// Sends `signal`, and after `timeout` sends SIGKILL to all remaining processes, even if the agent is
+    /// down by then. Returns immediately; the exit is reported separately. A second call can only shorten the
+    /// timeout.
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>>;
 
-    /// Lists what the driver holds: running, and ended but not collected.
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, Gone>>;
+    /// Lists the attempts that are running or have exited but are not yet collected.
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>>;
 
-    /// Subscribes to ends: first all that are not collected, then each new one. An end may come more than once.
-    fn ends(&self) -> Ends;
+    /// Subscribes to exits: first all uncollected exits, then each new one. An exit may be delivered more
+    /// than once.
+    fn exits(&self) -> ExitStream;
 
-    /// Lets the driver forget an ended attempt. One that is not known is fine; one that runs is refused.
+    /// Discards the state of an exited attempt. Succeeds for an unknown attempt, and is rejected for a
+    /// running one.
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>>;
 
-    /// Arms, moves or (`None`) removes the fence: at this boot time in ms all of the attempt is killed.
+    /// Sets, moves or removes (`None`) the fence deadline, in milliseconds of boot time. All processes of the
+    /// attempt are killed at the deadline.
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>>;
 
-    /// Returns how far the images are that tasks of an allocation wait for, by task. Nothing is asked for that: it is what was heard last.
+    /// Returns the last known image pull progress for the tasks of an allocation. Makes no request.
     fn pulls(&self, alloc: AllocId) -> Vec<(String, ImagePull)> {
         let _ = alloc;
         Vec::new()
     }
 
-    /// Asks the registry of an image what its tag means now, `sha256:...`, as that user or as whom the node is there; else why nobody can say.
+    /// Resolves an image tag to its current `sha256:...` digest by querying the registry. Uses `auth` if
+    /// given, and the node's credentials otherwise.
     fn digest(&self, image: String, auth: Option<Auth>) -> BoxFuture<'_, Result<String, String>> {
         let _ = (image, auth);
-        Box::pin(async { Err("this node has no container engine".to_owned()) })
+        Box::pin(async { Err("Docker is not available on this node".to_owned()) })
     }
 
-    /// Looks at what an attempt uses now. Measured when asked for, and not before; one that has ended answers with its last.
+    /// Measures the current resource usage of an attempt. For an exited attempt, returns the last
+    /// measurement.
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>>;
 
-    /// Returns whether an attempt that runs has a health check of its own: [`Self::health`] then knows what it says.
+    /// Returns whether a running attempt has a built-in health check, whose result [`Self::health`] returns.
     fn has_health(&self, id: &AttemptId) -> bool {
         let _ = id;
         false
     }
 
-    /// Returns the address that a running attempt has for itself; none: it is reached at its node alone.
+    /// Returns the IP address of a running attempt, or `None` if it is only reachable at the node's address.
     fn address(&self, id: &AttemptId) -> Option<IpAddr> {
         let _ = id;
         None
     }
 
-    /// Returns the command by which a person at the node gets a shell beside an attempt without the agent; none: there is none.
-    fn by_hand(&self, id: &AttemptId) -> Option<String> {
+    /// Returns a command that an operator can run on the node to open a shell in the attempt without the
+    /// agent, if there is one.
+    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
         let _ = id;
         None
     }
 
-    /// Asks what an attempt's own health check says.
+    /// Returns the result of the attempt's built-in health check.
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
         let _ = id;
         Box::pin(async { Ok(Ok(Health::None)) })

@@ -1,7 +1,8 @@
 //! The process driver, a client of the executor.
 //!
 //! One tokio task owns the connection. After a reconnect the executor resends exits, and the driver retries
-//! pending requests. Signals are not retried because they could be delivered twice; they fail with [`Gone`].
+//! pending requests. Signals are not retried because they could be delivered twice; they fail with
+//! [`Unavailable`].
 
 use std::collections::HashMap;
 use std::io;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use executor::protocol::frame::FRAME_BYTES_MAX;
-use executor::protocol::{self, Answer, Ask, Hello, Request, Say, VERSION, frame};
+use executor::protocol::{self, Hello, Request, RequestBody, Response, ResponseBody, VERSION, frame};
 use executor::{Connector, with_short_path};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,10 +19,11 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::convert::message_of;
-use super::exits::{Ends, ExitQueue};
+use super::convert::to_start_request;
+use super::exits::{ExitQueue, ExitStream};
 use super::{
-    AttemptId, BoxFuture, Driver, Gone, Known, KnownState, Reply, StartFailure, StartSpec, Started, Usage,
+    AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, Reply, StartFailure, StartSpec, Started,
+    Unavailable, Usage,
 };
 
 /// How long a request waits for a connection to the executor before it fails.
@@ -30,140 +32,146 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the queue of requests to the executor. Callers wait when it is full.
 const REQUEST_QUEUE: usize = 256;
 
-/// The pauses between two tries to reach the executor.
+/// Backoff range for reconnecting to the executor.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
-/// Whether the executor can be reached.
+/// State of the connection to the executor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
-    /// Connected to the executor with this process id.
     Connected {
-        /// The executor's process.
         executor_pid: u32,
-        /// How many executors died under its guard.
+        /// Number of executors that have died under the current reaper.
         deaths: u32,
     },
-    /// Not connected; the driver goes on trying. An executor whose guard lives is back within milliseconds; one that stays away
-    /// can only be made anew by a new agent process.
-    Away {
-        /// What the last try met.
-        why: String,
+    /// Not connected. The driver keeps retrying. If the reaper is alive, it restarts the executor within
+    /// milliseconds. Otherwise only a new agent process can start one.
+    Unavailable {
+        /// The error of the last connection attempt.
+        message: String,
     },
 }
 
-/// The driver. Dropping it and its [externals](Self::externals) closes the connection and touches no task.
+/// The process driver. Dropping it and its [externals](Self::externals) closes the connection but does not
+/// affect any task.
 #[derive(Debug)]
-pub struct Processes {
+pub struct ProcessDriver {
     requests: mpsc::Sender<Call>,
-    boards: Boards,
+    exits: ExitQueues,
     status: watch::Receiver<Status>,
-    /// Whether this is the view of what others have started.
+    /// Whether this handle covers externally started processes instead of the executor's own.
     externals: bool,
 }
 
-/// Ends of what the executor started, and of what it only took in.
+/// Separate exit queues for processes that the executor started and for external processes that it
+/// supervises.
 #[derive(Debug, Clone, Default)]
-struct Boards {
+struct ExitQueues {
     own: ExitQueue,
     externals: ExitQueue,
 }
 
-impl Boards {
-    const fn of(&self, externals: bool) -> &ExitQueue {
+impl ExitQueues {
+    const fn queue(&self, externals: bool) -> &ExitQueue {
         if externals { &self.externals } else { &self.own }
     }
 }
 
 #[derive(Debug)]
 struct Call {
-    ask: Ask,
-    /// Whether it may be sent again on another connection.
-    repeatable: bool,
-    reply: oneshot::Sender<Result<Say, Gone>>,
+    request: RequestBody,
+    /// Whether the request may be resent after a reconnect.
+    idempotent: bool,
+    reply: oneshot::Sender<Result<ResponseBody, Unavailable>>,
 }
 
-impl Processes {
-    /// Talks to the executor that `connector` names. Must be called within a tokio runtime.
-    pub fn new(connector: &Connector) -> Processes {
-        Processes::at(connector.socket.clone())
+impl ProcessDriver {
+    /// Creates a driver for the executor of `connector`. Must be called within a tokio runtime.
+    pub fn new(connector: &Connector) -> ProcessDriver {
+        ProcessDriver::at(connector.socket.clone())
     }
 
-    /// Talks to whichever executor serves `socket`, now or later.
-    pub fn at(socket: PathBuf) -> Processes {
+    /// Creates a driver for the executor at `socket`, which does not have to be running yet.
+    pub fn at(socket: PathBuf) -> ProcessDriver {
         let (requests, queue) = mpsc::channel(REQUEST_QUEUE);
-        let boards = Boards::default();
-        let (status, watched) = watch::channel(Status::Away { why: "not tried yet".into() });
+        let exits = ExitQueues::default();
+        let (status, status_rx) = watch::channel(Status::Unavailable { message: "not connected yet".into() });
         let worker =
-            Worker { socket, queue, boards: boards.clone(), status, waiting: HashMap::new(), next_seq: 1 };
+            Worker { socket, queue, exits: exits.clone(), status, pending: HashMap::new(), next_seq: 1 };
         tokio::spawn(worker.run());
-        Processes { requests, boards, status: watched, externals: false }
+        ProcessDriver { requests, exits, status: status_rx, externals: false }
     }
 
-    /// Returns the other half of what the executor holds, on the same connection: main processes that somebody else has started. A start is
-    /// refused there, see [`Self::take_in`]; the cause of an end says only what the executor did, [`super::EndCause::Lost`] being nothing.
-    pub fn externals(&self) -> Processes {
-        let (requests, boards, status) = (self.requests.clone(), self.boards.clone(), self.status.clone());
-        Processes { requests, boards, status, externals: true }
+    /// Returns a handle on the same connection for main processes that were started externally. Add processes
+    /// with [`Self::supervise`] instead of `start`.
+    ///
+    /// An exit cause only reflects the executor's own actions. [`super::ExitCause::Lost`] means that it took
+    /// none.
+    pub fn externals(&self) -> ProcessDriver {
+        let (requests, exits, status) = (self.requests.clone(), self.exits.clone(), self.status.clone());
+        ProcessDriver { requests, exits, status, externals: true }
     }
 
-    /// Has the executor look after a process that runs: its signals, its stop, its fence, and its end.
+    /// Asks the executor to supervise a running process: to signal, stop and fence it, and to detect its
+    /// exit.
     ///
     /// # Errors
-    /// When the process has exited.
-    pub async fn take_in(&self, start: protocol::Start) -> Reply<Started, StartFailure> {
-        self.begin(start).await
+    /// If the process has already exited.
+    pub async fn supervise(&self, start: protocol::Start) -> Reply<Started, StartFailure> {
+        self.send_start(start).await
     }
 
-    async fn begin(&self, start: protocol::Start) -> Reply<Started, StartFailure> {
-        match self.call(Ask::Start(Box::new(start)), true).await? {
-            Say::Started(started) => Ok(Ok(Started { pid: started.pid, started_at_ms: started.at_wall_ms })),
-            Say::StartFailed(failed) => Ok(Err(StartFailure {
+    async fn send_start(&self, start: protocol::Start) -> Reply<Started, StartFailure> {
+        match self.call(RequestBody::Start(Box::new(start)), true).await? {
+            ResponseBody::Started(started) => {
+                Ok(Ok(Started { pid: started.pid, started_at_ms: started.at_wall_ms }))
+            }
+            ResponseBody::StartFailed(failed) => Ok(Err(StartFailure {
                 step: failed.step,
                 errno: (failed.errno != 0).then_some(failed.errno),
                 message: failed.message,
-                hopeless: failed.hopeless,
+                permanent: failed.permanent,
             })),
-            Say::Refused(refused) => Ok(Err(StartFailure {
-                step: "keeper".into(),
+            ResponseBody::Refused(refused) => Ok(Err(StartFailure {
+                step: "executor".into(),
                 errno: None,
-                hopeless: refused.kind == "invalid",
-                message: format!("keeper: {}", refused.message),
+                permanent: refused.kind == "invalid",
+                message: format!("executor: {}", refused.message),
             })),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Returns the state of the connection, to be watched.
+    /// Subscribes to the connection state.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    async fn call(&self, ask: Ask, repeatable: bool) -> Result<Say, Gone> {
+    async fn call(&self, request: RequestBody, idempotent: bool) -> Result<ResponseBody, Unavailable> {
         let until = Instant::now() + CONNECT_TIMEOUT;
-        let (reply, answer) = oneshot::channel();
-        let late = |_| Gone { why: format!("no answer within {CONNECT_TIMEOUT:?}") };
-        let closed = || Gone { why: "the driver was shut down".into() };
-        timeout_at(until, self.requests.send(Call { ask, repeatable, reply }))
+        let (reply, response) = oneshot::channel();
+        let timed_out = |_| Unavailable { message: format!("timed out after {CONNECT_TIMEOUT:?}") };
+        let closed = || Unavailable { message: "the driver was shut down".into() };
+        timeout_at(until, self.requests.send(Call { request, idempotent, reply }))
             .await
-            .map_err(late)?
+            .map_err(timed_out)?
             .map_err(|_| closed())?;
-        timeout_at(until, answer).await.map_err(late)?.map_err(|_| closed())?
+        timeout_at(until, response).await.map_err(timed_out)?.map_err(|_| closed())?
     }
 
-    async fn order(&self, ask: Ask, repeatable: bool) -> Reply<()> {
-        match self.call(ask, repeatable).await? {
-            Say::Done(_) => Ok(Ok(())),
-            Say::Refused(refused) => Ok(Err(refused.into())),
+    async fn command(&self, request: RequestBody, idempotent: bool) -> Reply<()> {
+        match self.call(request, idempotent).await? {
+            ResponseBody::Done(_) => Ok(Ok(())),
+            ResponseBody::Refused(refused) => Ok(Err(refused.into())),
             other => Err(unexpected(&other)),
         }
     }
 }
 
-impl Driver for Processes {
+impl Driver for ProcessDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         Box::pin(async move {
-            let start = match message_of(spec) {
+            let start = match to_start_request(spec) {
                 Ok(start) => start,
                 Err(failure) => return Ok(Err(failure)),
             };
@@ -171,34 +179,34 @@ impl Driver for Processes {
                 return Ok(Err(StartFailure {
                     step: "args".into(),
                     errno: Some(libc::E2BIG),
-                    message: "args: arguments and environment are larger than the kernel takes".into(),
-                    hopeless: true,
+                    message: "args: arguments and environment exceed the kernel's size limit".into(),
+                    permanent: true,
                 }));
             }
-            self.begin(start).await
+            self.send_start(start).await
         })
     }
 
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
-        Box::pin(self.order(Ask::Signal(protocol::Signal { id: id.into(), signal }), false))
+        Box::pin(self.command(RequestBody::Signal(protocol::Signal { id: id.into(), signal }), false))
     }
 
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
         let timeout_ms = timeout.as_millis() as u64;
-        Box::pin(self.order(Ask::Stop(protocol::Stop { id: id.into(), signal, timeout_ms }), true))
+        Box::pin(self.command(RequestBody::Stop(protocol::Stop { id: id.into(), signal, timeout_ms }), true))
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>> {
         Box::pin(async move {
-            let mut known = Vec::new();
+            let mut attempts = Vec::new();
             let mut after = 0;
             loop {
-                match self.call(Ask::List(protocol::List { after }), true).await? {
-                    Say::Listing(page) => {
-                        let mine = page.items.into_iter().filter(|item| item.external == self.externals);
-                        known.extend(mine.map(|item| self.known(item)));
+                match self.call(RequestBody::List(protocol::List { after }), true).await? {
+                    ResponseBody::Listing(page) => {
+                        let matching = page.items.into_iter().filter(|item| item.external == self.externals);
+                        attempts.extend(matching.map(|item| self.attempt_info(item)));
                         if page.next == 0 {
-                            return Ok(known);
+                            return Ok(attempts);
                         }
                         after = page.next;
                     }
@@ -208,15 +216,16 @@ impl Driver for Processes {
         })
     }
 
-    fn ends(&self) -> Ends {
-        self.boards.of(self.externals).subscribe()
+    fn exits(&self) -> ExitStream {
+        self.exits.queue(self.externals).subscribe()
     }
 
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            let reply = self.order(Ask::Collect(protocol::Collect { id: id.clone().into() }), true).await?;
+            let reply =
+                self.command(RequestBody::Collect(protocol::Collect { id: id.clone().into() }), true).await?;
             if reply.is_ok() {
-                self.boards.of(self.externals).remove(&id);
+                self.exits.queue(self.externals).remove(&id);
             }
             Ok(reply)
         })
@@ -224,108 +233,114 @@ impl Driver for Processes {
 
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
         let fence = protocol::SetDeadline { id: id.into(), boot_ms: boot_ms.unwrap_or(0) };
-        Box::pin(self.order(Ask::SetDeadline(fence), true))
+        Box::pin(self.command(RequestBody::SetDeadline(fence), true))
     }
 
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         Box::pin(async move {
-            match self.call(Ask::Stats(protocol::Stats { id: id.into() }), true).await? {
-                Say::Usage(usage) => Ok(Ok(usage.into())),
-                Say::Refused(refused) => Ok(Err(refused.into())),
+            match self.call(RequestBody::Stats(protocol::Stats { id: id.into() }), true).await? {
+                ResponseBody::Usage(usage) => Ok(Ok(usage.into())),
+                ResponseBody::Refused(refused) => Ok(Err(refused.into())),
                 other => Err(unexpected(&other)),
             }
         })
     }
 }
 
-impl Processes {
-    fn known(&self, item: protocol::Item) -> Known {
+impl ProcessDriver {
+    fn attempt_info(&self, item: protocol::Item) -> AttemptInfo {
         let id = AttemptId::from(item.id);
-        let state = match item.ended {
-            None => KnownState::Running { stopping: item.stopping },
-            // The pushed one has the tail.
-            Some(ended) => {
-                let told = self.boards.of(self.externals).get(&id);
-                KnownState::Ended(Box::new(told.unwrap_or_else(|| ended.into())))
+        let state = match item.exit {
+            None => AttemptState::Running { stopping: item.stopping },
+            // Prefer the exit from the event stream, which includes the output tail.
+            Some(exit) => {
+                let queued = self.exits.queue(self.externals).get(&id);
+                AttemptState::Exited(Box::new(queued.unwrap_or_else(|| exit.into())))
             }
         };
-        Known { id, pid: item.pid, started_at_ms: item.started_wall_ms, state }
+        AttemptInfo { id, pid: item.pid, started_at_ms: item.started_wall_ms, state }
     }
 }
 
-/// Owns the connection.
+/// The background task that owns the connection.
 struct Worker {
     socket: PathBuf,
     queue: mpsc::Receiver<Call>,
-    boards: Boards,
+    exits: ExitQueues,
     status: watch::Sender<Status>,
-    /// Sent and not answered, bounded like the queue.
-    waiting: HashMap<u64, Call>,
+    /// Requests awaiting a response, limited to `REQUEST_QUEUE`.
+    pending: HashMap<u64, Call>,
     next_seq: u64,
 }
 
 impl Worker {
     async fn run(mut self) {
-        let mut pause = RETRY_MIN;
+        let mut backoff = RETRY_MIN;
         loop {
             match self.connect().await {
                 Ok((stream, buffer)) => {
-                    pause = RETRY_MIN;
+                    backoff = RETRY_MIN;
                     let Err(error) = self.serve(stream, buffer).await else { return };
-                    self.status.send_replace(Status::Away { why: error.to_string() });
-                    self.give_up_unrepeatable();
+                    self.status.send_replace(Status::Unavailable { message: error.to_string() });
+                    self.fail_non_idempotent();
                 }
                 Err(error) => {
-                    self.status.send_replace(Status::Away { why: error.to_string() });
-                    self.waiting.retain(|_, call| !call.reply.is_closed());
+                    self.status.send_replace(Status::Unavailable { message: error.to_string() });
+                    self.pending.retain(|_, call| !call.reply.is_closed());
                     if self.queue.is_closed() {
                         return;
                     }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RETRY_MAX);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(RETRY_MAX);
                 }
             }
         }
     }
 
-    /// Connects and greets.
+    /// Connects and performs the handshake.
     async fn connect(&mut self) -> io::Result<(UnixStream, BytesMut)> {
         let mut stream = connect(&self.socket).await?;
-        let hello = Ask::Hello(Hello { version: VERSION, watch: true });
+        let hello = RequestBody::Hello(Hello { version: VERSION, watch: true });
         stream.write_all(&encode(1, &hello)?).await?;
         let mut buffer = BytesMut::new();
-        let answer = loop {
-            match frame::decode::<Answer>(&mut buffer).map_err(io::Error::other)? {
-                Some(answer) => break answer,
+        let frame = loop {
+            match frame::decode::<Response>(&mut buffer).map_err(io::Error::other)? {
+                Some(frame) => break frame,
                 None if stream.read_buf(&mut buffer).await? == 0 => {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 None => {}
             }
         };
-        let Some(Say::Welcome(welcome)) = answer.say else { return Err(io::Error::other("no welcome")) };
+        let Some(ResponseBody::Welcome(welcome)) = frame.body else {
+            return Err(io::Error::other("unexpected handshake response"));
+        };
         if welcome.version != VERSION {
-            return Err(io::Error::other(format!("the keeper speaks protocol {}", welcome.version)));
+            return Err(io::Error::other(format!(
+                "unsupported executor protocol version {}",
+                welcome.version
+            )));
         }
         self.status
-            .send_replace(Status::Connected { executor_pid: welcome.executor_pid, deaths: welcome.deaths });
+            .send_replace(Status::Connected { executor_pid: welcome.executor_pid, deaths: welcome.crashes });
         Ok((stream, buffer))
     }
 
-    /// Serves one connection. Returns when the driver was dropped, fails when the connection breaks.
+    /// Serves one connection. Returns `Ok` when the driver is dropped, and an error when the connection
+    /// breaks.
     async fn serve(&mut self, stream: UnixStream, mut buffer: BytesMut) -> io::Result<()> {
         let (mut reader, mut writer) = stream.into_split();
         let mut out = Vec::new();
-        for (seq, call) in std::mem::take(&mut self.waiting) {
+        for (seq, call) in std::mem::take(&mut self.pending) {
             self.send(seq, call, &mut out);
         }
         loop {
-            while let Some(answer) = frame::decode::<Answer>(&mut buffer).map_err(io::Error::other)? {
-                self.hear(answer);
+            while let Some(frame) = frame::decode::<Response>(&mut buffer).map_err(io::Error::other)? {
+                self.handle_response(frame);
             }
-            let may_take = self.waiting.len() < REQUEST_QUEUE && out.is_empty();
+            let may_take = self.pending.len() < REQUEST_QUEUE && out.is_empty();
             tokio::select! {
-                // A write must not keep answers from being read, or both sides could wait for each other.
+                // Keep reading while a write is pending, or both sides could deadlock.
                 written = writer.write(&out), if !out.is_empty() => {
                     out.drain(..written?);
                 }
@@ -336,50 +351,51 @@ impl Worker {
                 }
                 call = self.queue.recv(), if may_take => {
                     let Some(call) = call else { return Ok(()) };
-                    self.take(call, &mut out);
-                    while out.len() < 64 << 10 && self.waiting.len() < REQUEST_QUEUE {
+                    self.enqueue(call, &mut out);
+                    while out.len() < 64 << 10 && self.pending.len() < REQUEST_QUEUE {
                         let Ok(call) = self.queue.try_recv() else { break };
-                        self.take(call, &mut out);
+                        self.enqueue(call, &mut out);
                     }
                 }
             }
         }
     }
 
-    /// Answers those calls whose first sending may have arrived and whose second would do harm.
-    fn give_up_unrepeatable(&mut self) {
-        let (kept, lost) = self.waiting.drain().partition(|(_, call)| call.repeatable);
-        self.waiting = kept;
+    /// Fails the pending requests that may have been delivered and are unsafe to resend.
+    fn fail_non_idempotent(&mut self) {
+        let (retained, lost) = self.pending.drain().partition(|(_, call)| call.idempotent);
+        self.pending = retained;
         let lost: HashMap<u64, Call> = lost;
         for call in lost.into_values() {
-            let _ = call.reply.send(Err(Gone { why: "the connection to the keeper broke".into() }));
+            let _ =
+                call.reply.send(Err(Unavailable { message: "lost the connection to the executor".into() }));
         }
     }
 
-    fn take(&mut self, call: Call, out: &mut Vec<u8>) {
-        self.waiting.retain(|_, call| !call.reply.is_closed());
+    fn enqueue(&mut self, call: Call, out: &mut Vec<u8>) {
+        self.pending.retain(|_, call| !call.reply.is_closed());
         let seq = self.next_seq;
         self.next_seq += 1;
         self.send(seq, call, out);
     }
 
     fn send(&mut self, seq: u64, call: Call, out: &mut Vec<u8>) {
-        match encode(seq, &call.ask) {
+        match encode(seq, &call.request) {
             Ok(bytes) => {
                 out.extend(bytes);
-                self.waiting.insert(seq, call);
+                self.pending.insert(seq, call);
             }
-            Err(error) => drop(call.reply.send(Err(Gone { why: error.to_string() }))),
+            Err(error) => drop(call.reply.send(Err(Unavailable { message: error.to_string() }))),
         }
     }
 
-    fn hear(&mut self, answer: Answer) {
-        match answer.say {
-            Some(Say::Ended(ended)) => self.boards.of(ended.external).put(ended.into()),
-            Some(say) => {
-                if let Some(call) = self.waiting.remove(&answer.seq) {
-                    // The caller may have given up.
-                    let _ = call.reply.send(Ok(say));
+    fn handle_response(&mut self, frame: Response) {
+        match frame.body {
+            Some(ResponseBody::Exited(exit)) => self.exits.queue(exit.external).put(exit.into()),
+            Some(response) => {
+                if let Some(call) = self.pending.remove(&frame.seq) {
+                    // The caller may have timed out.
+                    let _ = call.reply.send(Ok(response));
                 }
             }
             None => {}
@@ -388,21 +404,21 @@ impl Worker {
 }
 
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
-    // Connecting to a local socket does not wait unless the backlog is full, so that the open directory may be kept in a
-    // closure that cannot be async.
+    // Connecting to a Unix socket only blocks if the backlog is full, so a synchronous call is acceptable.
+    // `with_short_path` cannot take an async closure.
     let stream = with_short_path(socket, |path| std::os::unix::net::UnixStream::connect(path))?;
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
 }
 
-fn encode(seq: u64, ask: &Ask) -> io::Result<Vec<u8>> {
+fn encode(seq: u64, request: &RequestBody) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
-    frame::encode(&Request { seq, ask: Some(ask.clone()) }, &mut out).map_err(io::Error::other)?;
+    frame::encode(&Request { seq, body: Some(request.clone()) }, &mut out).map_err(io::Error::other)?;
     Ok(out)
 }
 
-fn unexpected(say: &Say) -> Gone {
-    Gone { why: format!("the keeper answered something else: {say:?}") }
+fn unexpected(response: &ResponseBody) -> Unavailable {
+    Unavailable { message: format!("unexpected response from the executor: {response:?}") }
 }
 
 #[cfg(test)]
@@ -410,24 +426,27 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn without_an_executor_nobody_answers_and_the_status_says_why() {
-        let driver = Processes::at("/nonexistent/keeper.sock".into());
-        let begun = Instant::now();
-        driver.list().await.expect_err("there is no keeper");
-        assert!(begun.elapsed() >= CONNECT_TIMEOUT);
-        let Status::Away { why } = driver.status().borrow().clone() else { panic!("it cannot be connected") };
-        assert!(why.contains("No such file"), "{why}");
+    async fn requests_time_out_without_executor_and_status_has_cause() {
+        let driver = ProcessDriver::at("/nonexistent/executor.sock".into());
+        let started_at = Instant::now();
+        driver.list().await.expect_err("no executor is running");
+        assert!(started_at.elapsed() >= CONNECT_TIMEOUT);
+        let Status::Unavailable { message } = driver.status().borrow().clone() else {
+            panic!("expected an unavailable status")
+        };
+        assert!(message.contains("No such file"), "{message}");
     }
 
     #[tokio::test]
-    async fn a_start_that_no_frame_can_carry_fails_by_itself() {
-        let driver = Processes::at("/nonexistent/keeper.sock".into());
+    async fn oversized_start_fails_without_contacting_executor() {
+        let driver = ProcessDriver::at("/nonexistent/executor.sock".into());
         let id = AttemptId { alloc: 1, task: "web".into(), attempt: 1 };
         let mut spec = StartSpec::new(id, "/bin/true", "/logs");
         spec.args = vec!["x".repeat(3 << 20)];
-        let failure = driver.start(spec).await.expect("decided here").expect_err("too large");
+        let failure =
+            driver.start(spec).await.expect("the driver responds by itself").expect_err("too large");
         assert_eq!(
-            (failure.step.as_str(), failure.errno, failure.hopeless),
+            (failure.step.as_str(), failure.errno, failure.permanent),
             ("args", Some(libc::E2BIG), true)
         );
     }

@@ -8,30 +8,29 @@ use proto::ids::AllocId;
 use proto::model::Auth;
 use proto::view::ImagePull;
 
-use super::docker::Containers;
-use super::exits::Ends;
-use super::process::Processes;
+use super::docker::DockerDriver;
+use super::exits::ExitStream;
+use super::process::ProcessDriver;
 use super::{
-    AttemptId, BoxFuture, Driver, Gone, Health, Known, Program, Reply, StartFailure, StartSpec, Started,
-    Usage,
+    AttemptId, AttemptInfo, BoxFuture, Driver, Health, Program, Reply, StartFailure, StartSpec, Started,
+    Unavailable, Usage,
 };
 
-/// The drivers of a node.
+/// A driver that dispatches to the process driver or the Docker driver.
 #[derive(Debug)]
 pub struct DriverRouter {
-    processes: Processes,
-    containers: Arc<Containers>,
+    processes: ProcessDriver,
+    containers: Arc<DockerDriver>,
 }
 
 impl DriverRouter {
-    /// Puts both together.
-    pub fn new(processes: Processes, containers: Arc<Containers>) -> DriverRouter {
+    pub fn new(processes: ProcessDriver, containers: Arc<DockerDriver>) -> DriverRouter {
         DriverRouter { processes, containers }
     }
 
-    /// Returns whose an attempt is. What nobody knows is answered by the executor.
-    fn of(&self, id: &AttemptId) -> &dyn Driver {
-        if self.containers.knows(id) { &*self.containers } else { &self.processes }
+    /// Returns the driver of an attempt. Unknown attempts go to the process driver.
+    fn driver_for(&self, id: &AttemptId) -> &dyn Driver {
+        if self.containers.contains(id) { &*self.containers } else { &self.processes }
     }
 }
 
@@ -43,36 +42,36 @@ impl Driver for DriverRouter {
         }
     }
 
-    fn call_off(&self, id: &AttemptId) {
-        self.containers.call_off(id);
+    fn cancel_start(&self, id: &AttemptId) {
+        self.containers.cancel_start(id);
     }
 
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
-        self.of(&id).signal(id, signal)
+        self.driver_for(&id).signal(id, signal)
     }
 
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
-        self.of(&id).stop(id, signal, timeout)
+        self.driver_for(&id).stop(id, signal, timeout)
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>> {
         Box::pin(async move {
-            let mut known = self.processes.list().await?;
-            known.extend(self.containers.list().await?);
-            Ok(known)
+            let mut attempts = self.processes.list().await?;
+            attempts.extend(self.containers.list().await?);
+            Ok(attempts)
         })
     }
 
-    fn ends(&self) -> Ends {
-        self.processes.ends().and(self.containers.ends())
+    fn exits(&self) -> ExitStream {
+        self.processes.exits().merge(self.containers.exits())
     }
 
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>> {
-        self.of(&id).collect(id)
+        self.driver_for(&id).collect(id)
     }
 
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
-        self.of(&id).set_deadline(id, boot_ms)
+        self.driver_for(&id).set_deadline(id, boot_ms)
     }
 
     fn pulls(&self, alloc: AllocId) -> Vec<(String, ImagePull)> {
@@ -84,7 +83,7 @@ impl Driver for DriverRouter {
     }
 
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
-        self.of(&id).stats(id)
+        self.driver_for(&id).stats(id)
     }
 
     fn has_health(&self, id: &AttemptId) -> bool {
@@ -95,11 +94,11 @@ impl Driver for DriverRouter {
         self.containers.address(id)
     }
 
-    fn by_hand(&self, id: &AttemptId) -> Option<String> {
-        self.of(id).by_hand(id)
+    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
+        self.driver_for(id).shell_hint(id)
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
-        self.of(&id).health(id)
+        self.driver_for(&id).health(id)
     }
 }

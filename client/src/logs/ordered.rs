@@ -1,7 +1,7 @@
-//! Reads the streams of a task as one, in the order of time as far as the marks beside the files know it.
+//! Merges the output streams of a task by time, using their timestamp indexes.
 //!
-//! Each stream keeps its own order whatever its marks say. Of the same millisecond standard output comes first. Memory is a chunk
-//! and a line of each stream.
+//! Each stream keeps its own order regardless of its timestamps. Within one millisecond, stdout comes first.
+//! Memory use is one chunk and one line per stream.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -11,40 +11,40 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use executor::logs::files::Stream;
-use executor::logs::times::Clock;
+use executor::logs::times::IndexReader;
 use proto::time::Timestamp;
 
 use super::reader::{Cursor, blocking};
-use super::source::{LOG_CHUNK_BYTES, Open, Source};
+use super::source::{CachedFile, LOG_CHUNK_BYTES, Source};
 use super::tail;
 
 /// Maximum number of bytes of an incomplete line that are buffered so that lines of two streams do not
 /// interleave.
 const LOG_LINE_BYTES: usize = 64 << 10;
 
-/// Lines of one stream that were written at one time.
+/// Consecutive lines of one stream that share a timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lines {
-    /// Which stream.
     pub stream: Stream,
-    /// When the first byte of each was written, as far as is known.
+    /// When the first byte of each line was written, if known.
     pub time: Option<Timestamp>,
-    /// Whole lines, but for the last of a stream and those beyond 64 KiB.
+    /// Complete lines, except at the end of a stream and for lines longer than 64 KiB.
     pub bytes: Bytes,
 }
 
-/// Reads one stream of a task, or both.
+/// Reads one or both streams of a task in time order.
 #[derive(Debug)]
-pub struct Ordered {
-    lanes: Vec<Lane>,
+pub struct OrderedReader {
+    buffers: Vec<StreamBuffer>,
 }
 
-impl Ordered {
-    /// Opens streams: the last `tail` lines of all together, of those what was written `since` then; what is none counts not. A
-    /// stream that does not exist yet is empty.
+impl OrderedReader {
+    /// Opens the streams. `tail` limits the output to the last lines of all streams combined, and `since` to
+    /// output written from that time on. If both are set, both apply. A stream that does not exist yet is
+    /// empty.
     ///
     /// # Errors
-    /// When the folder or a file cannot be read.
+    /// Fails if the log directory or a file cannot be read.
     pub async fn open(
         dir: &Path,
         task: &str,
@@ -55,74 +55,81 @@ impl Ordered {
         let source = |stream: &Stream| Source { dir: dir.into(), task: task.into(), stream: *stream };
         let sources: Vec<Source> = streams.iter().map(source).collect();
         let open = move || {
-            let mut begins = vec![Cursor::default(); sources.len()];
+            let mut starts = vec![Cursor::default(); sources.len()];
             if let Some(lines) = tail {
-                begins = tail::begins(&Vec::from_iter(&sources), lines)?;
+                starts = tail::start_cursors(&Vec::from_iter(&sources), lines)?;
             }
             if let Some(since) = since {
-                for (begin, source) in begins.iter_mut().zip(&sources) {
-                    *begin = source.since(since)?.max(*begin);
+                for (start, source) in starts.iter_mut().zip(&sources) {
+                    *start = source.since(since)?.max(*start);
                 }
             }
-            Ok(sources.into_iter().zip(begins).map(|(source, begin)| Lane::new(source, begin)).collect())
+            Ok(sources
+                .into_iter()
+                .zip(starts)
+                .map(|(source, start)| StreamBuffer::new(source, start))
+                .collect())
         };
-        Ok(Self { lanes: blocking(open).await? })
+        Ok(Self { buffers: blocking(open).await? })
     }
 
-    /// Returns the next lines of all, at most a chunk and a line; nothing when there are no more for now. With `ended` a line
-    /// without an end is one too. It must not be cancelled: what was read by then is lost.
+    /// Returns about one chunk of lines, or an empty list if no output is available yet. If `ended` is set,
+    /// an incomplete last line is returned too.
+    ///
+    /// This method is not cancel safe: canceling it loses the data read so far.
     ///
     /// # Errors
-    /// When a file cannot be read.
+    /// Fails if a file cannot be read.
     pub async fn read(&mut self, ended: bool) -> io::Result<Vec<Lines>> {
-        let mut lanes = std::mem::take(&mut self.lanes);
+        let mut buffers = std::mem::take(&mut self.buffers);
         let work = move || {
-            let lines = merge(&mut lanes, ended)?;
-            Ok((lanes, lines))
+            let lines = merge(&mut buffers, ended)?;
+            Ok((buffers, lines))
         };
-        let (lanes, lines) = blocking(work).await?;
-        self.lanes = lanes;
+        let (buffers, lines) = blocking(work).await?;
+        self.buffers = buffers;
         Ok(lines)
     }
 }
 
-fn merge(lanes: &mut [Lane], ended: bool) -> io::Result<Vec<Lines>> {
+fn merge(buffers: &mut [StreamBuffer], ended: bool) -> io::Result<Vec<Lines>> {
     let (mut merged, mut bytes) = (Vec::<Lines>::new(), 0);
     while bytes < LOG_CHUNK_BYTES {
-        for lane in lanes.iter_mut().filter(|lane| lane.ready.is_empty()) {
-            lane.fill(ended)?;
+        for buffer in buffers.iter_mut().filter(|buffer| buffer.ready.is_empty()) {
+            buffer.fill(ended)?;
         }
-        let first = lanes.iter_mut().filter(|lane| !lane.ready.is_empty()).min_by_key(|lane| lane.key());
-        let Some(lines) = first.and_then(Lane::take) else { break };
+        let first =
+            buffers.iter_mut().filter(|buffer| !buffer.ready.is_empty()).min_by_key(|buffer| buffer.key());
+        let Some(lines) = first.and_then(StreamBuffer::take) else { break };
         bytes += lines.bytes.len();
         merged.push(lines);
     }
     Ok(merged)
 }
 
-/// One stream, and what was read of it.
+/// The read position and buffered lines of one stream.
 #[derive(Debug)]
-struct Lane {
+struct StreamBuffer {
     source: Source,
     cursor: Cursor,
-    open: Open,
-    /// Of the file with this number.
-    clock: Option<(u64, Clock)>,
+    open: CachedFile,
+    /// The number and timestamp index of the current file.
+    index: Option<(u64, IndexReader)>,
     ready: VecDeque<Lines>,
-    /// A line without its end, and when it began.
+    /// The incomplete last line. `partial_time` is when it began.
     partial: BytesMut,
     partial_time: Option<Timestamp>,
-    /// The latest time that it gave.
+    /// The latest timestamp returned so far.
     latest: Option<Timestamp>,
 }
 
-impl Lane {
+impl StreamBuffer {
     fn new(source: Source, cursor: Cursor) -> Self {
         Self {
             source,
             cursor,
             open: None::<(u64, Arc<File>)>,
-            clock: None,
+            index: None,
             ready: VecDeque::new(),
             partial: BytesMut::new(),
             partial_time: None,
@@ -130,7 +137,7 @@ impl Lane {
         }
     }
 
-    /// By what it is put in order: never less than what came before it.
+    /// Returns the merge key of the next lines. It never decreases, even if the timestamps do.
     fn key(&self) -> Option<Timestamp> {
         self.latest.max(self.ready.front().and_then(|lines| lines.time))
     }
@@ -140,7 +147,7 @@ impl Lane {
         self.ready.pop_front()
     }
 
-    /// Reads until there is a line, or no more for now.
+    /// Reads until a line is ready or no more data is available.
     fn fill(&mut self, ended: bool) -> io::Result<()> {
         while self.ready.is_empty() {
             let (chunk, open) = self.source.read(self.cursor, self.open.take())?;
@@ -157,23 +164,23 @@ impl Lane {
         Ok(())
     }
 
-    /// Makes lines of a chunk that ends there.
+    /// Splits a chunk that ends at `end` into timestamped lines.
     fn split(&mut self, end: Cursor, mut bytes: Bytes) {
-        if self.clock.as_ref().is_none_or(|(number, _)| *number != end.file) {
-            self.clock = Some((end.file, Clock::forwards(&self.source.path(end.file))));
+        if self.index.as_ref().is_none_or(|(number, _)| *number != end.file) {
+            self.index = Some((end.file, IndexReader::forwards(&self.source.path(end.file))));
         }
         let mut at = end.at - bytes.len() as u64;
         while !bytes.is_empty() {
             let (time, until) = self.time(at);
             let before = usize::try_from(until - at).map_or(bytes.len(), |count| count.min(bytes.len()));
-            let end_behind =
+            let line_end_from =
                 |from: usize| bytes[from..].iter().position(|byte| *byte == b'\n').map(|end| from + end + 1);
             let whole = if self.partial.is_empty() {
-                // All lines that begin before the next mark, also the one that goes on behind it.
-                let behind = if before < bytes.len() { end_behind(before - 1) } else { None };
-                behind.or_else(|| bytes.iter().rposition(|byte| *byte == b'\n').map(|end| end + 1))
+                // Take all lines that begin before the next mark, including one that extends past it.
+                let past_mark = if before < bytes.len() { line_end_from(before - 1) } else { None };
+                past_mark.or_else(|| bytes.iter().rposition(|byte| *byte == b'\n').map(|end| end + 1))
             } else {
-                end_behind(0)
+                line_end_from(0)
             };
             if self.partial.is_empty() {
                 self.partial_time = time;
@@ -192,7 +199,7 @@ impl Lane {
     }
 
     fn time(&mut self, at: u64) -> (Option<Timestamp>, u64) {
-        self.clock.as_mut().map_or((None, u64::MAX), |(_, clock)| clock.forwards_at(at))
+        self.index.as_mut().map_or((None, u64::MAX), |(_, index)| index.forwards_at(at))
     }
 
     fn finish_line(&mut self) {
@@ -210,16 +217,16 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     use executor::logs::files;
-    use executor::logs::times::Marker;
+    use executor::logs::times::IndexWriter;
 
     use super::*;
 
-    /// Writes a file of a log: at these moments these bytes.
+    /// Writes a log file from pairs of time in milliseconds and text.
     fn log(dir: &Path, stream: Stream, number: u64, writes: &[(u64, &str)]) -> PathBuf {
         let path = files::path(dir, "web", stream, number);
-        let (mut marker, mut bytes) = (Marker::open(&path, Timestamp(0)), String::new());
+        let (mut index, mut bytes) = (IndexWriter::open(&path, Timestamp(0)), String::new());
         for (ms, text) in writes {
-            marker.note(bytes.len() as u64, Timestamp(*ms));
+            index.record(bytes.len() as u64, Timestamp(*ms));
             bytes += text;
         }
         fs::write(&path, bytes).unwrap();
@@ -231,7 +238,7 @@ mod tests {
 
     async fn read(dir: &Path, tail: Option<usize>, since: Option<u64>) -> Vec<Lines> {
         let since = since.map(Timestamp);
-        let mut ordered = Ordered::open(dir, "web", &Stream::ALL, tail, since).await.unwrap();
+        let mut ordered = OrderedReader::open(dir, "web", &Stream::ALL, tail, since).await.unwrap();
         let mut all = Vec::new();
         loop {
             let lines = ordered.read(true).await.unwrap();
@@ -256,7 +263,7 @@ mod tests {
         ["out 1", "out 2", "err 1", "out 3", "err 2", "out 4", "err 3", "out 5", "err 4"];
 
     #[tokio::test]
-    async fn lines_of_both_streams_come_in_the_order_of_time_with_the_time_of_their_beginning() {
+    async fn merges_streams_by_line_start_time() {
         let dir = tempfile::tempdir().unwrap();
         two_streams(dir.path());
         let lines = read(dir.path(), None, None).await;
@@ -267,35 +274,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tail_counts_the_lines_of_both_streams_together() {
+    async fn tail_counts_lines_of_both_streams() {
         let dir = tempfile::tempdir().unwrap();
         two_streams(dir.path());
-        for wanted in 0..12 {
-            let lines = read(dir.path(), Some(wanted), None).await;
-            let kept = MERGED.len() - wanted.min(MERGED.len());
-            assert_eq!(text(&lines).lines().collect::<Vec<_>>(), MERGED[kept..], "the last {wanted}");
+        for count in 0..12 {
+            let lines = read(dir.path(), Some(count), None).await;
+            let kept = MERGED.len() - count.min(MERGED.len());
+            assert_eq!(text(&lines).lines().collect::<Vec<_>>(), MERGED[kept..], "the last {count}");
         }
         let both = read(dir.path(), Some(6), Some(50)).await;
-        assert_eq!(text(&both), "out 4\nerr 3\nout 5\nerr 4", "the less of tail and time");
+        assert_eq!(text(&both), "out 4\nerr 3\nout 5\nerr 4", "the stricter of tail and since applies");
         let one = read(dir.path(), Some(1), Some(50)).await;
         assert_eq!(text(&one), "err 4");
     }
 
     #[tokio::test]
-    async fn a_tail_is_found_across_blocks_and_among_empty_lines() {
+    async fn tail_spans_blocks_and_empty_lines() {
         let dir = tempfile::tempdir().unwrap();
         let long = "x".repeat(LOG_CHUNK_BYTES);
         let body = format!("first\n\n{long}\n\n\nlast\n");
         log(dir.path(), Stream::Stdout, 0, &[(10, &body)]);
         let all: Vec<&str> = body.lines().collect();
-        for wanted in 0..=all.len() {
-            let lines = text(&read(dir.path(), Some(wanted), None).await);
-            assert!(lines.lines().eq(all[all.len() - wanted..].iter().copied()), "the last {wanted}");
+        for count in 0..=all.len() {
+            let lines = text(&read(dir.path(), Some(count), None).await);
+            assert!(lines.lines().eq(all[all.len() - count..].iter().copied()), "the last {count}");
         }
     }
 
     #[tokio::test]
-    async fn large_streams_are_merged_whole_and_in_their_own_order_in_bounded_pieces() {
+    async fn large_streams_merge_completely_in_bounded_chunks() {
         let dir = tempfile::tempdir().unwrap();
         let lines = |name: &str| (0..40_000).map(|line| format!("{name} {line}\n")).collect::<Vec<_>>();
         for (stream, shift) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
@@ -307,7 +314,7 @@ mod tests {
                 .collect();
             log(dir.path(), stream, 0, &writes);
         }
-        let mut ordered = Ordered::open(dir.path(), "web", &Stream::ALL, None, None).await.unwrap();
+        let mut ordered = OrderedReader::open(dir.path(), "web", &Stream::ALL, None, None).await.unwrap();
         let (mut stdout, mut stderr) = (String::new(), String::new());
         loop {
             let piece = ordered.read(true).await.unwrap();
@@ -321,13 +328,13 @@ mod tests {
                 *to += std::str::from_utf8(&lines.bytes).unwrap();
             }
             let apart = stdout.len().abs_diff(stderr.len());
-            assert!(apart <= LOG_CHUNK_BYTES, "they advance together: {apart}");
+            assert!(apart <= LOG_CHUNK_BYTES, "the streams drifted {apart} bytes apart");
         }
         assert!(stdout == lines("stdout").concat() && stderr == lines("stderr").concat());
     }
 
     #[tokio::test]
-    async fn without_marks_each_stream_comes_whole_and_without_a_time() {
+    async fn streams_without_index_are_returned_whole_without_times() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(files::path(dir.path(), "web", Stream::Stdout, 0), "a\nb\n").unwrap();
         fs::write(files::path(dir.path(), "web", Stream::Stderr, 0), "c\n").unwrap();
@@ -337,10 +344,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn followed_lines_are_whole_and_an_endless_one_costs_bounded_memory() {
+    async fn follow_returns_whole_lines_with_bounded_memory() {
         let dir = tempfile::tempdir().unwrap();
         let path = log(dir.path(), Stream::Stdout, 0, &[(10, "whole\nha")]);
-        let mut ordered = Ordered::open(dir.path(), "web", &Stream::ALL, None, None).await.unwrap();
+        let mut ordered = OrderedReader::open(dir.path(), "web", &Stream::ALL, None, None).await.unwrap();
         assert_eq!(text(&ordered.read(false).await.unwrap()), "whole\n");
         assert_eq!(ordered.read(false).await.unwrap(), []);
         fs::write(&path, "whole\nhalf\n").unwrap();
@@ -349,7 +356,7 @@ mod tests {
         let mut given = 0;
         loop {
             let lines = ordered.read(false).await.unwrap();
-            assert!(ordered.lanes.iter().all(|lane| lane.partial.len() <= LOG_LINE_BYTES));
+            assert!(ordered.buffers.iter().all(|buffer| buffer.partial.len() <= LOG_LINE_BYTES));
             if lines.is_empty() {
                 break;
             }
@@ -360,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn since_a_moment_come_whole_lines_also_across_files() {
+    async fn since_returns_whole_lines_across_files() {
         let dir = tempfile::tempdir().unwrap();
         two_streams(dir.path());
         assert_eq!(text(&read(dir.path(), None, Some(41)).await), "out 4\nerr 3\nout 5\nerr 4");

@@ -1,7 +1,8 @@
-//! Reads a stream back: from the start, the last lines, or a cursor; once or for as long as it grows.
+//! Reads or follows a log stream from its start, its last lines or a cursor.
 //!
-//! A cursor names a file and a place in it, so it stays true when older files are removed or the policy changes. Memory is one
-//! chunk, whatever the log's size. Every method may be cancelled: a chunk that was not returned is read again.
+//! A cursor is a file number and an offset, so it stays valid when older files are removed or the policy
+//! changes. Memory use is one chunk regardless of the log size. All methods are cancel safe: a chunk that was
+//! not returned is read again.
 
 use std::fs::File;
 use std::io;
@@ -19,34 +20,33 @@ use super::tail;
 /// Polling interval when following a log.
 pub(crate) const LOG_FOLLOW_POLL: Duration = Duration::from_millis(100);
 
-/// A place in a stream; later places are greater.
+/// A position in a stream. Later positions compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Cursor {
-    /// Number of the file.
+    /// The number of the log file.
     pub file: u64,
-    /// Bytes from its beginning.
+    /// The byte offset in that file.
     pub at: u64,
 }
 
-/// Where to begin.
+/// The position at which to start reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begin {
-    /// At the oldest byte that is kept.
+pub enum ReadFrom {
+    /// The oldest retained byte.
     Start,
-    /// So that this many lines come; fewer when the last 16 MiB hold fewer.
+    /// This many lines before the end. At most the last 16 MiB are searched.
     Tail(usize),
-    /// Here, or at the next byte that is still kept.
+    /// This cursor, or the next retained byte if its file was removed.
     At(Cursor),
 }
 
-/// Bytes of one stream.
+/// A chunk of output from one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
-    /// Which stream.
     pub stream: Stream,
-    /// Where to go on.
+    /// The position after this chunk.
     pub next: Cursor,
-    /// At most 64 KiB, as the task wrote them.
+    /// At most 64 KiB of unmodified output.
     pub bytes: Bytes,
 }
 
@@ -58,7 +58,7 @@ pub struct Reader {
     open: Option<(u64, Arc<File>)>,
 }
 
-/// Reads both streams of a task, taking turns.
+/// Reads both streams of a task alternately.
 #[derive(Debug)]
 pub struct Merged {
     readers: [Reader; 2],
@@ -66,33 +66,33 @@ pub struct Merged {
 }
 
 impl Reader {
-    /// Opens a stream. One that does not exist yet is empty.
+    /// Opens a stream. A stream that does not exist yet is empty.
     ///
     /// # Errors
-    /// When the directory or a file cannot be read.
-    pub async fn open(dir: &Path, task: &str, stream: Stream, begin: Begin) -> io::Result<Reader> {
+    /// Fails if the log directory or a file cannot be read.
+    pub async fn open(dir: &Path, task: &str, stream: Stream, start: ReadFrom) -> io::Result<Reader> {
         let source = Arc::new(Source { dir: dir.into(), task: task.into(), stream });
-        let cursor = match begin {
-            Begin::Start => Cursor::default(),
-            Begin::At(cursor) => cursor,
-            Begin::Tail(lines) => {
+        let cursor = match start {
+            ReadFrom::Start => Cursor::default(),
+            ReadFrom::At(cursor) => cursor,
+            ReadFrom::Tail(lines) => {
                 let source = Arc::clone(&source);
-                let begins = blocking(move || tail::begins(&[&source], lines)).await?;
-                begins.into_iter().next().unwrap_or_default()
+                let starts = blocking(move || tail::start_cursors(&[&source], lines)).await?;
+                starts.into_iter().next().unwrap_or_default()
             }
         };
         Ok(Reader { source, cursor, open: None })
     }
 
-    /// Returns where the next chunk begins.
+    /// Returns the position of the next chunk.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 
-    /// Returns the next bytes, `None` when there are no more for now.
+    /// Returns the next chunk, or `None` if no output is available yet.
     ///
     /// # Errors
-    /// When a file cannot be read; asking again is fine.
+    /// Fails if a file cannot be read. The call can be retried.
     pub async fn read(&mut self) -> io::Result<Option<Chunk>> {
         let (source, cursor, open) = (Arc::clone(&self.source), self.cursor, self.open.clone());
         let (chunk, open) = blocking(move || source.read(cursor, open)).await?;
@@ -105,12 +105,12 @@ impl Reader {
 }
 
 impl Merged {
-    /// Opens both streams; `begins` are those of stdout and stderr.
+    /// Opens both streams. `starts` holds the start positions of stdout and stderr.
     ///
     /// # Errors
-    /// As [`Reader::open`].
-    pub async fn open(dir: &Path, task: &str, begins: [Begin; 2]) -> io::Result<Merged> {
-        let [stdout, stderr] = begins;
+    /// See [`Reader::open`].
+    pub async fn open(dir: &Path, task: &str, starts: [ReadFrom; 2]) -> io::Result<Merged> {
+        let [stdout, stderr] = starts;
         let readers = [
             Reader::open(dir, task, Stream::Stdout, stdout).await?,
             Reader::open(dir, task, Stream::Stderr, stderr).await?,
@@ -118,10 +118,10 @@ impl Merged {
         Ok(Merged { readers, turn: 0 })
     }
 
-    /// Returns the next bytes of either, `None` when there are no more for now.
+    /// Returns the next chunk of either stream, or `None` if no output is available yet.
     ///
     /// # Errors
-    /// As [`Reader::read`].
+    /// See [`Reader::read`].
     pub async fn read(&mut self) -> io::Result<Option<Chunk>> {
         for _ in 0..2 {
             self.turn ^= 1;
@@ -132,18 +132,19 @@ impl Merged {
         Ok(None)
     }
 
-    /// Waits for the next bytes of either; `None` when `ended` is true (or its sender gone) and all is read.
+    /// Waits for the next chunk of either stream. Returns `None` once all output is read and `ended` is true
+    /// or its sender was dropped.
     ///
     /// # Errors
-    /// As [`Reader::read`].
+    /// See [`Reader::read`].
     pub async fn follow(&mut self, ended: &mut watch::Receiver<bool>) -> io::Result<Option<Chunk>> {
         loop {
-            // In this order: what was written before the end must be read after it is known.
-            let over = *ended.borrow_and_update() || ended.has_changed().is_err();
+            // Check for the end before reading, so that no output written before the end is missed.
+            let is_done = *ended.borrow_and_update() || ended.has_changed().is_err();
             if let Some(chunk) = self.read().await? {
                 return Ok(Some(chunk));
             }
-            if over {
+            if is_done {
                 return Ok(None);
             }
             tokio::select! {
@@ -154,7 +155,7 @@ impl Merged {
     }
 }
 
-/// Runs what blocks.
+/// Runs blocking I/O on Tokio's blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -170,13 +171,13 @@ mod tests {
 
     fn write(dir: &Path, sink: &mut Sink, lines: std::ops::Range<u32>) {
         let policy = Policy { files: 3, file_bytes: 4096 };
-        let place = LogTarget { dir, task: "web", stream: Stream::Stdout, policy };
+        let target = LogTarget { dir, task: "web", stream: Stream::Stdout, policy };
         for line in lines {
-            sink.write(place, format!("this is line {line}\n").as_bytes());
+            sink.write(target, format!("this is line {line}\n").as_bytes());
         }
     }
 
-    async fn rest(reader: &mut Reader) -> Vec<String> {
+    async fn read_remaining(reader: &mut Reader) -> Vec<String> {
         let mut all = Vec::new();
         while let Some(chunk) = reader.read().await.unwrap() {
             all.extend_from_slice(&chunk.bytes);
@@ -184,68 +185,68 @@ mod tests {
         String::from_utf8(all).unwrap().lines().map(Into::into).collect()
     }
 
-    async fn open(dir: &Path, begin: Begin) -> Reader {
-        Reader::open(dir, "web", Stream::Stdout, begin).await.unwrap()
+    async fn open(dir: &Path, start: ReadFrom) -> Reader {
+        Reader::open(dir, "web", Stream::Stdout, start).await.unwrap()
     }
 
     #[tokio::test]
-    async fn a_follower_sees_every_line_once_across_rotations() {
+    async fn follower_sees_every_line_once_across_rotations() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut sink, mut reader) = (Sink::default(), open(dir.path(), Begin::Start).await);
+        let (mut sink, mut reader) = (Sink::default(), open(dir.path(), ReadFrom::Start).await);
         assert_eq!(reader.read().await.unwrap(), None);
         let mut seen = Vec::new();
         for round in 0..40 {
             write(dir.path(), &mut sink, round * 100..(round + 1) * 100);
-            seen.extend(rest(&mut reader).await);
+            seen.extend(read_remaining(&mut reader).await);
         }
         assert_eq!(seen, (0..4000).map(|line| format!("this is line {line}")).collect::<Vec<_>>());
     }
 
     #[tokio::test]
-    async fn a_tail_has_the_wanted_lines_also_across_files() {
+    async fn tail_spans_files() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &mut Sink::default(), 0..1000);
-        for wanted in [1, 2, 10, 300, 500] {
-            let lines = rest(&mut open(dir.path(), Begin::Tail(wanted)).await).await;
-            assert_eq!(lines.len(), wanted);
-            assert_eq!(lines[0], format!("this is line {}", 1000 - wanted));
-            assert_eq!(lines[wanted - 1], "this is line 999");
+        for count in [1, 2, 10, 300, 500] {
+            let lines = read_remaining(&mut open(dir.path(), ReadFrom::Tail(count)).await).await;
+            assert_eq!(lines.len(), count);
+            assert_eq!(lines[0], format!("this is line {}", 1000 - count));
+            assert_eq!(lines[count - 1], "this is line 999");
         }
-        assert!(rest(&mut open(dir.path(), Begin::Tail(0)).await).await.is_empty());
-        let kept = rest(&mut open(dir.path(), Begin::Start).await).await;
-        assert_eq!(rest(&mut open(dir.path(), Begin::Tail(usize::MAX)).await).await, kept);
+        assert!(read_remaining(&mut open(dir.path(), ReadFrom::Tail(0)).await).await.is_empty());
+        let kept = read_remaining(&mut open(dir.path(), ReadFrom::Start).await).await;
+        assert_eq!(read_remaining(&mut open(dir.path(), ReadFrom::Tail(usize::MAX)).await).await, kept);
     }
 
     #[tokio::test]
-    async fn an_unfinished_last_line_is_a_line() {
+    async fn incomplete_last_line_counts_as_a_line() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(files::path(dir.path(), "web", Stream::Stdout, 0), "one\ntwo\nthr").unwrap();
-        assert_eq!(rest(&mut open(dir.path(), Begin::Tail(2)).await).await, ["two", "thr"]);
+        assert_eq!(read_remaining(&mut open(dir.path(), ReadFrom::Tail(2)).await).await, ["two", "thr"]);
     }
 
     #[tokio::test]
-    async fn a_cursor_goes_on_where_it_was_and_skips_what_is_gone() {
+    async fn cursor_resumes_and_skips_removed_files() {
         let dir = tempfile::tempdir().unwrap();
         let mut sink = Sink::default();
         write(dir.path(), &mut sink, 0..10);
-        let mut reader = open(dir.path(), Begin::Start).await;
-        rest(&mut reader).await;
+        let mut reader = open(dir.path(), ReadFrom::Start).await;
+        read_remaining(&mut reader).await;
         let cursor = reader.cursor();
         write(dir.path(), &mut sink, 10..12);
         assert_eq!(
-            rest(&mut open(dir.path(), Begin::At(cursor)).await).await,
+            read_remaining(&mut open(dir.path(), ReadFrom::At(cursor)).await).await,
             ["this is line 10", "this is line 11"]
         );
         write(dir.path(), &mut sink, 12..5000);
-        let later = rest(&mut open(dir.path(), Begin::At(cursor)).await).await;
+        let later = read_remaining(&mut open(dir.path(), ReadFrom::At(cursor)).await).await;
         assert!(later.len() < 4990 && later.last().unwrap() == "this is line 4999");
     }
 
     #[tokio::test]
-    async fn following_ends_when_the_task_has_ended_and_all_is_read() {
+    async fn follow_ends_after_task_exit_and_all_output() {
         let dir = tempfile::tempdir().unwrap();
         let (ended, mut watched) = watch::channel(false);
-        let mut merged = Merged::open(dir.path(), "web", [Begin::Start, Begin::Start]).await.unwrap();
+        let mut merged = Merged::open(dir.path(), "web", [ReadFrom::Start, ReadFrom::Start]).await.unwrap();
         write(dir.path(), &mut Sink::default(), 0..1);
         std::fs::write(files::path(dir.path(), "web", Stream::Stderr, 0), "oops\n").unwrap();
         ended.send_replace(true);
@@ -254,7 +255,8 @@ mod tests {
             seen.push((chunk.stream, String::from_utf8(chunk.bytes.to_vec()).unwrap()));
         }
         seen.sort();
-        let wanted = [(Stream::Stdout, "this is line 0\n".to_owned()), (Stream::Stderr, "oops\n".to_owned())];
-        assert_eq!(seen, wanted);
+        let expected =
+            [(Stream::Stdout, "this is line 0\n".to_owned()), (Stream::Stderr, "oops\n".to_owned())];
+        assert_eq!(seen, expected);
     }
 }

@@ -1,4 +1,4 @@
-//! The row of files of one stream, read from any place. Everything here blocks.
+//! Reads the sequence of log files of one stream from any position. All functions block.
 
 use std::fs::File;
 use std::io;
@@ -15,26 +15,27 @@ use super::reader::{Chunk, Cursor};
 /// Maximum number of bytes that one log read returns.
 pub(crate) const LOG_CHUNK_BYTES: usize = 64 << 10;
 
-/// A stream of a task.
+/// The location of one log stream.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// The folder of the files.
     pub(super) dir: PathBuf,
-    /// The task.
     pub(super) task: String,
-    /// Which stream.
     pub(super) stream: Stream,
 }
 
-/// The file that was read last, and its number.
-pub(super) type Open = Option<(u64, Arc<File>)>;
+/// The number and handle of the most recently read file.
+pub(super) type CachedFile = Option<(u64, Arc<File>)>;
 
 impl Source {
-    /// Returns the next bytes from a place on, and the file that was open last.
+    /// Returns the chunk at `cursor`, if any, and the file handle to pass to the next call.
     ///
     /// # Errors
-    /// When a file cannot be read; asking again is fine.
-    pub(super) fn read(&self, mut cursor: Cursor, mut open: Open) -> io::Result<(Option<Chunk>, Open)> {
+    /// Fails if a file cannot be read. The call can be retried.
+    pub(super) fn read(
+        &self,
+        mut cursor: Cursor,
+        mut open: CachedFile,
+    ) -> io::Result<(Option<Chunk>, CachedFile)> {
         loop {
             let file = match open.take().filter(|(number, _)| *number == cursor.file) {
                 Some((_, file)) => Some(file),
@@ -48,7 +49,8 @@ impl Source {
             let Some(newer) = self.numbers()?.into_iter().find(|&number| number > cursor.file) else {
                 return Ok((None, file.map(|file| (cursor.file, file))));
             };
-            // The writer had finished this file before it made the newer one, but perhaps not before we read it.
+            // The writer may have appended to this file after the first read and before it rotated, so read
+            // once more.
             if let Some(file) = &file
                 && let Some(chunk) = self.chunk(file, cursor)?
             {
@@ -66,12 +68,12 @@ impl Source {
         Ok((count > 0).then(|| Chunk { stream: self.stream, next, bytes: bytes.into() }))
     }
 
-    /// Returns the path of one of its files.
+    /// Returns the path of log file `number`.
     pub(super) fn path(&self, number: u64) -> PathBuf {
         files::path(&self.dir, &self.task, self.stream, number)
     }
 
-    /// Opens one of its files; none when it is gone.
+    /// Opens log file `number`. Returns `None` if the file does not exist.
     pub(super) fn open(&self, number: u64) -> io::Result<Option<Arc<File>>> {
         match File::open(self.path(number)) {
             Ok(file) => Ok(Some(Arc::new(file))),
@@ -80,18 +82,19 @@ impl Source {
         }
     }
 
-    /// Lists the numbers of its files, ascending.
+    /// Returns the numbers of the existing log files in ascending order.
     pub(super) fn numbers(&self) -> io::Result<Vec<u64>> {
         files::numbers(&self.dir, &self.task, self.stream)
     }
 
-    /// Finds the line in which something was written at this moment or later; the end, when there is none.
+    /// Returns the position of the first line written at or after `since`, or the end of the stream if there
+    /// is none.
     pub(super) fn since(&self, since: Timestamp) -> io::Result<Cursor> {
         let mut end = Cursor::default();
         for number in self.numbers()? {
             let Some(file) = self.open(number)? else { continue };
             if let Some(at) = times::find(&self.path(number), &file, since)? {
-                return Ok(Cursor { file: number, at: line_behind(&file, at)? });
+                return Ok(Cursor { file: number, at: next_line_start(&file, at)? });
             }
             end = Cursor { file: number, at: file.metadata()?.len() };
         }
@@ -99,8 +102,8 @@ impl Source {
     }
 }
 
-/// Returns where the line begins that begins at `at` or next behind it; `at` itself, where that is not near.
-fn line_behind(file: &File, at: u64) -> io::Result<u64> {
+/// Returns the first line start at or after `at`. Returns `at` itself if no line starts within one chunk.
+fn next_line_start(file: &File, at: u64) -> io::Result<u64> {
     let Some(before) = at.checked_sub(1) else { return Ok(0) };
     let mut bytes = vec![0; LOG_CHUNK_BYTES];
     let count = file.read_at(&mut bytes, before)?;

@@ -1,11 +1,11 @@
-//! Finds where the last lines of a task begin, looking backwards through its streams at once. Everything here blocks.
+//! Finds the start of a task's last lines by scanning its streams backward together. All functions block.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use executor::logs::times::Clock;
+use executor::logs::times::IndexReader;
 use proto::time::Timestamp;
 
 use super::reader::Cursor;
@@ -14,63 +14,63 @@ use super::source::{LOG_CHUNK_BYTES, Source};
 /// Maximum number of bytes scanned backward for the last lines. Bounds the cost of very long lines.
 const LOG_TAIL_SCAN_BYTES: u64 = 16 << 20;
 
-/// Returns where to begin in each stream so that together, by their times, these are the last `lines` lines; fewer when the last
-/// 16 MiB of a stream hold fewer.
+/// Returns a start position for each stream, so that together they yield the last `lines` lines by time. At
+/// most the last 16 MiB of each stream are searched.
 ///
 /// # Errors
-/// When the folder or a file cannot be read.
-pub(super) fn begins(streams: &[&Source], lines: usize) -> io::Result<Vec<Cursor>> {
+/// Fails if the log directory or a file cannot be read.
+pub(super) fn start_cursors(streams: &[&Source], lines: usize) -> io::Result<Vec<Cursor>> {
     let mut ends = Vec::new();
     for stream in streams {
-        ends.push(Backwards::open(stream)?);
+        ends.push(ReverseLines::open(stream)?);
     }
-    let mut begins: Vec<Cursor> = ends.iter().map(|stream| stream.end).collect();
+    let mut starts: Vec<Cursor> = ends.iter().map(|stream| stream.end).collect();
     if lines == 0 {
-        return Ok(begins);
+        return Ok(starts);
     }
     let mut next = Vec::new();
     for end in &mut ends {
-        next.push(end.line()?);
+        next.push(end.previous_line()?);
     }
     for _ in 0..lines {
-        // Of the same moment the later stream: read forwards, it comes behind the other.
+        // On equal times, pick the later stream, because a forward read returns it last.
         let latest = next.iter().enumerate().filter_map(|(stream, line)| line.map(|line| (line.1, stream)));
         let Some((_, stream)) = latest.max() else { break };
-        if let Some((begin, _)) = next[stream] {
-            begins[stream] = begin;
+        if let Some((start, _)) = next[stream] {
+            starts[stream] = start;
         }
-        next[stream] = ends[stream].line()?;
+        next[stream] = ends[stream].previous_line()?;
     }
-    Ok(begins)
+    Ok(starts)
 }
 
-/// Where a line begins, and when that was written as far as is known.
+/// The start of a line and its write time, if known.
 type Line = (Cursor, Option<Timestamp>);
 
-/// One stream, line by line from its end. Memory is one block.
-struct Backwards<'s> {
+/// Iterates over the lines of one stream from the end, holding one block in memory.
+struct ReverseLines<'s> {
     source: &'s Source,
-    /// Files that were not looked at yet, ascending.
+    /// The numbers of the files not yet scanned, in ascending order.
     older: Vec<u64>,
     file: Option<OpenFile>,
     /// The end of the stream.
     end: Cursor,
-    /// Bytes of the file that were not read into `block` yet.
+    /// The number of bytes at the start of the file that are not yet read into `block`.
     rest: u64,
-    /// Bytes behind those, as far as they were not passed.
+    /// The bytes after `rest` that are read but not yet consumed.
     block: Vec<u8>,
-    /// Where begins what was passed; the line before ends there or goes on.
-    passed: Option<Line>,
+    /// The start of the consumed part of the stream.
+    consumed: Option<Line>,
     scanned: u64,
 }
 
 struct OpenFile {
     number: u64,
     file: Arc<File>,
-    clock: Clock,
+    index: IndexReader,
 }
 
-impl<'s> Backwards<'s> {
+impl<'s> ReverseLines<'s> {
     fn open(source: &'s Source) -> io::Result<Self> {
         let mut stream = Self {
             source,
@@ -79,7 +79,7 @@ impl<'s> Backwards<'s> {
             end: Cursor::default(),
             rest: 0,
             block: Vec::new(),
-            passed: None,
+            consumed: None,
             scanned: 0,
         };
         stream.open_older()?;
@@ -92,54 +92,56 @@ impl<'s> Backwards<'s> {
     fn open_older(&mut self) -> io::Result<()> {
         self.file = None;
         let Some(number) = self.older.pop() else { return Ok(()) };
-        // Where one was removed meanwhile, those before it are gone too.
+        // If the file was removed in the meantime, all older files are gone too.
         if let Some(file) = self.source.open(number)? {
             self.rest = file.metadata()?.len();
-            self.file = Some(OpenFile { number, file, clock: Clock::backwards(&self.source.path(number)) });
+            self.file =
+                Some(OpenFile { number, file, index: IndexReader::backwards(&self.source.path(number)) });
         }
         Ok(())
     }
 
-    /// Returns where the line before the last one begins.
-    fn line(&mut self) -> io::Result<Option<Line>> {
+    /// Steps back one line and returns its start, or `None` at the start of the stream.
+    fn previous_line(&mut self) -> io::Result<Option<Line>> {
         while self.fill()? {
-            if self.passed.is_none() {
-                // The end of the last line is not the beginning of another.
-                self.pass(self.block.len() - 1);
+            if self.consumed.is_none() {
+                // A trailing newline does not start another line.
+                self.consume(self.block.len() - 1);
             }
             let newline = self.block.iter().rposition(|byte| *byte == b'\n');
-            self.pass(newline.map_or(0, |at| at + 1));
+            self.consume(newline.map_or(0, |at| at + 1));
             if let Some(newline) = newline {
-                let line = self.timed();
-                self.pass(newline);
+                let line = self.current_line();
+                self.consume(newline);
                 return Ok(line);
             }
         }
-        let first = self.timed();
-        // There is nothing before it: it is not found again.
-        (self.passed, self.file) = (None, None);
+        let first = self.current_line();
+        // This is the first line. Clear the state so that it is returned only once.
+        (self.consumed, self.file) = (None, None);
         Ok(first)
     }
 
-    /// Passes what is in the block from there on.
-    fn pass(&mut self, from: usize) {
+    /// Consumes the block from index `from` to its end.
+    fn consume(&mut self, from: usize) {
         if let Some(open) = self.file.as_ref().filter(|_| from < self.block.len()) {
-            self.passed = Some((Cursor { file: open.number, at: self.rest + from as u64 }, None));
+            self.consumed = Some((Cursor { file: open.number, at: self.rest + from as u64 }, None));
             self.block.truncate(from);
         }
     }
 
-    fn timed(&mut self) -> Option<Line> {
-        let (place, time) = self.passed?;
-        let open = self.file.as_mut().filter(|open| open.number == place.file);
-        Some((place, open.map_or(time, |open| open.clock.backwards_at(place.at))))
+    fn current_line(&mut self) -> Option<Line> {
+        let (cursor, time) = self.consumed?;
+        let open = self.file.as_mut().filter(|open| open.number == cursor.file);
+        Some((cursor, open.map_or(time, |open| open.index.backwards_at(cursor.at))))
     }
 
-    /// Reads more, when all is passed; false when there is no more, or enough was searched.
+    /// Reads the previous block if the current one is consumed. Returns `false` at the start of the stream or
+    /// at the scan limit.
     fn fill(&mut self) -> io::Result<bool> {
         while self.block.is_empty() {
             if self.rest == 0 {
-                self.passed = self.timed();
+                self.consumed = self.current_line();
                 self.open_older()?;
             }
             let Some(open) = self.file.as_ref().filter(|_| self.scanned < LOG_TAIL_SCAN_BYTES) else {

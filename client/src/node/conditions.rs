@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client_core::node_conditions::{Disk, Found, certificate_overdue, disks_in_trouble};
-use pki::ca::CERTIFICATE_LEAST;
+use client_core::node_conditions::{Disk, DiskProbe, certificate_expiring, disk_conditions};
+use pki::ca::EXPIRY_WARNING_THRESHOLD;
 use pki::tls::Credentials;
-use proto::model::NeighbourKind;
+use proto::model::MonitoredKind;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -22,62 +22,67 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for reading the free space of a file system. A local one answers immediately.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks at the file systems of these paths, and at what this agent shows, for ever.
-pub async fn follow(
+/// Periodically checks the file systems of `paths` and the agent's certificate. Never returns.
+pub async fn monitor(
     paths: BTreeSet<PathBuf>,
-    gauge: DiskUsage,
+    disk_usage: DiskUsage,
     credentials: Option<Credentials>,
-    neighbours: Observations,
+    observations: Observations,
 ) -> Infallible {
-    let mut looks: Vec<Look> = paths.into_iter().map(|path| Look { path, asked: None }).collect();
+    let mut probers: Vec<DiskProber> =
+        paths.into_iter().map(|path| DiskProber { path, pending: None }).collect();
     loop {
         let mut disks = Vec::new();
-        for look in &mut looks {
-            disks.push(Disk { path: look.path.display().to_string(), found: look.find(&gauge).await });
+        for prober in &mut probers {
+            disks.push(Disk {
+                path: prober.path.display().to_string(),
+                probe: prober.probe(&disk_usage).await,
+            });
         }
-        let before = neighbours.watch().borrow().get(&NeighbourKind::Disk).cloned().unwrap_or_default();
+        let before = observations.watch().borrow().get(&MonitoredKind::Disk).cloned().unwrap_or_default();
         let now = proto::time::now();
-        neighbours.put(NeighbourKind::Disk, disks_in_trouble(&disks, &before, now));
-        let shown = credentials.as_ref().and_then(Credentials::identity);
-        let overdue =
-            shown.and_then(|identity| certificate_overdue(identity.expires_at, CERTIFICATE_LEAST, now));
-        neighbours.put(NeighbourKind::Certificate, overdue.into_iter().collect());
+        observations.put(MonitoredKind::Disk, disk_conditions(&disks, &before, now));
+        let identity = credentials.as_ref().and_then(Credentials::identity);
+        let expiring = identity
+            .and_then(|identity| certificate_expiring(identity.expires_at, EXPIRY_WARNING_THRESHOLD, now));
+        observations.put(MonitoredKind::Certificate, expiring.into_iter().collect());
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A file system, and the question that it has not answered yet.
-struct Look {
+/// Probes one file system, with at most one probe in flight.
+struct DiskProber {
     path: PathBuf,
-    asked: Option<oneshot::Receiver<Found>>,
+    pending: Option<oneshot::Receiver<DiskProbe>>,
 }
 
-impl Look {
-    /// Asks in a thread of its own: one that never answers holds nothing up, and is not asked again.
-    async fn find(&mut self, gauge: &DiskUsage) -> Found {
-        let answer = self.asked.get_or_insert_with(|| {
-            let (said, answer) = oneshot::channel();
-            let (path, gauge) = (self.path.clone(), gauge.clone());
-            let ask = std::thread::Builder::new().name("disk".into());
-            if let Err(error) = ask.spawn(move || said.send(look(&path, &gauge))) {
-                tracing::debug!(%error, "nobody looks at a disk; the next look tries again");
+impl DiskProber {
+    /// Probes the file system in a separate thread. A probe that hangs blocks nothing, and no new one starts
+    /// until it returns.
+    async fn probe(&mut self, disk_usage: &DiskUsage) -> DiskProbe {
+        let result = self.pending.get_or_insert_with(|| {
+            let (sender, receiver) = oneshot::channel();
+            let (path, disk_usage) = (self.path.clone(), disk_usage.clone());
+            let builder = std::thread::Builder::new().name("disk".into());
+            if let Err(error) = builder.spawn(move || sender.send(probe_path(&path, &disk_usage))) {
+                tracing::debug!(%error, "cannot start a thread to check a disk; retrying at the next poll");
             }
-            answer
+            receiver
         });
-        match timeout(DISK_TIMEOUT, answer).await {
+        match timeout(DISK_TIMEOUT, result).await {
             Ok(found) => {
-                self.asked = None;
-                found.unwrap_or(Found::Nothing)
+                self.pending = None;
+                found.unwrap_or(DiskProbe::Unavailable)
             }
-            Err(_) => Found::Silence,
+            Err(_) => DiskProbe::Unresponsive,
         }
     }
 }
 
-fn look(path: &Path, gauge: &DiskUsage) -> Found {
+fn probe_path(path: &Path, disk_usage: &DiskUsage) -> DiskProbe {
     let device = path.metadata().map(|found| found.dev());
-    match (device, gauge.read(path)) {
-        (Ok(device), Some(space)) => Found::Room(device, space),
-        _ => Found::Nothing,
+    match (device, disk_usage.read(path)) {
+        (Ok(device), Some(space)) => DiskProbe::Usage(device, space),
+        _ => DiskProbe::Unavailable,
     }
 }

@@ -4,30 +4,31 @@ use std::path::Path;
 #[cfg(any(test, feature = "testing"))]
 use std::sync::{Arc, atomic::AtomicU64, atomic::Ordering};
 
-use client_core::retention::Space;
+use client_core::retention::DiskSpace;
 
-/// Where the figure comes from.
+/// The source of disk usage figures.
 #[derive(Clone, Debug)]
 pub enum DiskUsage {
-    /// The file system of the data directory.
-    Machine,
-    /// A disk of 1 TiB with so much left, which tests set.
+    /// The real file system.
+    Host,
+    /// A fake 1 TiB disk whose free bytes are set by tests.
     #[cfg(any(test, feature = "testing"))]
-    Set(Arc<AtomicU64>),
+    Fake(Arc<AtomicU64>),
 }
 
 impl DiskUsage {
-    /// Looks; none when the system does not say. Blocks on the disk.
+    /// Returns the usage of the file system that contains `path`, or `None` if it is unavailable. Blocks on
+    /// disk I/O.
     #[must_use]
-    pub fn read(&self, path: &Path) -> Option<Space> {
+    pub fn read(&self, path: &Path) -> Option<DiskSpace> {
         match self {
-            Self::Machine => {
+            Self::Host => {
                 let found = rustix::fs::statvfs(path).ok()?;
                 let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-                Some(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+                Some(DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
             }
             #[cfg(any(test, feature = "testing"))]
-            Self::Set(free) => Some(Space { free: free.load(Ordering::Relaxed), total: 1 << 40 }),
+            Self::Fake(free) => Some(DiskSpace { free: free.load(Ordering::Relaxed), total: 1 << 40 }),
         }
     }
 }
@@ -37,9 +38,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_has_some_room_and_not_more_than_there_is() {
-        let space = DiskUsage::Machine.read(Path::new("/")).expect("there is one");
+    fn reads_plausible_usage_and_none_for_missing_path() {
+        let space = DiskUsage::Host.read(Path::new("/")).expect("the root file system exists");
         assert!(space.total > 0 && space.free <= space.total, "{space:?}");
-        assert_eq!(DiskUsage::Machine.read(Path::new("/no/such/folder")), None);
+        assert_eq!(DiskUsage::Host.read(Path::new("/no/such/folder")), None);
     }
 }

@@ -10,27 +10,27 @@ pub mod fingerprint;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::model::{Neighbour, NeighbourKind};
+use proto::model::{MonitoredKind, MonitoredResource};
 use tokio::sync::watch;
 
-/// All neighbours of this node. Clones are the same.
+/// The monitored resources of this node. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Observations(Arc<watch::Sender<ByKind>>);
 
-/// Neighbours by who looks at them.
-pub type ByKind = BTreeMap<NeighbourKind, Vec<Neighbour>>;
+/// Monitored resources grouped by kind. Each kind has its own monitor.
+pub type ByKind = BTreeMap<MonitoredKind, Vec<MonitoredResource>>;
 
 impl Observations {
-    /// Puts all of one kind in the place of what was known of them.
-    pub fn put(&self, kind: NeighbourKind, all: Vec<Neighbour>) {
-        self.0.send_if_modified(|known| {
-            let differs = known.get(&kind).map(Vec::as_slice).unwrap_or_default() != all;
-            known.insert(kind, all);
+    /// Replaces all resources of one kind. Subscribers are notified only if something changed.
+    pub fn put(&self, kind: MonitoredKind, all: Vec<MonitoredResource>) {
+        self.0.send_if_modified(|by_kind| {
+            let differs = by_kind.get(&kind).map(Vec::as_slice).unwrap_or_default() != all;
+            by_kind.insert(kind, all);
             differs
         });
     }
 
-    /// Returns them as they change.
+    /// Subscribes to changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<ByKind> {
         self.0.subscribe()

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use pki::tls::{Expected, in_words, is_of_another_ca};
+use pki::tls::{ExpectedServer, is_unknown_ca, with_explanation};
 use proto::wire::v1::agent_client::AgentClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -19,89 +19,78 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a server message: a full assignment set with thousands of allocations.
 const SERVER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// How often an idle connection is probed. That of a session is not: its stream has a heartbeat more often, and who misses the answer
-/// does not wait for probes.
-const PROBE_EVERY: Duration = Duration::from_secs(12);
+/// Interval of HTTP/2 keep-alive pings on an idle connection. A session does not rely on them, because its
+/// heartbeats are more frequent.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(12);
 
-/// Why a server cannot be reached.
+/// A failure to connect to a server.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// The address is none.
-    #[error("`{server}` is no address of a server")]
+    /// The address is invalid.
+    #[error("invalid server address `{server}`")]
     Address {
-        /// As configured, or as a server named it.
+        /// The address from the configuration or from a redirect.
         server: String,
-        /// Why.
         source: tonic::transport::Error,
     },
-    /// There is no certificate to show.
-    #[error("cannot enrol with the server {server}")]
-    Enrol {
-        /// Where.
-        server: String,
-        /// Why.
-        source: Box<EnrollmentError>,
-    },
-    /// Nobody answered there.
+    /// The agent could not obtain a certificate.
+    #[error("cannot enroll with server {server}")]
+    Enroll { server: String, source: Box<EnrollmentError> },
+    /// The connection failed.
     #[error("cannot reach the server {server}")]
-    Connect {
-        /// Where.
-        server: String,
-        /// Why.
-        source: tonic::transport::Error,
-    },
+    Connect { server: String, source: tonic::transport::Error },
 }
 
-/// How servers are reached, and what tells them who this is. Clones are the same.
+/// Opens authenticated connections to servers. Clones share the same credentials.
 #[derive(Clone, Debug, Default)]
-pub struct Way {
+pub struct Dialer {
     token: Option<MetadataValue<Ascii>>,
     membership: Option<Membership>,
 }
 
-impl Way {
-    /// By certificate, over TLS, for a member; else by the token, without.
+impl Dialer {
+    /// Uses TLS with a client certificate if `membership` is set, and the token without TLS otherwise.
     #[must_use]
     pub fn new(token: Option<&str>, membership: Option<Membership>) -> Self {
         let token = token.filter(|_| membership.is_none()).and_then(bearer);
         Self { token, membership }
     }
 
-    /// Returns whether this agent shows a certificate, and speaks TLS.
-    pub(super) fn is_member(&self) -> bool {
+    /// Returns whether the agent authenticates with a TLS client certificate.
+    pub(super) fn uses_tls(&self) -> bool {
         self.membership.is_some()
     }
 
-    /// Connects to `host:port`; a URL is taken as it is. A member that has no certificate gets one there first.
+    /// Connects to `host:port` or a URL. An agent that has no certificate enrolls with that server first.
     pub(super) async fn dial(&self, server: &str) -> Result<AgentClient<Channel>, DialError> {
         let channel = match &self.membership {
             None => endpoint(server)?.connect().await,
             Some(membership) => {
                 let addr = host_and_port(server);
                 let not_enrolled =
-                    |source| DialError::Enrol { server: server.to_owned(), source: Box::new(source) };
+                    |source| DialError::Enroll { server: server.to_owned(), source: Box::new(source) };
                 membership.ensure(addr).await.map_err(not_enrolled)?;
-                match secured(membership, endpoint(addr)?, addr).await {
-                    Err(Insecure { is_of_another_ca: true, .. }) if membership.has_key() => {
-                        membership.anew(addr).await.map_err(not_enrolled)?;
-                        secured(membership, endpoint(addr)?, addr).await
+                match connect_tls(membership, endpoint(addr)?, addr).await {
+                    Err(TlsError { is_unknown_ca: true, .. }) if membership.has_key() => {
+                        membership.reenroll(addr).await.map_err(not_enrolled)?;
+                        connect_tls(membership, endpoint(addr)?, addr).await
                     }
                     result => result,
                 }
-                .map_err(|insecure| insecure.source)
+                .map_err(|error| error.source)
             }
         };
         let channel = channel.map_err(|source| DialError::Connect { server: server.to_owned(), source })?;
         Ok(AgentClient::new(channel).max_decoding_message_size(SERVER_MESSAGE_BYTES_MAX))
     }
 
-    /// Returns why a server takes nothing from this member, where it ends connections because of its certificate.
-    pub(super) async fn refused(&self, server: &str) -> Option<String> {
-        let connector = self.membership.as_ref()?.credentials().connector(Expected::default());
-        connector.refusal(host_and_port(server)).await
+    /// Returns the reason if the server closes connections because it rejects the agent's certificate.
+    pub(super) async fn certificate_rejection(&self, server: &str) -> Option<String> {
+        let connector = self.membership.as_ref()?.credentials().connector(ExpectedServer::default());
+        connector.rejection_reason(host_and_port(server)).await
     }
 
-    /// A request that carries the token, if there is one.
+    /// Wraps `body` in a request, adding the token if there is one.
     pub(super) fn request<T>(&self, body: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(body);
         if let Some(token) = &self.token {
@@ -118,44 +107,46 @@ fn endpoint(server: &str) -> Result<Endpoint, DialError> {
     Ok(endpoint
         .connect_timeout(DIAL_TIMEOUT)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(PROBE_EVERY)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(DIAL_TIMEOUT)
         .keep_alive_while_idle(true))
 }
 
-/// Why there is no connection with TLS.
-struct Insecure {
+/// A failed TLS connection attempt.
+struct TlsError {
     source: tonic::transport::Error,
-    /// What answers has another CA. Libraries above pass on the text alone.
-    is_of_another_ca: bool,
+    /// Whether the server has a different CA. It is tracked separately, because tonic only passes on the
+    /// error text.
+    is_unknown_ca: bool,
 }
 
-/// Connects to any server of the cluster that answers there: which one is its own to say, and only its CA makes servers.
-async fn secured(membership: &Membership, endpoint: Endpoint, addr: &str) -> Result<Channel, Insecure> {
-    let is_foreign = Arc::new(AtomicBool::new(false));
-    let foreign = is_foreign.clone();
-    let connector = membership.credentials().connector(Expected::default());
+/// Connects over TLS. Any server certificate from the cluster's CA is accepted, regardless of its name.
+async fn connect_tls(membership: &Membership, endpoint: Endpoint, addr: &str) -> Result<Channel, TlsError> {
+    let saw_unknown_ca = Arc::new(AtomicBool::new(false));
+    let flag = saw_unknown_ca.clone();
+    let connector = membership.credentials().connector(ExpectedServer::default());
     let addr = addr.to_owned();
     let connect = service_fn(move |_| {
-        let (connector, addr, foreign) = (connector.clone(), addr.clone(), foreign.clone());
+        let (connector, addr, flag) = (connector.clone(), addr.clone(), flag.clone());
         async move {
-            let dialled = connector.dial(&addr).await;
-            foreign.store(dialled.as_ref().is_err_and(is_of_another_ca), Ordering::Relaxed);
-            // In words, before libraries above wrap it.
-            dialled.map(TokioIo::new).map_err(in_words)
+            let dialed = connector.dial(&addr).await;
+            flag.store(dialed.as_ref().is_err_and(is_unknown_ca), Ordering::Relaxed);
+            // Convert the error to a readable message before tonic wraps it.
+            dialed.map(TokioIo::new).map_err(with_explanation)
         }
     });
     let connected = endpoint.connect_with_connector(connect).await;
-    connected.map_err(|source| Insecure { source, is_of_another_ca: is_foreign.load(Ordering::Relaxed) })
+    connected.map_err(|source| TlsError { source, is_unknown_ca: saw_unknown_ca.load(Ordering::Relaxed) })
 }
 
-/// Returns what of an address a connection needs.
+/// Strips the scheme and trailing slashes from an address.
 fn host_and_port(server: &str) -> &str {
     let rest = server.split_once("://").map_or(server, |(_, rest)| rest);
     rest.trim_end_matches('/')
 }
 
-/// The token as servers want it, kept out of all logs; none when the text cannot be one.
+/// Builds the authorization header, marked as sensitive so that it is not logged. Returns `None` if the token
+/// is not a valid header value.
 fn bearer(token: &str) -> Option<MetadataValue<Ascii>> {
     let mut value: MetadataValue<Ascii> = format!("Bearer {token}").parse().ok()?;
     value.set_sensitive(true);

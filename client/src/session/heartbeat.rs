@@ -19,7 +19,10 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Uses the servers' `interval`, or a shorter one if the shortest fence on this node requires it.
     pub(super) fn new(interval: Duration, shortest_fence: Option<Duration>) -> Self {
-        Self { interval: fence::pace(interval, shortest_fence), fenced: shortest_fence.is_some() }
+        Self {
+            interval: fence::heartbeat_interval(interval, shortest_fence),
+            fenced: shortest_fence.is_some(),
+        }
     }
 }
 
@@ -29,7 +32,7 @@ pub(super) async fn run(uplink: Uplink, clock: Clock, mut schedule: watch::Recei
     loop {
         let Schedule { interval, fenced } = *schedule.borrow_and_update();
         let next = Instant::now() + interval;
-        if uplink.beat(clock.boot(), fenced).is_err() {
+        if uplink.heartbeat(clock.boot(), fenced).is_err() {
             return;
         }
         tokio::select! {
@@ -52,33 +55,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_heartbeat_overtakes_whatever_waits() {
+    async fn heartbeat_overtakes_queued_messages() {
         let (up, stream) = uplink();
         for _ in 0..crate::session::uplink::UPLINK_QUEUE {
-            up.need_complete().await.expect("there is room");
+            up.request_full_sync().await.expect("queue has capacity");
         }
         let (_pace, schedule) = watch::channel(Schedule::new(Duration::from_secs(1), None));
-        let beating = tokio::spawn(run(up, clock(), schedule));
+        let heartbeats = tokio::spawn(run(up, clock(), schedule));
         tokio::time::sleep(Duration::from_millis(10)).await;
         let mut stream = std::pin::pin!(stream);
         let first = stream.next().await.and_then(|message| message.kind);
         assert!(matches!(first, Some(Kind::Heartbeat(_))), "{first:?}");
-        beating.abort();
+        heartbeats.abort();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_changed_interval_holds_from_a_heartbeat_at_once() {
+    async fn interval_change_sends_heartbeat_immediately() {
         let (up, stream) = uplink();
         let (pace, schedule) = watch::channel(Schedule::new(Duration::from_secs(60), None));
-        let beating = tokio::spawn(run(up, clock(), schedule));
+        let heartbeats = tokio::spawn(run(up, clock(), schedule));
         let mut stream = std::pin::pin!(stream);
-        stream.next().await.expect("the first");
+        stream.next().await.expect("first heartbeat");
         let changed = Instant::now();
         pace.send_replace(Schedule::new(Duration::from_millis(300), None));
         for elapsed in [0, 300, 600] {
-            stream.next().await.expect("the next");
+            stream.next().await.expect("next heartbeat");
             assert_eq!(changed.elapsed().as_millis(), elapsed);
         }
-        beating.abort();
+        heartbeats.abort();
     }
 }

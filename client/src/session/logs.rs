@@ -1,4 +1,4 @@
-//! Reads the output of a task for servers, on a connection of its own: however much it is, no heartbeat waits for it.
+//! Streams a task's output to a server. It uses a separate connection, so that logs never delay a heartbeat.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,58 +11,65 @@ use proto::wire::v1::{LogLines, LogsUp, OpenLogs};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::dial::Way;
-use crate::logs::ordered::{Lines, Ordered};
+use super::dial::Dialer;
+use crate::logs::ordered::{Lines, OrderedReader};
 use crate::logs::reader::LOG_FOLLOW_POLL;
 use crate::runner::allocs::manager::Handle;
 use crate::runner::allocs::view::View;
-use crate::runner::tasks::folders::Folders;
+use crate::runner::tasks::dirs::TaskDirs;
 
 /// Capacity of one log stream's outgoing queue.
 const LOG_QUEUE: usize = 4;
 
-/// Serves one ticket: dials the server, and sends until the end of the output, or until the server has enough.
-pub(super) async fn serve(manager: Handle, allocs: PathBuf, server: String, way: Way, ask: OpenLogs) {
-    let mut client = match way.dial(&server).await {
+/// Serves one log request: connects to the server and sends output until it ends or the server closes the
+/// stream.
+pub(super) async fn serve(
+    manager: Handle,
+    allocs: PathBuf,
+    server: String,
+    dialer: Dialer,
+    request: OpenLogs,
+) {
+    let mut client = match dialer.dial(&server).await {
         Ok(client) => client,
-        Err(error) => return tracing::warn!(%error, "cannot bring the logs that were asked for"),
+        Err(error) => return tracing::warn!(%error, "cannot connect to the server for a log request"),
     };
     let (sender, queue) = mpsc::channel(LOG_QUEUE);
-    let send = send_all(manager, allocs, ask, sender);
+    let send = send_all(manager, allocs, request, sender);
     let call = async {
-        let mut down = client.logs(way.request(ReceiverStream::new(queue))).await?.into_inner();
+        let mut down = client.logs(dialer.request(ReceiverStream::new(queue))).await?.into_inner();
         while down.message().await?.is_some() {}
         Ok::<_, tonic::Status>(())
     };
-    // The server closes when it has enough; then nobody takes from the queue and sending ends too.
+    // When the server closes the stream, the queue is dropped, which also ends the sending.
     let ((), called) = futures::join!(send, call);
     if let Err(status) = called {
         tracing::debug!(%status, "a server stopped reading logs");
     }
 }
 
-async fn send_all(manager: Handle, allocs: PathBuf, ask: OpenLogs, sender: mpsc::Sender<LogsUp>) {
-    let ticket = ask.ticket;
-    // Says at once which ticket this is: a task that prints nothing may keep the server waiting.
+async fn send_all(manager: Handle, allocs: PathBuf, request: OpenLogs, sender: mpsc::Sender<LogsUp>) {
+    let ticket = request.ticket;
+    // Send the ticket immediately, because the task may not produce output for a long time.
     let hello = LogsUp { ticket, ..LogsUp::default() };
     if sender.send(hello).await.is_err() {
         return;
     }
-    let last = match read(&manager, &allocs, &ask, &sender).await {
+    let last = match read(&manager, &allocs, &request, &sender).await {
         Ok(()) => LogsUp::default(),
-        Err(Trouble { error, gone }) => LogsUp { error, gone, ..LogsUp::default() },
+        Err(LogsError { error, gone }) => LogsUp { error, gone, ..LogsUp::default() },
     };
     let _ = sender.send(last).await;
 }
 
-/// Why output cannot be read.
-struct Trouble {
+/// The reason that output cannot be read.
+struct LogsError {
     error: String,
-    /// It is kept no longer.
+    /// Whether the logs have been deleted.
     gone: bool,
 }
 
-impl From<String> for Trouble {
+impl From<String> for LogsError {
     fn from(error: String) -> Self {
         Self { error, gone: false }
     }
@@ -71,42 +78,42 @@ impl From<String> for Trouble {
 async fn read(
     manager: &Handle,
     allocs: &Path,
-    ask: &OpenLogs,
+    request: &OpenLogs,
     sender: &mpsc::Sender<LogsUp>,
-) -> Result<(), Trouble> {
-    let id = AllocId(ask.alloc_id);
+) -> Result<(), LogsError> {
+    let id = AllocId(request.alloc_id);
     let view = manager.watch(id).await.map_err(|error| error.to_string())?;
-    let mut view = view.ok_or_else(|| Trouble {
+    let mut view = view.ok_or_else(|| LogsError {
         error: format!(
-            "its node keeps nothing of allocation {id} (any more): output goes `logs.retain` after the end, or when the disk is low"
+            "allocation {id} not found on its node: logs are deleted `logs.retain` after it ends, or earlier if disk space is low"
         ),
         gone: true,
     })?;
-    let group_has_it = view.borrow().spec.group.tasks.contains_key(&ask.task);
-    if !group_has_it {
-        return Err(format!("allocation {id} has no task `{}`", ask.task).into());
+    let has_task = view.borrow().spec.group.tasks.contains_key(&request.task);
+    if !has_task {
+        return Err(format!("allocation {id} has no task `{}`", request.task).into());
     }
-    let folder = Folders::of(&allocs.join(id.to_string()), &ask.task).logs;
-    let streams: &[Stream] = match (ask.both, ask.stderr) {
+    let dir = TaskDirs::new(&allocs.join(id.to_string()), &request.task).logs;
+    let streams: &[Stream] = match (request.both, request.stderr) {
         (true, _) => &Stream::ALL,
         (false, false) => &[Stream::Stdout],
         (false, true) => &[Stream::Stderr],
     };
-    let tail = ask.tail.map(|lines| lines as usize);
-    let last = ask.last_ms.map(|ms| Timestamp(now().0.saturating_sub(ms)));
-    let since = last.max(ask.since_ms.map(Timestamp));
-    let fail = |error: io::Error| format!("cannot read the output of `{}`: {error}", ask.task);
-    let mut output = match Ordered::open(&folder, &ask.task, streams, tail, since).await {
+    let tail = request.tail.map(|lines| lines as usize);
+    let last = request.last_ms.map(|ms| Timestamp(now().0.saturating_sub(ms)));
+    let since = last.max(request.since_ms.map(Timestamp));
+    let fail = |error: io::Error| format!("cannot read the output of `{}`: {error}", request.task);
+    let mut output = match OrderedReader::open(&dir, &request.task, streams, tail, since).await {
         Ok(output) => output,
-        // Nothing was ever started there.
+        // The task was never started.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(fail(error).into()),
     };
     loop {
-        // In this order: what was written before the end must be read after it is known.
-        let is_over = !ask.follow || view.borrow_and_update().status.state.has_ended();
+        // Check the state before reading, so that all output written before the exit is read.
+        let is_final = !request.follow || view.borrow_and_update().status.state.is_terminal();
         loop {
-            let lines = output.read(is_over).await.map_err(fail)?;
+            let lines = output.read(is_final).await.map_err(fail)?;
             if lines.is_empty() {
                 break;
             }
@@ -114,13 +121,13 @@ async fn read(
                 return Ok(());
             }
         }
-        if is_over || !wait(&mut view, sender).await {
+        if is_final || !wait(&mut view, sender).await {
             return Ok(());
         }
     }
 }
 
-/// Lines one after the other, and of each part which it is.
+/// Concatenates the chunks into one message, with the length, stream and time of each.
 fn message(lines: Vec<Lines>) -> LogsUp {
     let part = |lines: &Lines| LogLines {
         bytes: lines.bytes.len() as u64,
@@ -135,12 +142,12 @@ fn message(lines: Vec<Lines>) -> LogsUp {
     LogsUp { data: data.freeze(), lines: parts, ..LogsUp::default() }
 }
 
-/// Waits for more output; false when nobody wants it any more.
+/// Waits before polling for more output. Returns `false` if streaming should stop.
 async fn wait(view: &mut watch::Receiver<View>, sender: &mpsc::Sender<LogsUp>) -> bool {
     tokio::select! {
         () = sender.closed() => return false,
         () = tokio::time::sleep(LOG_FOLLOW_POLL) => {}
-        // Removed: what is read is what there was.
+        // The allocation was removed, so there is no more output.
         changed = view.changed() => return changed.is_ok(),
     }
     true

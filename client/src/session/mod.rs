@@ -1,23 +1,21 @@
-//! The agent's one connection to the servers.
+//! The agent's session with the leader.
 //!
-//! Reading order: `route` is whom to dial next, and `search` does so until one leads;
-//! `uplink` what goes up, heartbeats first; `heartbeat` sends those; `dial` opens connections; `follow`
-//! does what servers want; `report` tells them what is, `stale` what waits for a restart and `neighbours` what runs beside their work; `logs` reads output for them on a connection of its own; `reach` is how they
-//! reach running tasks: `ask` answers small questions, `exec` runs commands; `connection` is one session, and the loop that always
-//! wants one; `over` is why one has ended.
+//! The agent finds the leader, registers, and keeps one bidirectional stream open. It sends heartbeats and
+//! status reports on that stream, and receives assignments and requests. Log and exec streams use separate
+//! connections, so that they never delay a heartbeat.
 
-mod ask;
+mod apply;
 pub mod connection;
 pub mod dial;
+mod disconnect;
 mod exec;
-mod follow;
 mod heartbeat;
+mod leader_search;
 mod logs;
-mod neighbours;
-mod over;
-pub mod reach;
+mod monitored;
 mod report;
+mod restarts;
 pub mod route;
-mod search;
-mod stale;
+mod rpc;
+pub mod task_ops;
 mod uplink;

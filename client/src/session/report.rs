@@ -1,4 +1,5 @@
-//! Tells servers what is: the first change at once, those that follow gathered for a moment, until all is acknowledged.
+//! Sends allocation statuses until the servers acknowledge them. The first change is sent immediately, and
+//! later ones are batched.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +11,14 @@ use crate::clock::Clock;
 use crate::runner::allocs::outbox::{Outbox, STATUS_RESEND};
 
 /// The first status change is sent immediately; later ones are batched for this long.
-const STATUS_GATHER: Duration = Duration::from_millis(20);
+const STATUS_BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Reports until the session ends.
+/// Sends statuses until the session ends.
 pub(super) async fn run(outbox: Arc<Outbox>, uplink: Uplink, clock: Clock) {
     outbox.begin_session();
     let mut batch = 0;
     loop {
-        // A change wakes it; without one it looks for what was never acknowledged.
+        // Wake up on a change, or after the timeout to resend unacknowledged statuses.
         let _ = tokio::time::timeout(STATUS_RESEND, outbox.changed()).await;
         while let Some(statuses) = outbox.take(batch + 1, clock.boot()) {
             batch += 1;
@@ -25,6 +26,6 @@ pub(super) async fn run(outbox: Arc<Outbox>, uplink: Uplink, clock: Clock) {
                 return;
             }
         }
-        tokio::time::sleep(STATUS_GATHER).await;
+        tokio::time::sleep(STATUS_BATCH_DELAY).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Whom to dial next, and when.
+//! Decides which server to dial next, and when.
 
 use std::time::Duration;
 
@@ -11,45 +11,45 @@ const DIAL_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Delay before the next server is dialed in parallel (the connection attempt delay of RFC 8305).
 pub(crate) const DIAL_HEAD_START: Duration = Duration::from_millis(250);
 
-/// Redirects to one server that are followed at once: servers that disagree about who leads must not be asked in a circle.
-const REDIRECTS_AT_ONCE: usize = 3;
-/// The same for all servers together.
-const FOLLOWED_MAX: usize = 32;
+/// Number of redirects to the same server that are followed without backoff. This prevents a loop between
+/// servers that disagree about the leader.
+const MAX_REDIRECTS_PER_SERVER: usize = 3;
+/// Total number of redirects that are followed without backoff.
+const MAX_REDIRECTS: usize = 32;
 
-/// The servers, and what dialling them came to.
+/// The list of servers and the results of dialing them.
 #[derive(Clone, Debug)]
-pub struct Route {
+pub struct ServerSelector {
     servers: Vec<String>,
     next: usize,
-    /// Who leads, by the word of the last server.
+    /// The leader, according to the last server that responded.
     leader: Option<String>,
     failures: u32,
-    /// Where redirects were followed at once since the last session.
-    followed: Vec<String>,
-    /// The longest pause.
-    longest: Duration,
+    /// Targets of the redirects that were followed without backoff since the last session.
+    target: Vec<String>,
+    limit: Duration,
 }
 
-impl Route {
-    /// Begins with the first of these `host:port`.
+impl ServerSelector {
+    /// Creates a selector that starts with the first of the `host:port` addresses.
     #[must_use]
     pub const fn new(servers: Vec<String>) -> Self {
-        Self { servers, next: 0, leader: None, failures: 0, followed: Vec::new(), longest: DIAL_RETRY_MAX }
+        Self { servers, next: 0, leader: None, failures: 0, target: Vec::new(), limit: DIAL_RETRY_MAX }
     }
 
-    /// Returns how long to wait before the next is dialled. `random` makes the pause differ between agents: it is between half and all of
-    /// what has doubled with every failure.
+    /// Returns the delay before the next dial. The limit doubles with every failure, and `random` selects a
+    /// value between half and all of it.
     #[must_use]
-    pub fn pause(&self, random: u64) -> Duration {
+    pub fn backoff(&self, random: u64) -> Duration {
         let Some(doublings) = self.failures.checked_sub(1) else { return Duration::ZERO };
-        let longest = DIAL_RETRY_FIRST.saturating_mul(1 << doublings.min(16)).min(self.longest);
-        let half = longest.as_millis() as u64 / 2;
+        let limit = DIAL_RETRY_FIRST.saturating_mul(1 << doublings.min(16)).min(self.limit);
+        let half = limit.as_millis() as u64 / 2;
         Duration::from_millis(half + random % (half + 1))
     }
 
-    /// Returns whom to dial, and the next in turn at a second call; none when there are no servers.
+    /// Returns the next server to dial and advances the rotation. Returns `None` if there are no servers.
     #[must_use]
-    pub fn whom(&mut self) -> Option<String> {
+    pub fn next_server(&mut self) -> Option<String> {
         if let Some(leader) = self.leader.take() {
             return Some(leader);
         }
@@ -58,30 +58,32 @@ impl Route {
         Some(server)
     }
 
-    /// Returns how long an answer is waited for before another server is dialled too.
+    /// Returns how long to wait for a response before also dialing another server.
     #[must_use]
     pub fn head_start(&self) -> Duration {
-        DIAL_HEAD_START.min(self.longest)
+        DIAL_HEAD_START.min(self.limit)
     }
 
-    /// A server registered this agent: it is the first to be dialled again. `lease` is how long a server waits for a node
-    /// that says nothing. From now on no pause is longer than a quarter of it, because servers that were all away count from when
-    /// they are back: an agent must have found the one that leads long before.
+    /// Records a successful registration. That server is dialed first next time.
+    ///
+    /// `lease` is how long servers wait for a silent node. The backoff is capped at a quarter of it, because
+    /// after a full outage the servers start that timer when they return, and the agent must find the leader
+    /// well before it expires.
     pub fn succeeded(&mut self, server: &str, lease: Duration) {
-        self.longest = (lease / 4).clamp(DIAL_RETRY_FIRST, DIAL_RETRY_MAX);
+        self.limit = (lease / 4).clamp(DIAL_RETRY_FIRST, DIAL_RETRY_MAX);
         self.failures = 0;
-        self.followed.clear();
+        self.target.clear();
         self.leader = Some(server.to_owned());
     }
 
-    /// A server did not answer or would not have this agent.
+    /// Records that a server was unreachable or rejected the agent.
     pub fn failed(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// A server has fallen silent, or took the call and said nothing: its machine is gone or it stands still. It is asked
-    /// again only after another one.
-    pub fn silent(&mut self, server: &str) {
+    /// Records that a server timed out, probably because its host is down or hung. Another server is tried
+    /// before it.
+    pub fn timed_out(&mut self, server: &str) {
         self.failed();
         self.leader.take_if(|leader| leader == server);
         if self.servers.get(self.next % self.servers.len().max(1)).is_some_and(|next| next == server) {
@@ -89,13 +91,14 @@ impl Route {
         }
     }
 
-    /// A server named who leads; empty: nobody does. Who is named is dialled at once, however often nobody had answered.
+    /// Records a redirect. An empty `leader` means that there is none. A named leader is dialed immediately,
+    /// regardless of earlier failures.
     pub fn redirected(&mut self, leader: &str) {
-        let before = self.followed.iter().filter(|followed| *followed == leader).count();
-        if leader.is_empty() || before == REDIRECTS_AT_ONCE || self.followed.len() == FOLLOWED_MAX {
+        let before = self.target.iter().filter(|target| *target == leader).count();
+        if leader.is_empty() || before == MAX_REDIRECTS_PER_SERVER || self.target.len() == MAX_REDIRECTS {
             self.failed();
         } else {
-            self.followed.push(leader.to_owned());
+            self.target.push(leader.to_owned());
             self.failures = 0;
         }
         self.leader = Some(leader.to_owned()).filter(|leader| !leader.is_empty());
@@ -108,120 +111,120 @@ mod tests {
 
     const LEASE: Duration = Duration::from_secs(4);
 
-    fn route() -> Route {
-        Route::new(vec!["a:1".into(), "b:1".into()])
+    fn selector() -> ServerSelector {
+        ServerSelector::new(vec!["a:1".into(), "b:1".into()])
     }
 
-    fn dial(route: &mut Route) -> (String, Duration) {
-        (route.whom().expect("there are servers"), route.pause(u64::MAX))
+    fn dial(servers: &mut ServerSelector) -> (String, Duration) {
+        (servers.next_server().expect("servers are configured"), servers.backoff(u64::MAX))
     }
 
     #[test]
-    fn servers_are_dialled_in_turn_and_ever_more_slowly() {
-        let mut route = route();
-        let mut dialled = Vec::new();
+    fn servers_are_dialed_in_rotation_with_growing_backoff() {
+        let mut selector = selector();
+        let mut dialed = Vec::new();
         for _ in 0..9 {
-            dialled.push(dial(&mut route));
-            route.failed();
+            dialed.push(dial(&mut selector));
+            selector.failed();
         }
-        assert_eq!(dialled[0], ("a:1".into(), Duration::ZERO));
-        assert_eq!((dialled[1].0.as_str(), dialled[2].0.as_str()), ("b:1", "a:1"));
-        assert!(dialled[1].1 >= Duration::from_millis(50) && dialled[1].1 <= Duration::from_millis(100));
-        assert!(dialled.iter().all(|(_, pause)| *pause <= DIAL_RETRY_MAX));
-        assert!(dialled[8].1 >= DIAL_RETRY_MAX / 2);
+        assert_eq!(dialed[0], ("a:1".into(), Duration::ZERO));
+        assert_eq!((dialed[1].0.as_str(), dialed[2].0.as_str()), ("b:1", "a:1"));
+        assert!(dialed[1].1 >= Duration::from_millis(50) && dialed[1].1 <= Duration::from_millis(100));
+        assert!(dialed.iter().all(|(_, backoff)| *backoff <= DIAL_RETRY_MAX));
+        assert!(dialed[8].1 >= DIAL_RETRY_MAX / 2);
     }
 
     #[test]
-    fn a_redirect_is_followed_at_once_but_not_in_a_circle() {
-        let mut route = route();
+    fn redirect_is_followed_immediately_but_not_in_a_loop() {
+        let mut selector = selector();
         for _ in 0..3 {
-            let _ = dial(&mut route);
-            route.redirected("leader:1");
-            assert_eq!(dial(&mut route), ("leader:1".into(), Duration::ZERO));
+            let _ = dial(&mut selector);
+            selector.redirected("leader:1");
+            assert_eq!(dial(&mut selector), ("leader:1".into(), Duration::ZERO));
         }
-        route.redirected("leader:1");
-        assert!(dial(&mut route).1 > Duration::ZERO);
+        selector.redirected("leader:1");
+        assert!(dial(&mut selector).1 > Duration::ZERO);
     }
 
     #[test]
-    fn a_new_leader_is_dialled_at_once_however_often_the_old_one_or_nobody_was_named() {
-        let mut route = route();
+    fn new_leader_is_dialed_immediately_after_stale_redirects() {
+        let mut selector = selector();
         for named in ["old:1", ""].repeat(9) {
-            route.redirected(named);
+            selector.redirected(named);
         }
-        route.redirected("new:1");
-        assert_eq!(dial(&mut route), ("new:1".into(), Duration::ZERO));
+        selector.redirected("new:1");
+        assert_eq!(dial(&mut selector), ("new:1".into(), Duration::ZERO));
     }
 
     #[test]
-    fn when_nobody_leads_the_next_server_is_asked_after_a_pause() {
-        let mut route = route();
-        let _ = dial(&mut route);
-        route.redirected("");
-        let (server, pause) = dial(&mut route);
+    fn next_server_is_dialed_after_backoff_if_no_leader() {
+        let mut selector = selector();
+        let _ = dial(&mut selector);
+        selector.redirected("");
+        let (server, backoff) = dial(&mut selector);
         assert_eq!(server, "b:1");
-        assert!(pause > Duration::ZERO);
+        assert!(backoff > Duration::ZERO);
     }
 
     #[test]
-    fn a_lost_session_is_resumed_where_it_was_and_then_elsewhere() {
-        let mut route = route();
-        let (server, _) = dial(&mut route);
-        route.succeeded(&server, LEASE);
-        assert_eq!(dial(&mut route).0, "a:1");
-        route.failed();
-        assert_eq!(dial(&mut route).0, "b:1");
+    fn lost_session_retries_same_server_first() {
+        let mut selector = selector();
+        let (server, _) = dial(&mut selector);
+        selector.succeeded(&server, LEASE);
+        assert_eq!(dial(&mut selector).0, "a:1");
+        selector.failed();
+        assert_eq!(dial(&mut selector).0, "b:1");
     }
     #[test]
-    fn who_fell_silent_is_not_the_next_to_be_dialled() {
-        let mut route = route();
-        let _ = dial(&mut route);
-        route.redirected("b:1");
-        let (leader, _) = dial(&mut route);
-        route.succeeded(&leader, LEASE);
-        route.silent(&leader);
-        let (other, pause) = dial(&mut route);
-        assert_eq!(other, "a:1", "although b:1 was the last good one, and the next in turn");
-        assert!(pause <= Duration::from_millis(100));
-        route.failed();
-        assert_eq!(dial(&mut route).0, "b:1", "it is not forgotten");
-    }
-
-    #[test]
-    fn who_was_named_is_not_forgotten_over_another_that_is_given_up() {
-        let mut route = route();
-        route.redirected("leader:1");
-        route.silent("a:1");
-        assert_eq!(dial(&mut route).0, "leader:1");
+    fn timed_out_server_is_not_dialed_next() {
+        let mut selector = selector();
+        let _ = dial(&mut selector);
+        selector.redirected("b:1");
+        let (leader, _) = dial(&mut selector);
+        selector.succeeded(&leader, LEASE);
+        selector.timed_out(&leader);
+        let (other, backoff) = dial(&mut selector);
+        assert_eq!(other, "a:1", "b:1 is skipped, although it was the last good server and next in rotation");
+        assert!(backoff <= Duration::from_millis(100));
+        selector.failed();
+        assert_eq!(dial(&mut selector).0, "b:1", "the server stays in the rotation");
     }
 
     #[test]
-    fn an_only_server_that_fell_silent_is_dialled_again() {
-        let mut route = Route::new(vec!["a:1".into()]);
-        let (server, _) = dial(&mut route);
-        route.silent(&server);
-        assert_eq!(dial(&mut route).0, "a:1");
+    fn redirect_survives_timeout_of_another_server() {
+        let mut selector = selector();
+        selector.redirected("leader:1");
+        selector.timed_out("a:1");
+        assert_eq!(dial(&mut selector).0, "leader:1");
+    }
+
+    #[test]
+    fn only_server_is_dialed_again_after_timeout() {
+        let mut selector = ServerSelector::new(vec!["a:1".into()]);
+        let (server, _) = dial(&mut selector);
+        selector.timed_out(&server);
+        assert_eq!(dial(&mut selector).0, "a:1");
     }
     #[test]
-    fn who_leads_is_dialled_at_once_however_long_nobody_answered() {
-        let mut route = route();
+    fn leader_is_dialed_immediately_after_many_failures() {
+        let mut selector = selector();
         for _ in 0..9 {
-            let _ = dial(&mut route);
-            route.failed();
+            let _ = dial(&mut selector);
+            selector.failed();
         }
-        let _ = dial(&mut route);
-        route.redirected("leader:1");
-        assert_eq!(dial(&mut route), ("leader:1".into(), Duration::ZERO));
+        let _ = dial(&mut selector);
+        selector.redirected("leader:1");
+        assert_eq!(dial(&mut selector), ("leader:1".into(), Duration::ZERO));
     }
 
     #[test]
-    fn an_agent_with_a_lease_never_pauses_for_long() {
-        let mut route = route();
-        let (server, _) = dial(&mut route);
-        route.succeeded(&server, LEASE);
+    fn backoff_is_capped_by_lease() {
+        let mut selector = selector();
+        let (server, _) = dial(&mut selector);
+        selector.succeeded(&server, LEASE);
         for _ in 0..20 {
-            assert!(dial(&mut route).1 <= LEASE / 4);
-            route.failed();
+            assert!(dial(&mut selector).1 <= LEASE / 4);
+            selector.failed();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What goes up. Heartbeats have a place of their own, taken first: whatever else waits, they do not wait behind it.
+//! The outgoing half of a session. Heartbeats have a separate, prioritized queue, so other messages never
+//! delay them.
 
 use futures::Stream;
 use futures::stream::{self, PollNext};
@@ -11,42 +12,46 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Capacity of the queue of outgoing messages other than heartbeats.
 pub(crate) const UPLINK_QUEUE: usize = 4;
 
-/// Sends to the servers of one session.
+/// Sends messages to the server of one session.
 #[derive(Clone, Debug)]
 pub(super) struct Uplink {
     queue: mpsc::Sender<AgentMessage>,
-    beats: mpsc::Sender<AgentMessage>,
+    heartbeats: mpsc::Sender<AgentMessage>,
 }
 
-/// The session's connection is gone.
+/// The session's connection is closed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Closed;
 
-/// Returns the two ends: what sends, and what the connection takes from.
+/// Returns the sender and the stream that the connection reads from.
 pub(super) fn uplink() -> (Uplink, impl Stream<Item = AgentMessage> + Send + 'static) {
     let (queue, queued) = mpsc::channel(UPLINK_QUEUE);
-    // One place: a heartbeat that was not taken yet makes the next one needless.
-    let (beats, beating) = mpsc::channel(1);
+    // One slot is enough, because an unsent heartbeat makes the next one redundant.
+    let (heartbeats, queued_heartbeats) = mpsc::channel(1);
     let first: fn(&mut ()) -> PollNext = |()| PollNext::Left;
-    let both = stream::select_with_strategy(ReceiverStream::new(beating), ReceiverStream::new(queued), first);
-    (Uplink { queue, beats }, both)
+    let both = stream::select_with_strategy(
+        ReceiverStream::new(queued_heartbeats),
+        ReceiverStream::new(queued),
+        first,
+    );
+    (Uplink { queue, heartbeats }, both)
 }
 
 impl Uplink {
-    /// Sends a message; waits while the connection takes nothing.
+    /// Queues a message, waiting while the queue is full.
     pub(super) async fn send(&self, kind: Kind) -> Result<(), Closed> {
         self.queue.send(AgentMessage { kind: Some(kind) }).await.map_err(|_| Closed)
     }
 
-    /// Asks for a complete set.
-    pub(super) async fn need_complete(&self) -> Result<(), Closed> {
+    /// Requests a complete set of assignments.
+    pub(super) async fn request_full_sync(&self) -> Result<(), Closed> {
         self.send(Kind::NeedComplete(NeedComplete {})).await
     }
 
-    /// Sends a heartbeat of now, before all else that waits.
-    pub(super) fn beat(&self, now: BootTime, fenced: bool) -> Result<(), Closed> {
+    /// Queues a heartbeat with timestamp `now`, ahead of all other messages.
+    pub(super) fn heartbeat(&self, now: BootTime, fenced: bool) -> Result<(), Closed> {
         let kind = Kind::Heartbeat(Heartbeat { boottime_ms: now.0, fenced });
-        match self.beats.try_send(AgentMessage { kind: Some(kind) }) {
+        match self.heartbeats.try_send(AgentMessage { kind: Some(kind) }) {
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Closed),
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
         }

@@ -8,19 +8,21 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Reaps for as long as the runtime lives if this process is number 1; else it does nothing. Must be called within a runtime, in
-/// a process that has no children of its own to wait for.
+/// Spawns a task that reaps orphans if this process is pid 1, and does nothing otherwise.
+///
+/// Must be called within a Tokio runtime. The process must not wait for children of its own, because this
+/// task would take their exit statuses.
 ///
 /// # Errors
-/// When the kernel refuses a handler.
-pub fn reap_if_first() -> std::io::Result<()> {
+/// Fails if the SIGCHLD handler cannot be installed.
+pub fn reap_if_pid1() -> std::io::Result<()> {
     if std::process::id() != 1 {
         return Ok(());
     }
     let mut children = signal(SignalKind::child())?;
     tokio::spawn(async move {
         loop {
-            // Also before the first signal: some may have ended before anybody listened.
+            // Reap before waiting, because children may have exited before the handler was installed.
             reap();
             if children.recv().await.is_none() {
                 return;
@@ -30,12 +32,12 @@ pub fn reap_if_first() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Takes all ends that are there; several may have come with one signal.
+/// Reaps all exited children. One SIGCHLD can stand for several exits.
 fn reap() {
     loop {
         match waitpid(Pid::from_raw(-1), Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return,
-            Ok(status) => tracing::debug!(?status, "an orphan has ended"),
+            Ok(status) => tracing::debug!(?status, "reaped an orphan"),
             Err(Errno::EINTR) => {}
             Err(errno) => return tracing::warn!(%errno, "cannot reap orphans"),
         }

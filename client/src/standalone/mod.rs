@@ -10,15 +10,15 @@ mod state;
 mod supervisor;
 mod watcher;
 
-pub use client_core::standalone::events::{Then, What};
+pub use client_core::standalone::events::{AfterExit, StatusEventKind};
 use client_core::standalone::slots;
 use proto::ids::JobVersion;
 use proto::model::Job;
 pub use relay::Output;
-pub use supervisor::{Config, Line, Order, Sinks, StartError, Supervisor};
+pub use supervisor::{Config, Line, Sinks, StartError, Supervisor, SupervisorCommand};
 
-/// Returns a sentence for everything that keeps these jobs from running together on one machine.
+/// Returns an error message for each port conflict that prevents these jobs from running on one host.
 #[must_use]
-pub fn clashes(jobs: &[Job]) -> Vec<String> {
-    slots::clashes(&slots::slots(jobs, JobVersion(1)))
+pub fn port_conflicts(jobs: &[Job]) -> Vec<String> {
+    slots::port_conflicts(&slots::slots(jobs, JobVersion(1)))
 }

@@ -6,32 +6,32 @@ use std::ops::RangeInclusive;
 
 use proto::model::Port;
 
-/// Where dynamic ports come from, as on a node of a cluster: below the range that the kernel takes for outgoing connections.
+/// The range of dynamic ports, the same as on cluster nodes. It lies below the kernel's ephemeral range.
 const DYNAMIC: RangeInclusive<u16> = 20_000..=32_000;
 
-/// Every port of the range is taken.
+/// All dynamic ports are in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no port of {}-{} is free on this machine", DYNAMIC.start(), DYNAMIC.end())]
-pub(super) struct NoneFree;
+#[error("no free port in the range {}-{} on this host", DYNAMIC.start(), DYNAMIC.end())]
+pub(super) struct NoFreePortError;
 
-/// Chooses a port for every name: static ones as they are, others the first that is free, looking from `seed` on, and is not in
-/// `given`.
+/// Assigns a port to every name. Static ports are kept. A dynamic port is the first free one that is not in
+/// `reserved`, searching from an offset derived from `seed`.
 pub(super) fn choose(
-    wanted: &BTreeMap<String, Port>,
-    given: &BTreeSet<u16>,
+    requested: &BTreeMap<String, Port>,
+    reserved: &BTreeSet<u16>,
     seed: u64,
     is_free: impl Fn(u16) -> bool,
-) -> Result<BTreeMap<String, u16>, NoneFree> {
+) -> Result<BTreeMap<String, u16>, NoFreePortError> {
     let count = u64::from(DYNAMIC.end() - DYNAMIC.start()) + 1;
     let at = |offset: u64| DYNAMIC.start() + ((seed % count + offset) % count) as u16;
-    let mut taken = given.clone();
+    let mut taken = reserved.clone();
     let mut chosen = BTreeMap::new();
-    for (name, port) in wanted {
+    for (name, port) in requested {
         let number = match port.number {
             Some(number) => number,
             None => {
                 let mut candidates = (0..count).map(at).filter(|port| !taken.contains(port));
-                candidates.find(|port| is_free(*port)).ok_or(NoneFree)?
+                candidates.find(|port| is_free(*port)).ok_or(NoFreePortError)?
             }
         };
         taken.insert(number);
@@ -40,7 +40,8 @@ pub(super) fn choose(
     Ok(chosen)
 }
 
-/// Returns whether nobody listens there, neither by TCP nor by UDP. It may be taken the next moment.
+/// Returns whether the port is currently free for both TCP and UDP. Another process can still take it
+/// afterward.
 pub(super) fn is_free(port: u16) -> bool {
     let any = (Ipv4Addr::UNSPECIFIED, port);
     TcpListener::bind(any).is_ok() && UdpSocket::bind(any).is_ok()
@@ -50,28 +51,28 @@ pub(super) fn is_free(port: u16) -> bool {
 mod tests {
     use super::*;
 
-    fn wanted(ports: &[(&str, Port)]) -> BTreeMap<String, Port> {
+    fn requested_ports(ports: &[(&str, Port)]) -> BTreeMap<String, Port> {
         ports.iter().map(|(name, port)| ((*name).to_owned(), *port)).collect()
     }
 
     #[test]
-    fn static_ports_stay_and_dynamic_ones_are_free_and_differ() {
-        let wanted = wanted(&[("a", Port::DYNAMIC), ("b", Port::DYNAMIC), ("c", Port::fixed(80))]);
-        let given = BTreeSet::from([32_000]);
-        let chosen = choose(&wanted, &given, 12_000, |port| port != 20_000).expect("free ones");
+    fn static_ports_are_kept_and_dynamic_ports_are_distinct() {
+        let desired = requested_ports(&[("a", Port::DYNAMIC), ("b", Port::DYNAMIC), ("c", Port::fixed(80))]);
+        let reserved = BTreeSet::from([32_000]);
+        let chosen = choose(&desired, &reserved, 12_000, |port| port != 20_000).expect("ports are free");
         let expected = [("a".to_owned(), 20_001), ("b".to_owned(), 20_002), ("c".to_owned(), 80)];
         assert_eq!(chosen, BTreeMap::from(expected));
     }
 
     #[test]
-    fn a_machine_without_a_free_port_is_said_so() {
-        let chosen = choose(&wanted(&[("a", Port::DYNAMIC)]), &BTreeSet::new(), 7, |_| false);
-        assert_eq!(chosen, Err(NoneFree));
-        assert_eq!(NoneFree.to_string(), "no port of 20000-32000 is free on this machine");
+    fn exhausted_range_is_an_error() {
+        let chosen = choose(&requested_ports(&[("a", Port::DYNAMIC)]), &BTreeSet::new(), 7, |_| false);
+        assert_eq!(chosen, Err(NoFreePortError));
+        assert_eq!(NoFreePortError.to_string(), "no free port in the range 20000-32000 on this host");
     }
 
     #[test]
-    fn a_port_that_somebody_listens_on_is_not_free() {
+    fn bound_port_is_not_free() {
         let listener = TcpListener::bind("0.0.0.0:0").expect("a port");
         assert!(!is_free(listener.local_addr().expect("an address").port()));
     }

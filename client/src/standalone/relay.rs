@@ -10,119 +10,123 @@ use proto::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 
 use super::supervisor::Line;
-use crate::logs::reader::{Begin, Cursor, LOG_FOLLOW_POLL, Merged};
+use crate::logs::reader::{Cursor, LOG_FOLLOW_POLL, Merged, ReadFrom};
 use crate::runner::allocs::view::View;
 
 /// Output is batched for this long, because forwarding single lines is expensive.
 const OUTPUT_BATCH_DELAY: Duration = Duration::from_millis(10);
 
-/// A piece of the output of one task.
+/// A chunk of output from one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// What people call the task.
+    /// The display name of the task.
     pub label: Arc<str>,
-    /// Which of its streams.
     pub stream: Stream,
-    /// At most 64 KiB, as it was printed; empty: a line that has no end yet gets none.
+    /// At most 64 KiB of unmodified output. An empty chunk means that the current incomplete line will not be
+    /// continued.
     pub bytes: Bytes,
-    /// All that the task printed up to this end of it was passed on before.
-    pub end: Option<Timestamp>,
+    /// If set, all output up to the task's exit at this time has been forwarded.
+    pub exited_at: Option<Timestamp>,
 }
 
-/// What one relay needs.
+/// Forwards the output of one task.
 pub(super) struct Relay {
-    /// The folder of the output.
-    pub(super) folder: PathBuf,
-    /// The task's name.
+    /// The log directory.
+    pub(super) log_dir: PathBuf,
     pub(super) task: String,
-    /// What people call it.
+    /// The display name of the task.
     pub(super) label: Arc<str>,
-    /// Where to begin: what an earlier supervisor passed on is not passed on again.
-    pub(super) begin: Begin,
-    /// The allocation; its end is the end of the output.
+    /// Where to start reading, so that output forwarded by a previous supervisor is not repeated.
+    pub(super) start: ReadFrom,
+    /// The allocation's status. Forwarding ends when the allocation is terminal.
     pub(super) view: watch::Receiver<View>,
-    /// Changes when there may be more; none: that is looked for by the clock.
-    pub(super) rope: Option<watch::Receiver<()>>,
-    /// Where output goes.
+    /// Signals new output. If `None`, the relay polls instead.
+    pub(super) changes: Option<watch::Receiver<()>>,
+    /// The destination for output.
     pub(super) output: mpsc::Sender<Output>,
-    /// Where a loss is told.
+    /// The destination for notices about lost output.
     pub(super) lines: mpsc::Sender<Line>,
 }
 
 impl Relay {
-    /// Passes all on until the task's allocation has ended, or nobody wants more.
+    /// Forwards output until the allocation is terminal or the receiver is dropped.
     pub(super) async fn run(mut self) {
-        let opened = Merged::open(&self.folder, &self.task, [self.begin, self.begin]).await;
+        let opened = Merged::open(&self.log_dir, &self.task, [self.start, self.start]).await;
         let result = match opened {
-            Ok(mut reader) => self.pass_on(&mut reader).await,
+            Ok(mut reader) => self.forward(&mut reader).await,
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            self.tell(format!("its output cannot be read any more: {error}"));
+            self.notify(format!("cannot read the task's output: {error}"));
         }
-        let _ = self.over(None).await;
+        let _ = self.flush(None).await;
     }
 
-    /// Says that nothing more comes of what there is of a line, and of which end of the task that is so.
-    async fn over(&self, end: Option<Timestamp>) -> Result<(), mpsc::error::SendError<Output>> {
-        let piece = |stream, end| Output { label: self.label.clone(), stream, bytes: Bytes::new(), end };
+    /// Sends empty chunks that flush incomplete lines on both streams. `end` is the time of the task exit
+    /// that they follow, if any.
+    async fn flush(&self, end: Option<Timestamp>) -> Result<(), mpsc::error::SendError<Output>> {
+        let piece =
+            |stream, exited_at| Output { label: self.label.clone(), stream, bytes: Bytes::new(), exited_at };
         self.output.send(piece(Stream::Stdout, None)).await?;
         self.output.send(piece(Stream::Stderr, end)).await
     }
 
-    async fn pass_on(&mut self, reader: &mut Merged) -> std::io::Result<()> {
+    async fn forward(&mut self, reader: &mut Merged) -> std::io::Result<()> {
         let mut last = [None::<Cursor>; 2];
-        let mut told = None;
+        let mut flushed_exit = None;
         loop {
-            // In this order: what was written before the end must be read after it is known.
-            let (is_over, end) = self.ends();
-            self.rope.iter_mut().for_each(|rope| drop(rope.borrow_and_update()));
+            // Read the status before the logs, so that no output written before the exit is missed.
+            let (is_terminal, end) = self.exit_status();
+            self.changes.iter_mut().for_each(|changes| drop(changes.borrow_and_update()));
             while let Some(chunk) = reader.read().await? {
                 let last = &mut last[usize::from(chunk.stream == Stream::Stderr)];
                 if last.is_some_and(|last| chunk.next.file > last.file + 1) {
-                    self.tell("some of its output is not shown: it printed faster than that was read".into());
+                    self.notify(
+                        "some output was skipped because the task wrote it faster than it could be forwarded"
+                            .into(),
+                    );
                 }
                 *last = Some(chunk.next);
                 let label = self.label.clone();
-                let piece = Output { label, stream: chunk.stream, bytes: chunk.bytes, end: None };
+                let piece = Output { label, stream: chunk.stream, bytes: chunk.bytes, exited_at: None };
                 if self.output.send(piece).await.is_err() {
                     return Ok(());
                 }
             }
-            if end > told {
-                told = end;
-                if self.over(end).await.is_err() {
+            if end > flushed_exit {
+                flushed_exit = end;
+                if self.flush(end).await.is_err() {
                     return Ok(());
                 }
             }
-            if is_over {
+            if is_terminal {
                 return Ok(());
             }
             tokio::select! {
-                () = more(&mut self.rope) => tokio::time::sleep(OUTPUT_BATCH_DELAY).await,
-                // Without its sender it was removed: what is read is what there was.
+                () = wait_for_output(&mut self.changes) => tokio::time::sleep(OUTPUT_BATCH_DELAY).await,
+                // The sender is dropped when the allocation is removed, so no more output will arrive.
                 changed = self.view.changed() => if changed.is_err() { return Ok(()) },
             }
         }
     }
 
-    /// Returns whether its allocation has ended, and when the task did the last time.
-    fn ends(&mut self) -> (bool, Option<Timestamp>) {
+    /// Returns whether the allocation is terminal, and the time of the task's last exit.
+    fn exit_status(&mut self) -> (bool, Option<Timestamp>) {
         let view = self.view.borrow_and_update();
         let task = view.status.tasks.iter().find(|status| status.name == self.task);
-        let end = task.and_then(|status| status.last_end.as_ref()).map(|end| end.at);
-        (view.status.state.has_ended(), end)
+        let end = task.and_then(|status| status.last_exit.as_ref()).map(|end| end.at);
+        (view.status.state.is_terminal(), end)
     }
 
-    fn tell(&self, text: String) {
+    fn notify(&self, text: String) {
         let _ = self.lines.try_send(Line::note(&self.label, text));
     }
 }
 
-/// Waits until there may be more.
-async fn more(rope: &mut Option<watch::Receiver<()>>) {
-    match rope {
-        Some(rope) if rope.has_changed().is_ok() => drop(rope.changed().await),
+/// Waits until more output may be available.
+async fn wait_for_output(changes: &mut Option<watch::Receiver<()>>) {
+    match changes {
+        Some(changes) if changes.has_changed().is_ok() => drop(changes.changed().await),
         _ => tokio::time::sleep(LOG_FOLLOW_POLL).await,
     }
 }

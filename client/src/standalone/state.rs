@@ -3,22 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client_core::assignments::{DesiredStatus, Position, Wanted};
+use client_core::assignments::{AssignmentUpdate, DesiredStatus, Position};
 use client_core::spec::Spec;
-use client_core::standalone::completion::Judged;
-use client_core::standalone::reconcile::Held;
-use proto::ids::{AllocId, Incarnation, Revision};
+use client_core::standalone::completion::SupervisedAlloc;
+use client_core::standalone::reconcile::LocalAlloc;
+use proto::ids::{AllocId, ClusterEpoch, Revision};
 
 use crate::runner::allocs::view::View;
 
-/// One allocation.
 #[derive(Debug)]
 struct Entry {
     view: View,
-    is_dismissed: bool,
+    is_retired: bool,
 }
 
-/// See the module.
+/// The allocations that the supervisor tracks, and the position for its assignment messages.
 #[derive(Debug)]
 pub(super) struct State {
     position: Position,
@@ -26,99 +25,107 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Opens the book with what an earlier supervisor left: it goes on counting where that stopped. What has ended since says
-    /// nothing about the work.
+    /// Creates the state from the position and allocations that a previous supervisor left. Numbering
+    /// continues from there. Allocations that are already terminal are retired, so their results do not
+    /// count.
     pub(super) fn new(newest: Option<Position>, found: BTreeMap<AllocId, View>, random: u64) -> Self {
-        // 0 stands for no incarnation.
+        // Zero is not a valid cluster epoch.
         let first = || Position {
-            incarnation: Incarnation(random.max(1)),
-            reign: Revision(1),
+            cluster_epoch: ClusterEpoch(random.max(1)),
+            leader_epoch: Revision(1),
             revision: Revision(1),
         };
         let mut position = newest.unwrap_or_else(first);
         let highest = found.keys().map(|id| id.0).max().unwrap_or(0);
         position.revision = Revision(position.revision.0.max(highest));
-        let entry = |view: View| Entry { is_dismissed: view.status.state.has_ended(), view };
+        let entry = |view: View| Entry { is_retired: view.status.state.is_terminal(), view };
         let unreleased = found.into_iter().filter(|(_, view)| view.released_at.is_none());
         Self { position, entries: unreleased.map(|(id, view)| (id, entry(view))).collect() }
     }
 
-    /// Returns the position that the next message carries, see [`State::message`].
+    /// Returns the current position, which [`State::message`] advances.
     pub(super) const fn position(&self) -> Position {
         self.position
     }
 
-    /// Returns the number of the next allocation. Numbers and messages share one counter, which the position keeps on disk.
+    /// Returns a new allocation ID. IDs and messages share the revision counter, which is persisted as part
+    /// of the position.
     pub(super) const fn next_id(&mut self) -> AllocId {
         self.position.revision = self.position.revision.next();
         AllocId(self.position.revision.0)
     }
 
-    /// Returns a message to the manager. It is complete as far as the manager may start things; what it does not name goes on.
+    /// Builds an assignment message for the manager. It counts as a complete set, which lets the manager
+    /// start tasks. Allocations that it omits keep running.
     pub(super) fn message(
         &mut self,
-        orders: BTreeMap<AllocId, DesiredStatus>,
+        desired_statuses: BTreeMap<AllocId, DesiredStatus>,
         released: BTreeSet<AllocId>,
-    ) -> Wanted {
+    ) -> AssignmentUpdate {
         self.position.revision = self.position.revision.next();
-        Wanted { position: self.position, base: None, more: false, orders, released }
-    }
-
-    /// Notes an allocation that was begun.
-    pub(super) fn insert(&mut self, id: AllocId, view: View) {
-        self.entries.entry(id).or_insert(Entry { view, is_dismissed: false });
-    }
-
-    /// Notes the latest of an allocation; returns what was known before. One that was struck out may still be heard of.
-    pub(super) fn note(&mut self, id: AllocId, view: View) -> Option<View> {
-        self.entries.get_mut(&id).map(|entry| std::mem::replace(&mut entry.view, view))
-    }
-
-    /// Notes that an allocation was told to end.
-    pub(super) fn dismiss(&mut self, id: AllocId) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.is_dismissed = true;
+        AssignmentUpdate {
+            position: self.position,
+            base: None,
+            more: false,
+            desired: desired_statuses,
+            released,
         }
     }
 
-    /// Strikes an allocation out.
+    /// Adds a newly started allocation.
+    pub(super) fn insert(&mut self, id: AllocId, view: View) {
+        self.entries.entry(id).or_insert(Entry { view, is_retired: false });
+    }
+
+    /// Stores the latest view of an allocation and returns the previous one. Returns `None` for a late update
+    /// of a removed allocation.
+    pub(super) fn update(&mut self, id: AllocId, view: View) -> Option<View> {
+        self.entries.get_mut(&id).map(|entry| std::mem::replace(&mut entry.view, view))
+    }
+
+    /// Marks an allocation as asked to stop.
+    pub(super) fn retire(&mut self, id: AllocId) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.is_retired = true;
+        }
+    }
+
     pub(super) fn remove(&mut self, id: AllocId) {
         self.entries.remove(&id);
     }
 
-    /// Returns the numbers of all.
     pub(super) fn ids(&self) -> BTreeSet<AllocId> {
         self.entries.keys().copied().collect()
     }
 
-    /// Returns the allocations as the decision about steps sees them.
-    pub(super) fn held(&self) -> BTreeMap<AllocId, Held> {
-        let held = |entry: &Entry| Held {
+    /// Returns the allocations as input for reconciliation.
+    pub(super) fn local_allocs(&self) -> BTreeMap<AllocId, LocalAlloc> {
+        let local = |entry: &Entry| LocalAlloc {
             spec: entry.view.spec.clone(),
-            has_ended: entry.view.status.state.has_ended(),
-            is_dismissed: entry.is_dismissed,
+            has_ended: entry.view.status.state.is_terminal(),
+            is_retired: entry.is_retired,
         };
-        self.entries.iter().map(|(id, entry)| (*id, held(entry))).collect()
+        self.entries.iter().map(|(id, entry)| (*id, local(entry))).collect()
     }
 
-    /// Returns the allocations whose end says something about the work.
-    pub(super) fn judged(&self) -> Vec<Judged<'_>> {
-        let wanted = self.entries.values().filter(|entry| !entry.is_dismissed);
-        wanted.map(|entry| Judged { spec: &entry.view.spec, status: &entry.view.status }).collect()
+    /// Returns the allocations whose results count toward the exit code.
+    pub(super) fn supervised(&self) -> Vec<SupervisedAlloc<'_>> {
+        let active = self.entries.values().filter(|entry| !entry.is_retired);
+        active.map(|entry| SupervisedAlloc { spec: &entry.view.spec, status: &entry.view.status }).collect()
     }
 
-    /// Returns whether anything has not ended.
-    pub(super) fn anything_lives(&self) -> bool {
-        self.entries.values().any(|entry| !entry.view.status.state.has_ended())
+    /// Returns whether any allocation is not terminal.
+    pub(super) fn any_active(&self) -> bool {
+        self.entries.values().any(|entry| !entry.view.status.state.is_terminal())
     }
 
-    /// Returns the ports of all that has not ended.
+    /// Returns the ports of all non-terminal allocations.
     pub(super) fn ports(&self) -> BTreeSet<u16> {
-        let living = self.entries.values().filter(|entry| !entry.view.status.state.has_ended());
-        living.flat_map(|entry| entry.view.spec.ports.values().copied()).collect()
+        let active = self.entries.values().filter(|entry| !entry.view.status.state.is_terminal());
+        active.flat_map(|entry| entry.view.spec.ports.values().copied()).collect()
     }
 
-    /// Returns what runs: attempts by allocation, with what they run.
+    /// Returns each allocation's ID, spec and running attempt numbers by task name.
     pub(super) fn running(&self) -> impl Iterator<Item = (AllocId, Arc<Spec>, &BTreeMap<String, u32>)> {
         self.entries.iter().map(|(id, entry)| (*id, entry.view.spec.clone(), &entry.view.running))
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use client_core::assignments;
 use client_core::spec::Spec;
-use client_core::standalone::completion::{Verdict, verdict};
-use client_core::standalone::events::{What, news};
+use client_core::standalone::completion::{Completion, evaluate};
+use client_core::standalone::events::{StatusEventKind, status_events};
 use client_core::standalone::reconcile::{Step, steps};
 use client_core::standalone::slots::{Slot, label, slots};
 use proto::ids::{AllocId, JobVersion};
@@ -22,10 +22,10 @@ use super::state::State;
 use super::watcher::Watcher;
 use crate::agent::{self, Agent};
 use crate::drivers::Driver;
-use crate::logs::reader::Begin;
-use crate::runner::allocs::manager::{Gone, GreetError};
+use crate::logs::reader::ReadFrom;
+use crate::runner::allocs::manager::{AgentStopping, HandshakeError};
 use crate::runner::allocs::view::View;
-use crate::runner::tasks::folders::Folders;
+use crate::runner::tasks::dirs::TaskDirs;
 use crate::runner::tasks::perform::attempt_id;
 use crate::runner::tasks::user::DefaultUser;
 
@@ -48,206 +48,214 @@ const SPOOL_FILES: u32 = 2;
 /// Size of each of the `SPOOL_FILES`, for a total of 16 MiB per task.
 const SPOOL_FILE_BYTES: u64 = 4 << 20;
 
-/// What a supervisor is told.
+/// The supervisor's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where it keeps everything; made when it is missing. What an earlier one left running there is taken over.
+    /// The data directory, created if missing. Tasks that a previous supervisor left running there are taken
+    /// over.
     pub data_dir: PathBuf,
-    /// Whether output is kept as the files say; else only as much as waits to be passed on.
+    /// Whether logs are retained as the job files specify. Otherwise they are only a small buffer for
+    /// forwarding.
     pub keeps_output: bool,
-    /// What every task is given beneath its own `env`, as it is.
+    /// Default environment variables for every task. They are not interpolated, and a task's own `env`
+    /// overrides them.
     pub environment: BTreeMap<String, String>,
 }
 
-/// Why a supervisor does not start.
+/// An error while starting the supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The agent beneath does not.
+    /// The embedded agent failed to start.
     #[error(transparent)]
     Agent(#[from] agent::StartError),
-    /// The data directory is a node's of a cluster: its allocations belong to servers.
+    /// The data directory belongs to a cluster node.
     #[error(transparent)]
-    Foreign(#[from] GreetError),
-    /// It was stopped at once.
+    Foreign(#[from] HandshakeError),
+    /// The embedded agent stopped during startup.
     #[error(transparent)]
-    Gone(#[from] Gone),
+    Gone(#[from] AgentStopping),
 }
 
-/// What its owner wants.
+/// A command for a running supervisor.
 #[derive(Clone, Debug)]
-pub enum Order {
-    /// These jobs, and no others.
+pub enum SupervisorCommand {
+    /// Replace the set of jobs.
     Load(Vec<Job>),
-    /// All ends, as each task wants to be ended.
+    /// Stop all tasks gracefully.
     Stop,
-    /// All ends at once.
+    /// Kill all tasks immediately.
     Kill,
-    /// Critical tasks, or the only one, get a signal.
+    /// Send a signal to the critical tasks, or to the only task.
     Signal(i32),
 }
 
-/// A line about a task, or about all of them.
+/// A status line about one task or about the supervisor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// What people call the task; empty: all of them.
+    /// The display name of the task. Empty for lines about the supervisor.
     pub label: String,
-    /// What happened, for scripts.
-    pub what: What,
-    /// What happened, as a sentence.
+    /// The structured event, for scripts.
+    pub kind: StatusEventKind,
+    /// The human-readable message.
     pub text: String,
 }
 
 impl Line {
-    /// A sentence that has no more to it.
+    /// Creates a line that has only a message.
     #[must_use]
     pub fn note(label: &str, text: impl Into<String>) -> Self {
-        Self { label: label.to_owned(), what: What::Note, text: text.into() }
+        Self { label: label.to_owned(), kind: StatusEventKind::Note, text: text.into() }
     }
 }
 
-/// Where news go. The queues are bounded; output waits, lines that find no room are counted.
+/// The bounded queues for task output and status lines. When they are full, output waits, while status lines
+/// are dropped and counted.
 #[derive(Clone, Debug)]
 pub struct Sinks {
-    /// What tasks print.
     pub output: mpsc::Sender<Output>,
-    /// What happens to them.
     pub lines: mpsc::Sender<Line>,
 }
 
 impl Sinks {
-    /// Makes both queues.
+    /// Creates both queues and returns their receivers.
     #[must_use]
     pub fn new() -> (Self, mpsc::Receiver<Output>, mpsc::Receiver<Line>) {
-        let (output, printed) = mpsc::channel(OUTPUT_QUEUE);
-        let (lines, told) = mpsc::channel(LINE_QUEUE);
-        (Self { output, lines }, printed, told)
+        let (output, output_rx) = mpsc::channel(OUTPUT_QUEUE);
+        let (lines, lines_rx) = mpsc::channel(LINE_QUEUE);
+        (Self { output, lines }, output_rx, lines_rx)
     }
 }
 
-/// The latest of an allocation.
+/// The latest view of an allocation.
 type Change = (AllocId, View);
 
-/// An agent that takes its orders from job files.
+/// Runs an embedded agent whose assignments come from job files.
 pub struct Supervisor {
     agent: agent::Handle,
     driver: Arc<dyn Driver>,
     config: Config,
     allocs: PathBuf,
-    book: State,
-    /// Of an earlier life: their output has been passed on up to now.
-    found: BTreeSet<AllocId>,
-    wanted: BTreeMap<Slot, Spec>,
+    state: State,
+    /// Allocations taken over from a previous supervisor. Their earlier output is not forwarded again.
+    recovered: BTreeSet<AllocId>,
+    desired: BTreeMap<Slot, Spec>,
     version: JobVersion,
     sinks: Sinks,
-    untold: u64,
-    bell: Watcher,
+    dropped_lines: u64,
+    log_watcher: Watcher,
     relays: JoinSet<()>,
     watchers: JoinSet<()>,
-    /// Handed to whoever watches an allocation.
+    /// The sender that is cloned for each allocation watcher.
     changed: mpsc::Sender<Change>,
     changes: mpsc::Receiver<Change>,
-    /// The code to end with, once that is known.
-    ending: Option<u8>,
+    /// The exit code, set once shutdown has begun.
+    exit_code: Option<u8>,
     is_killing: bool,
 }
 
 impl Supervisor {
-    /// Takes the data directory and what still runs from it. Waits for the driver to answer.
+    /// Locks the data directory and takes over the tasks that are still running. Waits for the driver to
+    /// respond.
     ///
     /// # Errors
-    /// See [`StartError`].
+    /// Fails if the agent cannot start or the directory belongs to a cluster node. See [`StartError`].
     pub async fn start(config: Config, driver: Arc<dyn Driver>, sinks: Sinks) -> Result<Self, StartError> {
         let mut agent_config = crate::config::Config::new(config.data_dir.clone());
-        // Whoever runs it is whom its tasks run as: in a container there may be no other.
+        // Tasks run as the invoking user, because a container may have no other user.
         agent_config.default_user = DefaultUser::SameAsAgent;
         agent_config.allow_root = true;
-        // Whoever starts it has written the files: what they may read and write, their tasks may.
+        // The invoking user wrote the job files, so tasks may mount any path that this user can access.
         agent_config.volumes.allowed = vec![PathBuf::from("/")];
         let agent = Agent::start(agent_config, driver.clone()).await?;
         let manager = agent.manager();
-        let known = manager.registration().await?;
+        let registration = manager.registration().await?;
         let found = manager.views().await?;
-        let book = State::new(known.position, found, proto::ids::random_u64());
-        manager.greet(book.position(), None).await??;
+        let state = State::new(registration.position, found, proto::ids::random_u64());
+        manager.handshake(state.position(), None).await??;
         let (changed, changes) = mpsc::channel(CHANGE_QUEUE);
         let mut supervisor = Self {
             driver,
             allocs: config.data_dir.join("allocs"),
             config,
-            found: book.ids(),
-            book,
+            recovered: state.ids(),
+            state,
             agent,
-            wanted: BTreeMap::new(),
+            desired: BTreeMap::new(),
             version: JobVersion(0),
             sinks,
-            untold: 0,
-            bell: Watcher::new(),
+            dropped_lines: 0,
+            log_watcher: Watcher::new(),
             relays: JoinSet::new(),
             watchers: JoinSet::new(),
             changed,
             changes,
-            ending: None,
+            exit_code: None,
             is_killing: false,
         };
-        for id in supervisor.found.clone() {
-            supervisor.follow(id).await?;
+        for id in supervisor.recovered.clone() {
+            supervisor.track(id).await?;
         }
         Ok(supervisor)
     }
 
-    /// Runs the jobs until all is over, and returns the exit code. Tasks are gone then, the data directory is free.
+    /// Runs the jobs until they finish or are stopped, and returns the exit code. All tasks have exited and
+    /// the data directory is unlocked by then.
     ///
     /// # Errors
-    /// When the agent beneath is being stopped by somebody else.
-    pub async fn run(mut self, jobs: &[Job], mut orders: mpsc::Receiver<Order>) -> Result<u8, Gone> {
+    /// Fails if the embedded agent stops unexpectedly.
+    pub async fn run(
+        mut self,
+        jobs: &[Job],
+        mut commands: mpsc::Receiver<SupervisorCommand>,
+    ) -> Result<u8, AgentStopping> {
         self.load(jobs);
         let code = loop {
-            self.act().await?;
-            if self.ending.is_none() && self.judge() {
-                self.act().await?;
+            self.reconcile().await?;
+            if self.exit_code.is_none() && self.check_completion() {
+                self.reconcile().await?;
             }
-            if let Some(code) = self.ending.filter(|_| !self.book.anything_lives()) {
+            if let Some(code) = self.exit_code.filter(|_| !self.state.any_active()) {
                 break code;
             }
             tokio::select! {
-                Some(order) = orders.recv() => self.obey(order).await,
-                Some((id, view)) = self.changes.recv() => self.note(id, view).await,
+                Some(command) = commands.recv() => self.handle_command(command).await,
+                Some((id, view)) = self.changes.recv() => self.handle_change(id, view).await,
             }
         };
-        // What was printed last is passed on last; a reader that does not read must not keep it from ending.
+        // Forward the remaining output, but do not let a stalled reader block the exit.
         let relays = &mut self.relays;
         let drained = async { while relays.join_next().await.is_some() {} };
         if tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, drained).await.is_err() {
-            self.tell("", "nobody reads the output; the rest of it is not shown");
+            self.notify("", "discarded the remaining output because it is not being read");
         }
         self.watchers.shutdown().await;
         self.agent.stop().await;
         Ok(code)
     }
 
-    async fn obey(&mut self, order: Order) {
-        match order {
-            Order::Load(_) if self.ending.is_some() => {}
-            Order::Load(jobs) => self.load(&jobs),
-            Order::Stop => self.end(0),
-            Order::Kill => {
-                self.end(0);
+    async fn handle_command(&mut self, command: SupervisorCommand) {
+        match command {
+            SupervisorCommand::Load(_) if self.exit_code.is_some() => {}
+            SupervisorCommand::Load(jobs) => self.load(&jobs),
+            SupervisorCommand::Stop => self.begin_shutdown(0),
+            SupervisorCommand::Kill => {
+                self.begin_shutdown(0);
                 self.is_killing = true;
                 self.kill().await;
             }
-            Order::Signal(signal) => self.signal(signal).await,
+            SupervisorCommand::Signal(signal) => self.signal(signal).await,
         }
     }
 
-    /// Takes what the jobs ask for as what is wanted.
+    /// Replaces the desired slots with those of `jobs`.
     fn load(&mut self, jobs: &[Job]) {
         self.version = self.version.next();
-        let mut wanted = slots(jobs, self.version);
-        wanted.values_mut().for_each(|spec| self.adapt(spec));
-        self.wanted = wanted;
+        let mut desired = slots(jobs, self.version);
+        desired.values_mut().for_each(|spec| self.adapt(spec));
+        self.desired = desired;
     }
 
-    /// Fits a description to this place.
+    /// Applies the supervisor's log limits and default environment to a spec.
     fn adapt(&self, spec: &mut Spec) {
         for task in spec.group.tasks.values_mut() {
             if !self.config.keeps_output {
@@ -255,112 +263,113 @@ impl Supervisor {
                 task.logs.max_file_bytes = task.logs.max_file_bytes.min(SPOOL_FILE_BYTES);
             }
             for (name, value) in &self.config.environment {
-                // `${` of a foreign value is no name of ours.
+                // Escape `${`, so that inherited values are not interpolated.
                 task.env.entry(name.clone()).or_insert_with(|| value.replace("${", "$${"));
             }
         }
     }
 
-    /// Does what is to be done, until nothing is.
-    async fn act(&mut self) -> Result<(), Gone> {
-        let steps = steps(&self.wanted, &self.book.held());
-        let mut orders = BTreeMap::new();
+    /// Computes the reconciliation steps and sends the resulting assignments to the manager.
+    async fn reconcile(&mut self) -> Result<(), AgentStopping> {
+        let steps = steps(&self.desired, &self.state.local_allocs());
+        let mut desired_statuses = BTreeMap::new();
         let mut released = BTreeSet::new();
-        let mut begun = Vec::new();
-        let mut given = self.book.ports();
+        let mut started = Vec::new();
+        let mut reserved = self.state.ports();
         for step in steps {
             match step {
                 Step::Stop(id) => {
-                    self.book.dismiss(id);
-                    orders.insert(id, assignments::DesiredStatus::Stop);
+                    self.state.retire(id);
+                    desired_statuses.insert(id, assignments::DesiredStatus::Stop);
                 }
                 Step::Release(id) => {
                     released.insert(id);
                 }
                 Step::Update(id, slot) => {
-                    let ports = self.book.held().get(&id).map(|held| held.spec.ports.clone());
-                    let Some(spec) = self.wanted.get(&slot) else { continue };
+                    let ports = self.state.local_allocs().get(&id).map(|local| local.spec.ports.clone());
+                    let Some(spec) = self.desired.get(&slot) else { continue };
                     let spec = Spec { ports: ports.unwrap_or_default(), ..spec.clone() };
-                    orders.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
+                    desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
                 }
                 Step::Start(slot) => {
-                    let Some(spec) = self.wanted.get(&slot) else { continue };
+                    let Some(spec) = self.desired.get(&slot) else { continue };
                     let seed = proto::ids::random_u64();
-                    match ports::choose(&spec.group.ports, &given, seed, ports::is_free) {
+                    match ports::choose(&spec.group.ports, &reserved, seed, ports::is_free) {
                         Ok(ports) => {
-                            given.extend(ports.values());
-                            let id = self.book.next_id();
+                            reserved.extend(ports.values());
+                            let id = self.state.next_id();
                             let spec = Spec { ports, ..spec.clone() };
-                            orders.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
-                            begun.push(id);
+                            desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
+                            started.push(id);
                         }
-                        Err(none_free) => {
-                            self.tell(&slot.to_string(), &none_free.to_string());
-                            self.wanted.remove(&slot);
-                            self.end(1);
+                        Err(error) => {
+                            self.notify(&slot.to_string(), &error.to_string());
+                            self.desired.remove(&slot);
+                            self.begin_shutdown(1);
                         }
                     }
                 }
             }
         }
-        if orders.is_empty() && released.is_empty() {
+        if desired_statuses.is_empty() && released.is_empty() {
             return Ok(());
         }
-        let message = self.book.message(orders, released.clone());
-        self.agent.manager().follow(message, None).await?;
+        let message = self.state.message(desired_statuses, released.clone());
+        self.agent.manager().apply(message, None).await?;
         for id in released {
-            self.book.remove(id);
+            self.state.remove(id);
         }
-        for id in begun {
-            self.follow(id).await?;
+        for id in started {
+            self.track(id).await?;
         }
         Ok(())
     }
 
-    /// Begins to watch an allocation and to pass on its output.
-    async fn follow(&mut self, id: AllocId) -> Result<(), Gone> {
+    /// Starts watching an allocation and forwarding its output.
+    async fn track(&mut self, id: AllocId) -> Result<(), AgentStopping> {
         let Some(view) = self.agent.manager().watch(id).await? else { return Ok(()) };
         let first = view.borrow().clone();
         let spec = first.spec.clone();
-        self.watchers.spawn(watch_one(id, view.clone(), self.changed.clone()));
-        let begin = if self.found.contains(&id) { Begin::Tail(0) } else { Begin::Start };
+        self.watchers.spawn(watch_alloc(id, view.clone(), self.changed.clone()));
+        let start = if self.recovered.contains(&id) { ReadFrom::Tail(0) } else { ReadFrom::Start };
         for task in spec.group.tasks.keys() {
-            let folder = Folders::of(&self.allocs.join(id.to_string()), task).logs;
-            // It is watched before anything is in it. Where it cannot be made the start of the task says why.
-            let rope = std::fs::create_dir_all(&folder).ok().and_then(|()| self.bell.rope(&folder));
+            let dir = TaskDirs::new(&self.allocs.join(id.to_string()), task).logs;
+            // Create the directory now, so that it is watched before the first write. If this fails, the
+            // task's start reports the error.
+            let changes = std::fs::create_dir_all(&dir).ok().and_then(|()| self.log_watcher.subscribe(&dir));
             let relay = Relay {
-                folder,
+                log_dir: dir,
                 task: task.clone(),
                 label: label(&spec, task).into(),
-                begin,
+                start,
                 view: view.clone(),
-                rope,
+                changes,
                 output: self.sinks.output.clone(),
                 lines: self.sinks.lines.clone(),
             };
             self.relays.spawn(relay.run());
         }
-        if !self.found.contains(&id) {
-            self.tell_changes(&[], &spec, &first.status.tasks);
-            self.book.insert(id, first);
+        if !self.recovered.contains(&id) {
+            self.report_changes(&[], &spec, &first.status.tasks);
+            self.state.insert(id, first);
         }
         Ok(())
     }
 
-    fn tell_changes(&mut self, before: &[TaskStatus], spec: &Spec, after: &[TaskStatus]) {
+    fn report_changes(&mut self, before: &[TaskStatus], spec: &Spec, after: &[TaskStatus]) {
         for status in after {
-            let known = before.iter().find(|known| known.name == status.name);
-            for news in news(known, status, spec.kind) {
+            let previous = before.iter().find(|previous| previous.name == status.name);
+            for event in status_events(previous, status, spec.kind) {
                 let label = label(spec, &status.name);
-                self.tell_line(Line { label, what: news.what, text: news.text });
+                self.send_line(Line { label, kind: event.kind, text: event.text });
             }
         }
     }
 
-    async fn note(&mut self, id: AllocId, view: View) {
+    async fn handle_change(&mut self, id: AllocId, view: View) {
         let after = (view.spec.clone(), view.status.clone());
-        if let Some(before) = self.book.note(id, view) {
-            self.tell_changes(&before.status.tasks, &after.0, &after.1.tasks);
+        if let Some(before) = self.state.update(id, view) {
+            self.report_changes(&before.status.tasks, &after.0, &after.1.tasks);
         }
         if self.is_killing {
             self.kill().await;
@@ -369,40 +378,40 @@ impl Supervisor {
         while self.watchers.try_join_next().is_some() {}
     }
 
-    /// Decides whether all is to end or has ended; returns whether that is so.
-    fn judge(&mut self) -> bool {
-        match verdict(&self.book.judged()) {
-            Verdict::GoOn => return false,
-            // What is told to end is on its way, and what takes its place comes after it.
-            Verdict::Over { .. } if self.book.anything_lives() => return false,
-            Verdict::Over { code } => self.end(code),
-            Verdict::End { code, task } => {
-                if self.book.anything_lives() {
-                    self.tell(&task, "is critical and has ended: the rest is stopped");
+    /// Begins shutdown if a critical task has exited or all allocations are terminal. Returns whether it did.
+    fn check_completion(&mut self) -> bool {
+        match evaluate(&self.state.supervised()) {
+            Completion::Continue => return false,
+            // Retired allocations are still stopping, and their replacements start afterward.
+            Completion::Finished { .. } if self.state.any_active() => return false,
+            Completion::Finished { code } => self.begin_shutdown(code),
+            Completion::CriticalExit { code, task } => {
+                if self.state.any_active() {
+                    self.notify(&task, "critical task exited; stopping all other tasks");
                 }
-                self.end(code);
+                self.begin_shutdown(code);
             }
         }
         true
     }
 
-    /// Wants nothing any more, and keeps the first reason for that.
-    fn end(&mut self, code: u8) {
-        self.wanted.clear();
-        self.ending.get_or_insert(code);
+    /// Clears the desired slots, so that all tasks stop. The first exit code is kept.
+    fn begin_shutdown(&mut self, code: u8) {
+        self.desired.clear();
+        self.exit_code.get_or_insert(code);
     }
 
     async fn kill(&self) {
         const KILL: i32 = 9;
-        for known in self.driver.list().await.unwrap_or_default() {
-            // One that is gone meanwhile is what was wanted.
-            let _ = self.driver.stop(known.id, KILL, Duration::ZERO).await;
+        for attempt in self.driver.list().await.unwrap_or_default() {
+            // Ignore errors. The attempt may already have exited.
+            let _ = self.driver.stop(attempt.id, KILL, Duration::ZERO).await;
         }
     }
 
     async fn signal(&mut self, signal: i32) {
         let running: Vec<_> =
-            self.book.running().map(|(id, spec, tasks)| (id, spec, tasks.clone())).collect();
+            self.state.running().map(|(id, spec, tasks)| (id, spec, tasks.clone())).collect();
         let count: usize = running.iter().map(|(_, spec, _)| spec.group.tasks.len()).sum();
         let mut reached = false;
         for (id, spec, tasks) in running {
@@ -415,34 +424,35 @@ impl Supervisor {
             }
         }
         if !reached {
-            self.tell("", &format!("signal {signal} is passed on to a critical task only, and none runs"));
+            self.notify("", &format!("cannot forward signal {signal}: no critical task is running"));
         }
     }
 
-    fn tell(&mut self, label: &str, text: &str) {
-        self.tell_line(Line::note(label, text));
+    fn notify(&mut self, label: &str, text: &str) {
+        self.send_line(Line::note(label, text));
     }
 
-    /// Says a line; what finds no room is counted and said later.
-    fn tell_line(&mut self, line: Line) {
-        if self.untold > 0 {
-            let text = format!("{} lines were dropped: nobody read them", self.untold);
+    /// Queues a status line. If the queue is full, the line is dropped and the count is reported later.
+    fn send_line(&mut self, line: Line) {
+        if self.dropped_lines > 0 {
+            let text =
+                format!("dropped {} status lines because they were not being read", self.dropped_lines);
             if self.sinks.lines.try_send(Line::note("", text)).is_ok() {
-                self.untold = 0;
+                self.dropped_lines = 0;
             }
         }
         if self.sinks.lines.try_send(line).is_err() {
-            self.untold += 1;
+            self.dropped_lines += 1;
         }
     }
 }
 
-/// Tells of every change of an allocation, the latest at least, until it has ended.
-async fn watch_one(id: AllocId, mut view: watch::Receiver<View>, changes: mpsc::Sender<Change>) {
+/// Sends the changes of an allocation until it is terminal. Intermediate changes may be coalesced.
+async fn watch_alloc(id: AllocId, mut view: watch::Receiver<View>, changes: mpsc::Sender<Change>) {
     loop {
         let latest = view.borrow_and_update().clone();
-        let is_over = latest.status.state.has_ended();
-        if changes.send((id, latest)).await.is_err() || is_over || view.changed().await.is_err() {
+        let is_terminal = latest.status.state.is_terminal();
+        if changes.send((id, latest)).await.is_err() || is_terminal || view.changed().await.is_err() {
             return;
         }
     }

@@ -13,32 +13,32 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::async_fd::watched;
+use crate::async_fd::register;
 
-/// Watches folders.
+/// Notifies subscribers of changes in directories.
 #[derive(Debug, Clone)]
 pub(super) struct Watcher {
-    /// None: the kernel gives none (a user's instances are counted), and whoever waits looks again by the clock.
+    /// `None` if inotify is unavailable, for example at the per-user instance limit. Callers then poll.
     inner: Option<Arc<Inner>>,
-    /// What listens to the kernel; it goes with the last copy.
+    /// The task that reads inotify events. It is aborted when the last clone is dropped.
     _listener: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    kernel: AsyncFd<OwnedFd>,
-    ropes: Mutex<BTreeMap<i32, watch::Sender<()>>>,
+    inotify: AsyncFd<OwnedFd>,
+    senders: Mutex<BTreeMap<i32, watch::Sender<()>>>,
 }
 
 impl Watcher {
-    /// Makes one and lets it ring until its last copy is gone. Must be called within a runtime.
+    /// Creates a watcher that runs until its last clone is dropped. Must be called within a Tokio runtime.
     pub(super) fn new() -> Self {
         let kernel = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC);
-        let kernel = kernel.map_err(std::io::Error::from).and_then(|fd| watched(fd, Interest::READABLE));
+        let kernel = kernel.map_err(std::io::Error::from).and_then(|fd| register(fd, Interest::READABLE));
         let inner = match kernel {
-            Ok(kernel) => Arc::new(Inner { kernel, ropes: Mutex::default() }),
+            Ok(inotify) => Arc::new(Inner { inotify, senders: Mutex::default() }),
             Err(error) => {
-                tracing::debug!(%error, "no notice of new output: looking for it instead");
+                tracing::debug!(%error, "inotify is unavailable; polling for new output instead");
                 return Self { inner: None, _listener: None };
             }
         };
@@ -46,41 +46,42 @@ impl Watcher {
         Self { inner: Some(inner), _listener: Some(Arc::new(AbortOnDropHandle::new(listener))) }
     }
 
-    /// Returns what changes when a file in the folder does; none where that cannot be had. It closes when the folder is removed.
-    pub(super) fn rope(&self, folder: &Path) -> Option<watch::Receiver<()>> {
+    /// Returns a channel that changes whenever a file in the directory is created or modified, and closes
+    /// when the directory is removed. Returns `None` if the directory cannot be watched.
+    pub(super) fn subscribe(&self, dir: &Path) -> Option<watch::Receiver<()>> {
         let inner = self.inner.as_ref()?;
-        let mut ropes = inner.ropes();
-        let watched = inotify::add_watch(&inner.kernel, folder, WatchFlags::MODIFY | WatchFlags::CREATE);
+        let mut senders = inner.senders();
+        let watched = inotify::add_watch(&inner.inotify, dir, WatchFlags::MODIFY | WatchFlags::CREATE);
         let number = watched.ok()?;
-        Some(ropes.entry(number).or_insert_with(|| watch::channel(()).0).subscribe())
+        Some(senders.entry(number).or_insert_with(|| watch::channel(()).0).subscribe())
     }
 }
 
 async fn listen(inner: Arc<Inner>) {
-    while let Ok(mut ready) = inner.kernel.readable().await {
-        inner.ring();
+    while let Ok(mut ready) = inner.inotify.readable().await {
+        inner.dispatch_events();
         ready.clear_ready();
     }
 }
 
 impl Inner {
-    fn ring(&self) {
-        let mut ropes = self.ropes();
+    fn dispatch_events(&self) {
+        let mut senders = self.senders();
         let mut buffer = [MaybeUninit::uninit(); 4096];
-        let mut events = inotify::Reader::new(&self.kernel, &mut buffer);
+        let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         loop {
             match events.next() {
                 Ok(event) if event.events().contains(ReadFlags::QUEUE_OVERFLOW) => {
-                    for rope in ropes.values() {
-                        rope.send_replace(());
+                    for sender in senders.values() {
+                        sender.send_replace(());
                     }
                 }
                 Ok(event) if event.events().contains(ReadFlags::IGNORED) => {
-                    ropes.remove(&event.wd());
+                    senders.remove(&event.wd());
                 }
                 Ok(event) => {
-                    if let Some(rope) = ropes.get(&event.wd()) {
-                        rope.send_replace(());
+                    if let Some(sender) = senders.get(&event.wd()) {
+                        sender.send_replace(());
                     }
                 }
                 Err(Errno::INTR) => {}
@@ -89,9 +90,9 @@ impl Inner {
         }
     }
 
-    fn ropes(&self) -> MutexGuard<'_, BTreeMap<i32, watch::Sender<()>>> {
-        // Every change under the lock is whole, so a panic of another holder leaves nothing half done.
-        self.ropes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn senders(&self) -> MutexGuard<'_, BTreeMap<i32, watch::Sender<()>>> {
+        // Every update under the lock is atomic, so a poisoned lock still holds consistent data.
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,17 +103,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_rings_when_a_file_grows_and_closes_when_the_folder_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let bell = Watcher::new();
-        let mut rope = bell.rope(folder.path()).expect("a kernel with inotify");
-        let file = folder.path().join("web.stdout.0");
+    async fn notifies_on_write_and_closes_on_directory_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let watcher = Watcher::new();
+        let mut changes = watcher.subscribe(dir.path()).expect("a kernel with inotify");
+        let file = dir.path().join("web.stdout.0");
         for text in ["one", "two"] {
             std::fs::write(&file, text).unwrap();
-            tokio::time::timeout(Duration::from_secs(5), rope.changed()).await.unwrap().unwrap();
+            tokio::time::timeout(Duration::from_secs(5), changes.changed()).await.unwrap().unwrap();
         }
-        folder.close().unwrap();
-        let closed = async { while rope.changed().await.is_ok() {} };
+        dir.close().unwrap();
+        let closed = async { while changes.changed().await.is_ok() {} };
         tokio::time::timeout(Duration::from_secs(5), closed).await.unwrap();
     }
 }

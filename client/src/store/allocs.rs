@@ -1,4 +1,4 @@
-//! The records on disk: `DATA_DIR/allocs/<id>/record`.
+//! Stores allocation records in `DATA_DIR/allocs/<id>/record`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,80 +15,71 @@ use super::record::{Record, RecordError, VERSION};
 /// output.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
-/// The records of one data directory. Every method blocks on the disk.
+/// The allocation records of one data directory. All reads and writes block on disk I/O.
 #[derive(Clone, Debug)]
-pub struct Allocs {
+pub struct AllocStore {
     dir: Arc<DataDir>,
 }
 
-/// What was found on start.
+/// The records found at startup.
 #[derive(Debug, Default)]
 pub struct Loaded {
-    /// Whole records, in the order of their ids.
+    /// The valid records, ordered by ID.
     pub records: Vec<Record>,
-    /// Records that could not be understood, and where they are kept now.
-    pub spoilt: Vec<Corrupt>,
+    /// The corrupt records, which were moved aside.
+    pub corrupt: Vec<Corrupt>,
 }
 
-/// A record that could not be understood.
+/// A record that could not be decoded.
 #[derive(Debug)]
 pub struct Corrupt {
-    /// Whose.
     pub id: AllocId,
-    /// Where it is kept for people to look at.
-    pub kept: PathBuf,
-    /// What is wrong with it.
+    /// The path at which the file is kept for inspection.
+    pub moved_to: PathBuf,
     pub error: RecordError,
 }
 
-/// Why the records cannot be used at all.
+/// An error that prevents loading the records.
 #[derive(Debug, thiserror::Error)]
-pub enum AllocsError {
-    /// The folder cannot be listed.
+pub enum LoadError {
+    /// The allocations directory cannot be listed.
     #[error("cannot list {}", path.display())]
-    List {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A record is there and the system refuses to give it. Starting without it would mean to forget what runs.
-    #[error("cannot read the record of an allocation")]
-    Read {
-        /// Why.
-        source: FileError,
-    },
-    /// A record is whole as far as anybody can tell, and this version cannot read it. Starting without it would mean to
-    /// forget what runs, and to run it twice once servers order it again.
+    List { path: PathBuf, source: io::Error },
+    /// A record exists but cannot be read. Starting without it would lose track of running tasks.
+    #[error("cannot read an allocation record")]
+    Read { source: FileError },
+    /// A record has a newer format. Starting without it would lose track of running tasks, which would then
+    /// run twice when the servers assign them again.
     #[error(
-        "{} has format {found} and this version reads up to {known}: it was written by a newer minijob; run that version, \
-         or one still newer, on this data directory",
+        "{} has format {found}, but this version supports only formats up to {supported}; a newer minijob wrote it, so run that \
+         version or a later one on this data directory",
         path.display()
     )]
     TooNew {
-        /// Which; it is left as it is.
+        /// The path of the record, which is left unchanged.
         path: PathBuf,
-        /// Its format.
+        /// The format version of the record.
         found: u32,
-        /// The newest format that is read.
-        known: u32,
+        /// The newest supported format version.
+        supported: u32,
     },
 }
 
-impl Allocs {
-    /// Uses the records of this data directory.
+impl AllocStore {
     #[must_use]
     pub const fn new(dir: Arc<DataDir>) -> Self {
         Self { dir }
     }
 
-    /// Reads all records. One that makes no sense is put aside as `record.spoilt-<ms>` and never stops the others.
+    /// Reads all records. A corrupt record is renamed to `record.corrupt-<ms>` and does not affect the
+    /// others.
     ///
     /// # Errors
-    /// When the disk refuses to list or to read, or a newer version wrote one of them; nothing is put aside then.
-    pub fn load(&self, now: Timestamp) -> Result<Loaded, AllocsError> {
+    /// Fails if the directory or a record cannot be read, or if a record has a newer format. No file is
+    /// renamed in that case.
+    pub fn load(&self, now: Timestamp) -> Result<Loaded, LoadError> {
         let path = self.dir.allocs();
-        let list = |source| AllocsError::List { path: path.clone(), source };
+        let list = |source| LoadError::List { path: path.clone(), source };
         let mut ids = Vec::new();
         for entry in std::fs::read_dir(&path).map_err(list)? {
             let name = entry.map_err(list)?.file_name();
@@ -98,55 +89,56 @@ impl Allocs {
         }
         ids.sort_unstable();
         let mut records = Vec::new();
-        let mut spoilt = Vec::new();
+        let mut corrupt = Vec::new();
         for id in ids {
             let path = self.path(id);
-            let bytes = file::read(&path, RECORD_BYTES_MAX).map_err(|source| AllocsError::Read { source })?;
-            // A folder without a record: the agent died while it made or removed it. Nothing can run there.
+            let bytes = file::read(&path, RECORD_BYTES_MAX).map_err(|source| LoadError::Read { source })?;
+            // The agent crashed while creating or removing this directory, so none of its tasks can be
+            // running.
             let Some(bytes) = bytes else { continue };
             match Record::decode(&bytes) {
                 Ok(record) if record.id == id => records.push(record),
-                Ok(_) => spoilt.push((id, path, RecordError::NoRecord)),
+                Ok(_) => corrupt.push((id, path, RecordError::BadHeader)),
                 Err(RecordError::TooNew(found)) => {
-                    return Err(AllocsError::TooNew { path, found, known: VERSION });
+                    return Err(LoadError::TooNew { path, found, supported: VERSION });
                 }
-                Err(error) => spoilt.push((id, path, error)),
+                Err(error) => corrupt.push((id, path, error)),
             }
         }
-        let put_aside = |(id, path, error): (_, PathBuf, _)| put_aside(id, &path, error, now);
-        Ok(Loaded { records, spoilt: spoilt.into_iter().map(put_aside).collect() })
+        let set_aside = |(id, path, error): (_, PathBuf, _)| quarantine(id, &path, error, now);
+        Ok(Loaded { records, corrupt: corrupt.into_iter().map(set_aside).collect() })
     }
 
-    /// Makes a record durable; makes the folder of the allocation when it is missing.
+    /// Writes a record durably, creating the allocation's directory if needed.
     ///
     /// # Errors
-    /// When the disk refuses; the old record is then still there.
+    /// Fails on an I/O error, in which case the old record is intact.
     pub fn save(&self, record: &Record) -> Result<(), FileError> {
-        let folder = self.dir.alloc(record.id);
-        if !folder.is_dir() {
-            make_folder(&folder).map_err(|source| FileError::Write { path: folder, source })?;
+        let dir = self.dir.alloc(record.id);
+        if !dir.is_dir() {
+            create_alloc_dir(&dir).map_err(|source| FileError::Write { path: dir, source })?;
         }
         file::replace(&self.path(record.id), &record.encode())
     }
 
-    /// Removes an allocation with all it has here. The record goes first: what dies in between has no record and is taken
-    /// for rubbish.
+    /// Removes an allocation's directory. The record is deleted first, so a crash leaves only a directory
+    /// without a record, which is treated as garbage.
     ///
     /// # Errors
-    /// When the disk refuses; a second call goes on.
+    /// Fails on an I/O error. Calling it again resumes the removal.
     pub fn remove(&self, id: AllocId) -> io::Result<()> {
-        let missing_is_fine = |result: io::Result<()>| match result {
+        let ignore_missing = |result: io::Result<()>| match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         };
-        missing_is_fine(std::fs::remove_file(self.path(id)))?;
-        missing_is_fine(std::fs::remove_dir_all(self.dir.alloc(id)))
+        ignore_missing(std::fs::remove_file(self.path(id)))?;
+        ignore_missing(std::fs::remove_dir_all(self.dir.alloc(id)))
     }
 
-    /// Removes the logs of an allocation and nothing else.
+    /// Removes only the logs of an allocation.
     ///
     /// # Errors
-    /// When the disk refuses; a second call goes on.
+    /// Fails on an I/O error. Calling it again resumes the removal.
     pub fn remove_logs(&self, id: AllocId) -> io::Result<()> {
         match std::fs::remove_dir_all(self.dir.alloc(id).join("logs")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -154,15 +146,15 @@ impl Allocs {
         }
     }
 
-    /// The folder of all allocations.
+    /// Returns the directory that contains all allocations.
     #[must_use]
     pub fn root(&self) -> PathBuf {
         self.dir.allocs()
     }
 
-    /// The folder of one allocation.
+    /// Returns the directory of one allocation.
     #[must_use]
-    pub fn folder(&self, id: AllocId) -> PathBuf {
+    pub fn alloc_dir(&self, id: AllocId) -> PathBuf {
         self.dir.alloc(id)
     }
 
@@ -171,18 +163,19 @@ impl Allocs {
     }
 }
 
-fn make_folder(folder: &Path) -> io::Result<()> {
+fn create_alloc_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
-    // The parent is not flushed: only a power cut could lose the new folder, and it ends all that ran there as well.
-    std::fs::create_dir_all(folder)?;
-    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o711))
+    // The parent is not synced. Only a power failure could lose the new directory, and that also ends all of
+    // its tasks.
+    std::fs::create_dir_all(dir)?;
+    std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))
 }
 
-fn put_aside(id: AllocId, path: &Path, error: RecordError, now: Timestamp) -> Corrupt {
-    let kept = path.with_file_name(format!("record.spoilt-{}", now.0));
-    // Left where it is, it is found again on the next start: no worse.
-    let kept = std::fs::rename(path, &kept).map_or_else(|_| path.to_owned(), |()| kept);
-    Corrupt { id, kept, error }
+fn quarantine(id: AllocId, path: &Path, error: RecordError, now: Timestamp) -> Corrupt {
+    let kept = path.with_file_name(format!("record.corrupt-{}", now.0));
+    // If the rename fails, the file stays in place and is reported again on the next start.
+    let moved_to = std::fs::rename(path, &kept).map_or_else(|_| path.to_owned(), |()| kept);
+    Corrupt { id, moved_to, error }
 }
 
 #[cfg(test)]
@@ -190,80 +183,81 @@ mod tests {
     use super::super::record::tests::record;
     use super::*;
 
-    fn store() -> (tempfile::TempDir, Allocs) {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let data = DataDir::open(dir.path()).expect("nobody has it");
-        (dir, Allocs::new(Arc::new(data)))
+    fn store() -> (tempfile::TempDir, AllocStore) {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let data = DataDir::open(dir.path()).expect("open data dir");
+        (dir, AllocStore::new(Arc::new(data)))
     }
 
     #[test]
-    fn every_step_of_a_change_leaves_the_old_record_or_the_new_one() {
+    fn interrupted_save_leaves_old_or_new_record() {
         let (_dir, store) = store();
         let mut new = record(3);
-        // Killed before anything: nothing. With a folder only: nothing. With half a file beside: nothing.
-        assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
-        std::fs::create_dir_all(store.folder(AllocId(3))).expect("it is made");
-        assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
-        std::fs::write(store.folder(AllocId(3)).join(".tmp123456"), b"half").expect("it is written");
-        assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
+        // A crash before the first save leaves no record, even if the directory or a partial temporary file
+        // exists.
+        assert!(store.load(Timestamp(1)).expect("load").records.is_empty());
+        std::fs::create_dir_all(store.alloc_dir(AllocId(3))).expect("create dir");
+        assert!(store.load(Timestamp(1)).expect("load").records.is_empty());
+        std::fs::write(store.alloc_dir(AllocId(3)).join(".tmp123456"), b"half").expect("write");
+        assert!(store.load(Timestamp(1)).expect("load").records.is_empty());
 
-        store.save(&new).expect("it is saved");
+        store.save(&new).expect("save");
         let old = new.clone();
-        new.course.stop_ordered = true;
+        new.flags.stop_requested = true;
         let bytes = new.encode();
-        std::fs::write(store.folder(AllocId(3)).join(".tmp123456"), &bytes[..9]).expect("it is written");
-        assert_eq!(store.load(Timestamp(1)).expect("it loads").records, [old]);
-        store.save(&new).expect("it is saved");
-        assert_eq!(store.load(Timestamp(1)).expect("it loads").records, [new]);
+        std::fs::write(store.alloc_dir(AllocId(3)).join(".tmp123456"), &bytes[..9]).expect("write");
+        assert_eq!(store.load(Timestamp(1)).expect("load").records, [old]);
+        store.save(&new).expect("save");
+        assert_eq!(store.load(Timestamp(1)).expect("load").records, [new]);
     }
 
     #[test]
-    fn a_spoilt_record_is_kept_aside_and_costs_no_other() {
+    fn corrupt_record_is_quarantined_and_others_load() {
         let (_dir, store) = store();
-        store.save(&record(1)).expect("it is saved");
-        store.save(&record(2)).expect("it is saved");
-        std::fs::write(store.folder(AllocId(1)).join("record"), b"MJALrubbish").expect("it is written");
-        let loaded = store.load(Timestamp(44)).expect("it loads");
+        store.save(&record(1)).expect("save");
+        store.save(&record(2)).expect("save");
+        std::fs::write(store.alloc_dir(AllocId(1)).join("record"), b"MJALrubbish").expect("write");
+        let loaded = store.load(Timestamp(44)).expect("load");
         assert_eq!(loaded.records, [record(2)]);
-        assert_eq!(loaded.spoilt[0].id, AllocId(1));
-        assert_eq!(std::fs::read(&loaded.spoilt[0].kept).expect("it is kept"), b"MJALrubbish");
-        assert!(store.load(Timestamp(45)).expect("it loads").spoilt.is_empty());
+        assert_eq!(loaded.corrupt[0].id, AllocId(1));
+        assert_eq!(std::fs::read(&loaded.corrupt[0].moved_to).expect("the file is kept"), b"MJALrubbish");
+        assert!(store.load(Timestamp(45)).expect("load").corrupt.is_empty());
     }
 
     #[test]
-    fn a_record_in_the_folder_of_another_is_not_believed() {
+    fn record_in_wrong_directory_is_corrupt() {
         let (_dir, store) = store();
-        store.save(&record(1)).expect("it is saved");
-        std::fs::rename(store.folder(AllocId(1)), store.folder(AllocId(2))).expect("it moves");
-        let loaded = store.load(Timestamp(44)).expect("it loads");
+        store.save(&record(1)).expect("save");
+        std::fs::rename(store.alloc_dir(AllocId(1)), store.alloc_dir(AllocId(2))).expect("rename");
+        let loaded = store.load(Timestamp(44)).expect("load");
         assert!(loaded.records.is_empty());
-        assert_eq!(loaded.spoilt.len(), 1);
+        assert_eq!(loaded.corrupt.len(), 1);
     }
 
     #[test]
-    fn a_record_of_a_newer_version_stays_where_it_is_and_is_named() {
+    fn newer_format_fails_load_and_is_left_in_place() {
         let (_dir, store) = store();
-        store.save(&record(1)).expect("it is saved");
-        std::fs::write(store.path(AllocId(1)), b"MJALrubbish").expect("it is written");
-        store.save(&record(2)).expect("it is saved");
+        store.save(&record(1)).expect("save");
+        std::fs::write(store.path(AllocId(1)), b"MJALrubbish").expect("write");
+        store.save(&record(2)).expect("save");
         let path = store.path(AllocId(2));
         let mut bytes = record(2).encode();
         bytes[4..8].copy_from_slice(&(VERSION + 1).to_be_bytes());
-        std::fs::write(&path, &bytes).expect("it is written");
+        std::fs::write(&path, &bytes).expect("write");
 
-        let error = store.load(Timestamp(44)).expect_err("what runs would be forgotten").to_string();
-        assert!(error.contains(path.to_str().expect("it is text")), "{error}");
-        assert!(error.contains("format 2 and this version reads up to 1"), "{error}");
-        assert_eq!(std::fs::read(&path).expect("it is there"), bytes);
-        assert!(store.path(AllocId(1)).exists(), "nothing is put aside by an agent that does not start");
+        let error = store.load(Timestamp(44)).expect_err("a newer format must fail the load").to_string();
+        assert!(error.contains(path.to_str().expect("the path is UTF-8")), "{error}");
+        assert!(error.contains("format 2, but this version supports only formats up to 1"), "{error}");
+        assert_eq!(std::fs::read(&path).expect("the file exists"), bytes);
+        assert!(store.path(AllocId(1)).exists(), "a failed load must not move any record");
     }
 
     #[test]
     fn removing_twice_is_harmless() {
         let (_dir, store) = store();
-        store.save(&record(1)).expect("it is saved");
-        store.remove(AllocId(1)).expect("it goes");
-        store.remove(AllocId(1)).expect("it is gone");
-        assert!(store.load(Timestamp(1)).expect("it loads").records.is_empty());
+        store.save(&record(1)).expect("save");
+        store.remove(AllocId(1)).expect("first removal");
+        store.remove(AllocId(1)).expect("second removal");
+        assert!(store.load(Timestamp(1)).expect("load").records.is_empty());
     }
 }

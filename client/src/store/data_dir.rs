@@ -1,4 +1,4 @@
-//! The agent's data directory: its layout, its one owner, the node's id.
+//! The agent's data directory: its layout, its exclusive lock and the node ID.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -6,55 +6,33 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
-use proto::ids::{AllocId, BadId, NodeId};
+use proto::ids::{AllocId, NodeId, ParseIdError};
 
 use super::file::{self, FileError};
 
-/// Bytes of a file that holds one id, with room for a line end.
+/// The maximum size of the node ID file, including a trailing newline.
 const ID_FILE_BYTES: u64 = 64;
 
-/// Why a data directory cannot be used.
+/// An error while opening or using the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// It cannot be made.
-    #[error("cannot make the data directory {}", path.display())]
-    Make {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Another agent has it.
-    #[error("another agent uses the data directory {}: stop it, or give this one its own with --data-dir", path.display())]
-    InUse {
-        /// Which.
-        path: PathBuf,
-    },
-    /// It cannot be locked.
+    #[error("cannot create the data directory {}", path.display())]
+    Create { path: PathBuf, source: io::Error },
+    /// Another agent holds the lock.
+    #[error("another agent is using the data directory {}; stop it, or choose a different directory with --data-dir", path.display())]
+    InUse { path: PathBuf },
+    /// The lock file cannot be opened or locked.
     #[error("cannot lock the data directory {}", path.display())]
-    Lock {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The node's id cannot be read or written.
-    #[error("cannot keep the node's id")]
-    NodeId {
-        /// Why.
-        source: FileError,
-    },
-    /// The file holds no id.
-    #[error("{} holds no node id: restore it, or delete it to register as a new node", path.display())]
-    BadNodeId {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: BadId,
-    },
+    Lock { path: PathBuf, source: io::Error },
+    /// The node ID file cannot be read or written.
+    #[error("cannot read or write the node ID")]
+    NodeId { source: FileError },
+    /// The node ID file has invalid contents.
+    #[error("{} does not contain a valid node ID; restore the file, or delete it to register as a new node", path.display())]
+    BadNodeId { path: PathBuf, source: ParseIdError },
 }
 
-/// An open data directory. Dropping it lets another agent have it.
+/// An open data directory. The lock is released on drop.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
@@ -62,10 +40,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory when it is missing, and takes it.
+    /// Creates the directory if needed and locks it.
     ///
     /// # Errors
-    /// [`DataDirError::InUse`] while another agent has it; else what the system refused.
+    /// [`DataDirError::InUse`] if another agent holds the lock, or an I/O error from creating or locking the
+    /// directory.
     pub fn open(root: &Path) -> Result<Self, DataDirError> {
         let make = |path: &Path, mode| {
             DirBuilder::new()
@@ -73,13 +52,13 @@ impl DataDir {
                 .mode(mode)
                 .create(path)
                 .and_then(|()| std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)))
-                .map_err(|source| DataDirError::Make { path: path.to_owned(), source })
+                .map_err(|source| DataDirError::Create { path: path.to_owned(), source })
         };
-        // Tasks run as other users and reach their own directory through these two: passing is allowed, listing is not.
+        // Tasks run as other users and must be able to traverse, but not list, these two directories.
         make(root, 0o711)?;
-        // Tasks and the executor have another working directory: a relative path would mean something else to them.
+        // Use an absolute path, because tasks and the executor have different working directories.
         let root = &std::fs::canonicalize(root)
-            .map_err(|source| DataDirError::Make { path: root.to_owned(), source })?;
+            .map_err(|source| DataDirError::Create { path: root.to_owned(), source })?;
         make(&root.join("allocs"), 0o711)?;
         let path = root.join("lock");
         let lock = OpenOptions::new()
@@ -98,10 +77,11 @@ impl DataDir {
         }
     }
 
-    /// Returns this node's id, made at random the first time.
+    /// Returns the node ID, generating a random one on first use.
     ///
     /// # Errors
-    /// When the file cannot be read or written, or holds something else: a new id would make all that runs here a stranger.
+    /// Fails if the file cannot be read or written, or is invalid. An invalid ID is never replaced, because
+    /// the running allocations would then belong to an unknown node.
     pub fn node_id(&self) -> Result<NodeId, DataDirError> {
         let path = self.root.join("node_id");
         let wrap = |source| DataDirError::NodeId { source };
@@ -114,19 +94,19 @@ impl DataDir {
         Ok(id)
     }
 
-    /// Where it is.
+    /// Returns the absolute path of the data directory.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The folder of all allocations.
+    /// Returns the directory that contains all allocations.
     #[must_use]
     pub fn allocs(&self) -> PathBuf {
         self.root.join("allocs")
     }
 
-    /// The folder of one allocation: its record, its logs, a directory per task.
+    /// Returns the directory of one allocation, which holds its record, its logs and a directory per task.
     #[must_use]
     pub fn alloc(&self, id: AllocId) -> PathBuf {
         self.allocs().join(id.to_string())
@@ -138,30 +118,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_agent_is_refused_with_a_sentence() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let first = DataDir::open(dir.path()).expect("nobody has it");
-        let refused = DataDir::open(dir.path()).expect_err("somebody has it");
-        assert!(refused.to_string().starts_with("another agent uses the data directory"), "{refused}");
+    fn second_agent_is_rejected_with_a_clear_message() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let first = DataDir::open(dir.path()).expect("open data dir");
+        let error = DataDir::open(dir.path()).expect_err("the directory is locked");
+        assert!(error.to_string().starts_with("another agent is using the data directory"), "{error}");
         drop(first);
-        DataDir::open(dir.path()).expect("nobody has it any more");
+        DataDir::open(dir.path()).expect("the lock was released");
     }
 
     #[test]
-    fn the_id_of_a_node_stays_and_is_nobody_elses_to_read() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let data = DataDir::open(dir.path()).expect("nobody has it");
-        let id = data.node_id().expect("it is made");
-        assert_eq!(data.node_id().expect("it is read"), id);
-        let mode = std::fs::metadata(dir.path().join("node_id")).expect("it is there").permissions().mode();
+    fn node_id_is_stable_and_private() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let data = DataDir::open(dir.path()).expect("open data dir");
+        let id = data.node_id().expect("generate node ID");
+        assert_eq!(data.node_id().expect("read node ID"), id);
+        let mode =
+            std::fs::metadata(dir.path().join("node_id")).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
-    fn a_spoilt_id_is_never_replaced_by_a_new_one() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let data = DataDir::open(dir.path()).expect("nobody has it");
-        std::fs::write(dir.path().join("node_id"), "what").expect("it is written");
+    fn corrupt_node_id_is_not_replaced() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let data = DataDir::open(dir.path()).expect("open data dir");
+        std::fs::write(dir.path().join("node_id"), "what").expect("write");
         assert!(matches!(data.node_id(), Err(DataDirError::BadNodeId { .. })));
     }
 }

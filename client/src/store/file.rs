@@ -4,50 +4,39 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// What went wrong with a file.
+/// An I/O error on a state file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It could not be written.
     #[error("cannot write {}", path.display())]
-    Write {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is there and could not be read.
+    Write { path: PathBuf, source: io::Error },
+    /// The file exists but cannot be read.
     #[error("cannot read {}", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
 }
 
 impl FileError {
-    /// Says what failed and why, in one line.
+    /// Returns the error and its cause as one line.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn with_cause(&self) -> String {
         let (Self::Write { source, .. } | Self::Read { source, .. }) = self;
         format!("{self}: {source}")
     }
 }
 
-/// Makes the content of a file `bytes`, readable by its owner only. The same call again changes nothing.
+/// Atomically replaces the contents of a file and makes it readable only by its owner.
 ///
 /// # Errors
-/// When any step fails; the file then has its old content, or (only when flushing the folder failed) maybe the new one.
+/// Fails on any I/O error. The file keeps its old contents, unless only the final directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     proto::fs::write_atomic(path, bytes, 0o600)
         .map_err(|source| FileError::Write { path: path.to_owned(), source })
 }
 
-/// Returns the content of a file, none when there is no such file.
+/// Returns the contents of a file, or `None` if it does not exist.
 ///
 /// # Errors
-/// When it is there and cannot be read, or has more than `most` bytes.
-pub fn read(path: &Path, most: u64) -> Result<Option<Vec<u8>>, FileError> {
+/// Fails if the file cannot be read or is larger than `max_bytes`.
+pub fn read(path: &Path, max_bytes: u64) -> Result<Option<Vec<u8>>, FileError> {
     let fail = |source| FileError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {
         Ok(file) => file,
@@ -55,12 +44,9 @@ pub fn read(path: &Path, most: u64) -> Result<Option<Vec<u8>>, FileError> {
         Err(error) => return Err(fail(error)),
     };
     let mut bytes = Vec::new();
-    file.take(most + 1).read_to_end(&mut bytes).map_err(fail)?;
-    if bytes.len() as u64 > most {
-        return Err(fail(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            "it has more bytes than any such file",
-        )));
+    file.take(max_bytes + 1).read_to_end(&mut bytes).map_err(fail)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(fail(io::Error::new(io::ErrorKind::FileTooLarge, "the file exceeds its size limit")));
     }
     Ok(Some(bytes))
 }
@@ -70,11 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_not_there_is_no_error_and_a_huge_one_is() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn missing_file_is_none_and_oversized_file_is_an_error() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("record");
-        assert!(read(&path, 2).expect("nothing to read").is_none());
-        replace(&path, b"abc").expect("it is written");
+        assert!(read(&path, 2).expect("a missing file is not an error").is_none());
+        replace(&path, b"abc").expect("write");
         assert!(read(&path, 2).is_err());
     }
 }

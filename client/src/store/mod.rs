@@ -1,7 +1,5 @@
-//! What the agent remembers over its own death: one file per allocation, one for the position, one for its id.
-//!
-//! Reading order: `file` writes bytes whole or not at all; `data_dir` is the layout and the lock; `record` is what is
-//! known of an allocation, as bytes; `allocs` are the records on disk; `position` is the newest order seen.
+//! The agent's persistent state: one file per allocation, one for the assignment position, and one for the
+//! node ID.
 
 pub mod allocs;
 pub mod data_dir;

@@ -1,6 +1,8 @@
-//! The newest position that this agent has seen. It is on disk before anything is stopped by an order that came with it, so
-//! that no restart of the agent makes an older state look new. Only while the disk refuses does the agent go by what it has in
-//! memory: an order to end that is not obeyed costs more than an older one that is obeyed after a restart.
+//! Stores the newest assignment position that this agent has seen.
+//!
+//! The position is saved before any stop from the same message is applied, so an agent restart cannot make an
+//! older state look new. If the disk fails, the agent continues with the position in memory, because ignoring
+//! a stop request is worse than the risk of applying an outdated one after a restart.
 
 use std::path::PathBuf;
 
@@ -11,30 +13,23 @@ use proto::wire::v1;
 use super::data_dir::DataDir;
 use super::file::{self, FileError};
 
-/// Bytes of the file: three numbers and a checksum.
+/// The maximum size of the file, which holds three numbers and a checksum.
 const POSITION_BYTES: u64 = 256;
 
-/// Why the position cannot be known.
+/// An error while loading the position.
 #[derive(Debug, thiserror::Error)]
 pub enum PositionError {
-    /// The file cannot be read.
     #[error("cannot read the newest position")]
-    Read {
-        /// Why.
-        source: FileError,
-    },
-    /// The file is damaged. Going on without it could make an old server stop what runs.
-    #[error("{} is damaged: delete it if the servers that this agent talks to are the present ones", path.display())]
-    Damaged {
-        /// Which.
-        path: PathBuf,
-    },
+    Read { source: FileError },
+    /// The file is corrupt. Continuing without it could let an outdated server stop running tasks.
+    #[error("{} is corrupt; delete it if you are sure that this agent connects to the current servers", path.display())]
+    Corrupt { path: PathBuf },
 }
 
-/// Returns the newest position; none when no server was ever seen.
+/// Returns the stored position, or `None` if the agent has never contacted a server.
 ///
 /// # Errors
-/// When the file is there and cannot be read or understood.
+/// Fails if the file exists but is unreadable or corrupt.
 pub fn load(dir: &DataDir) -> Result<Option<Position>, PositionError> {
     let path = dir.root().join("position");
     let bytes = file::read(&path, POSITION_BYTES).map_err(|source| PositionError::Read { source })?;
@@ -46,13 +41,13 @@ pub fn load(dir: &DataDir) -> Result<Option<Position>, PositionError> {
         }
         position_from_wire(v1::Position::decode(body).ok()).ok()
     };
-    parse().map(Some).ok_or(PositionError::Damaged { path })
+    parse().map(Some).ok_or(PositionError::Corrupt { path })
 }
 
-/// Makes a position the newest.
+/// Stores a position durably.
 ///
 /// # Errors
-/// When it cannot be written; the old one is then still there.
+/// Fails on an I/O error, in which case the old position is intact.
 pub fn save(dir: &DataDir, position: Position) -> Result<(), FileError> {
     let body = position_to_wire(position).encode_to_vec();
     let mut bytes = crc32fast::hash(&body).to_be_bytes().to_vec();
@@ -62,25 +57,28 @@ pub fn save(dir: &DataDir, position: Position) -> Result<(), FileError> {
 
 #[cfg(test)]
 mod tests {
-    use proto::ids::{Incarnation, Revision};
+    use proto::ids::{ClusterEpoch, Revision};
 
     use super::*;
 
     #[test]
-    fn a_position_is_remembered_and_damage_is_noticed() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
-        let data = DataDir::open(dir.path()).expect("nobody has it");
-        assert_eq!(load(&data).expect("nothing there"), None);
-        let position =
-            Position { incarnation: Incarnation(9), reign: Revision(300), revision: Revision(70_000) };
-        save(&data, position).expect("it is written");
-        assert_eq!(load(&data).expect("it is read"), Some(position));
+    fn position_round_trips_and_corruption_is_detected() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let data = DataDir::open(dir.path()).expect("open data dir");
+        assert_eq!(load(&data).expect("load"), None);
+        let position = Position {
+            cluster_epoch: ClusterEpoch(9),
+            leader_epoch: Revision(300),
+            revision: Revision(70_000),
+        };
+        save(&data, position).expect("save");
+        assert_eq!(load(&data).expect("load"), Some(position));
 
         let path = dir.path().join("position");
-        let mut bytes = std::fs::read(&path).expect("it is there");
+        let mut bytes = std::fs::read(&path).expect("read");
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        std::fs::write(&path, bytes).expect("it is written");
-        assert!(matches!(load(&data), Err(PositionError::Damaged { .. })));
+        std::fs::write(&path, bytes).expect("write");
+        assert!(matches!(load(&data), Err(PositionError::Corrupt { .. })));
     }
 }

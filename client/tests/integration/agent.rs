@@ -10,7 +10,7 @@ use client::config::Config;
 use client::runner::allocs::view::View;
 use client::runner::tasks::user::DefaultUser;
 use proto::ids::AllocId;
-use proto::model::{AllocState, EndReason, Group, JobType, LogPolicy, Restart, Task};
+use proto::model::{AllocState, ExitReason, Group, JobType, LogPolicy, Restart, Task};
 use proto::wire::v1::agent_server::{Agent as Service, AgentServer};
 use proto::wire::v1::server_message::Kind;
 use proto::wire::v1::{self, AgentMessage, LogsDown, LogsUp, ServerMessage};
@@ -22,7 +22,7 @@ use crate::support::{Host, TIMEOUT, assert_root};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
-async fn a_task_runs_under_its_own_user_as_root() {
+async fn task_runs_as_configured_user_as_root() {
     assert_root();
     let host = Host::new("auto");
     std::fs::set_permissions(host.dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -30,10 +30,10 @@ async fn a_task_runs_under_its_own_user_as_root() {
     let task = Task { user: Some("nobody".into()), ..shell(script) };
     let server = serve(vec![assignment(5, JobType::Batch, task)]).await;
     let agent = start(&host, &server).await;
-    let nobody = until(&agent, 5, |view| view.status.state.has_ended()).await;
+    let nobody = wait_for_alloc(&agent, 5, |view| view.status.state.is_terminal()).await;
     assert_eq!(nobody.status.state, AllocState::Complete, "{:?}", nobody.status);
-    let folder = host.data().join("allocs").join(AllocId(5).to_string());
-    assert_eq!(std::fs::read_to_string(folder.join("tasks/main/whoami")).expect("written"), "nobody\n");
+    let dir = host.data().join("allocs").join(AllocId(5).to_string());
+    assert_eq!(std::fs::read_to_string(dir.join("tasks/main/whoami")).expect("written"), "nobody\n");
     agent.stop().await;
 }
 
@@ -53,33 +53,36 @@ async fn tasks_run_and_survive_an_agent_restart() {
     .await;
     let agent = start(&host, &server).await;
 
-    let first = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
+    let first = wait_for_alloc(&agent, 1, |view| view.status.state == AllocState::Running).await;
     let pid = first.status.tasks[0].pid;
     assert_eq!(first.status.tasks[0].attempt, 1);
     let log = host.data().join("allocs").join(AllocId(1).to_string()).join("logs");
-    until_text(&log, "up 3 20001\n").await;
-    let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("it runs");
+    wait_for_stdout(&log, "up 3 20001\n").await;
+    let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("the task is running");
     let foreign = environment.split(|byte| *byte == 0).filter(|one| one.starts_with(b"CARGO"));
     assert_eq!(foreign.count(), 0, "the agent's own environment reached a task");
 
-    let failed = until(&agent, 2, |view| view.status.state.has_ended()).await;
-    let end = failed.status.tasks[0].last_end.as_ref().expect("it ended");
-    assert_eq!((failed.status.state, &end.reason), (AllocState::Failed, &EndReason::Exit(7)));
+    let failed = wait_for_alloc(&agent, 2, |view| view.status.state.is_terminal()).await;
+    let end = failed.status.tasks[0].last_exit.as_ref().expect("the task exited");
+    assert_eq!((failed.status.state, &end.reason), (AllocState::Failed, &ExitReason::Exit(7)));
     assert!(end.tail.contains("no database"), "{end:?}");
 
-    let missing = until(&agent, 3, |view| view.status.state.has_ended()).await;
-    let reason = missing.status.tasks[0].last_end.as_ref().expect("it ended").reason.to_string();
+    let missing = wait_for_alloc(&agent, 3, |view| view.status.state.is_terminal()).await;
+    let reason = missing.status.tasks[0].last_exit.as_ref().expect("the task exited").reason.to_string();
     assert!(reason.contains("/no/such/program"), "{reason}");
 
-    // The agent goes and comes back: nobody noticed.
-    until(&agent, 4, |view| view.status.state == AllocState::Running).await;
+    // Restarting the agent does not restart the task.
+    wait_for_alloc(&agent, 4, |view| view.status.state == AllocState::Running).await;
     agent.stop().await;
     let agent = start(&host, &server).await;
-    let again = until(&agent, 1, |view| view.status.state == AllocState::Running).await;
+    let again = wait_for_alloc(&agent, 1, |view| view.status.state == AllocState::Running).await;
     assert_eq!((again.status.tasks[0].pid, again.status.tasks[0].attempt), (pid, 1));
 
-    tokio::time::timeout(TIMEOUT, agent.stop_tasks()).await.expect("all ends").expect("it runs");
-    let status = agent.status().await.expect("it runs");
+    tokio::time::timeout(TIMEOUT, agent.stop_tasks())
+        .await
+        .expect("all tasks stop in time")
+        .expect("the agent is running");
+    let status = agent.status().await.expect("the agent is running");
     for id in [1, 4] {
         assert_eq!(status.allocs[&AllocId(id)].status.state, AllocState::Stopped);
     }
@@ -95,31 +98,35 @@ async fn start(host: &Host, server: &str) -> Handle {
         allow_root: true,
         ..Config::new(host.data())
     };
-    Agent::start(config, Arc::new(host.connect())).await.expect("it starts")
+    Agent::start(config, Arc::new(host.connect())).await.expect("the agent starts")
 }
 
-async fn until(agent: &Handle, id: u64, holds: impl Fn(&View) -> bool) -> View {
+async fn wait_for_alloc(agent: &Handle, id: u64, holds: impl Fn(&View) -> bool) -> View {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let status = agent.status().await.expect("it runs");
+        let status = agent.status().await.expect("the agent is running");
         let view = status.allocs.get(&AllocId(id));
         if let Some(view) = view.filter(|view| holds(view)) {
             return view.clone();
         }
-        assert!(Instant::now() < deadline, "allocation {id} is {view:?}, the link {:?}", status.link);
+        assert!(
+            Instant::now() < deadline,
+            "allocation {id} is {view:?}; the server connection is {:?}",
+            status.link
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-async fn until_text(folder: &Path, wanted: &str) {
+async fn wait_for_stdout(dir: &Path, expected: &str) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let text = std::fs::read_to_string(folder.join("main.stdout.0")).unwrap_or_default();
-        if text == wanted {
+        let text = std::fs::read_to_string(dir.join("main.stdout.0")).unwrap_or_default();
+        if text == expected {
             return;
         }
-        let there: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().collect();
-        assert!(Instant::now() < deadline, "{folder:?} has {there:?}, the text is {text:?}");
+        let entries: Vec<_> = std::fs::read_dir(dir).into_iter().flatten().flatten().collect();
+        assert!(Instant::now() < deadline, "{dir:?} has {entries:?}, the text is {text:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -146,22 +153,22 @@ fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
         ports: [("http".to_owned(), 20_001)].into(),
         ..Default::default()
     };
-    v1::Assignment { alloc_id: id, order: v1::Order::Run.into(), spec: Some(spec) }
+    v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Run.into(), spec: Some(spec) }
 }
 
-struct Wanting(Vec<v1::Assignment>);
+struct ScriptedServer(Vec<v1::Assignment>);
 
 async fn serve(assignments: Vec<v1::Assignment>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let address = listener.local_addr().expect("it has one").to_string();
-    let service = AgentServer::new(Wanting(assignments));
+    let address = listener.local_addr().expect("the listener has an address").to_string();
+    let service = AgentServer::new(ScriptedServer(assignments));
     let server = tonic::transport::Server::builder().add_service(service);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     address
 }
 
 #[tonic::async_trait]
-impl Service for Wanting {
+impl Service for ScriptedServer {
     type SessionStream = ReceiverStream<Result<ServerMessage, Status>>;
     type ExecStream = ReceiverStream<Result<v1::ExecInput, Status>>;
     type LogsStream = ReceiverStream<Result<LogsDown, Status>>;
@@ -173,7 +180,7 @@ impl Service for Wanting {
         use v1::agent_message::Kind as Up;
         let mut up = request.into_inner();
         let (down, stream) = mpsc::channel(16);
-        let position = Some(v1::Position { incarnation: 7, reign: 1, revision: 1 });
+        let position = Some(v1::Position { cluster_epoch: 7, leader_epoch: 1, revision: 1 });
         let set = v1::CompleteSet { position, assignments: self.0.clone(), released: vec![], more: false };
         tokio::spawn(async move {
             let hello = Kind::Hello(v1::Hello { revision: 1 });
@@ -183,7 +190,7 @@ impl Service for Wanting {
                     Some(Up::Register(_)) => {
                         let registered = v1::Registered {
                             position,
-                            previous_incarnation: 0,
+                            previous_cluster_epoch: 0,
                             heartbeat_ms: 100,
                             node_timeout_ms: 4000,
                         };
@@ -210,10 +217,10 @@ impl Service for Wanting {
     }
 
     async fn exec(&self, _: Request<Streaming<v1::ExecUp>>) -> Result<Response<Self::ExecStream>, Status> {
-        Err(Status::unimplemented("no commands are asked for here"))
+        Err(Status::unimplemented("exec is not supported by the test server"))
     }
 
     async fn logs(&self, _: Request<Streaming<LogsUp>>) -> Result<Response<Self::LogsStream>, Status> {
-        Err(Status::unimplemented("no logs are asked for here"))
+        Err(Status::unimplemented("logs are not supported by the test server"))
     }
 }

@@ -4,21 +4,21 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use client::drivers::isolation::Rlimit;
-use client::drivers::{Bind, Driver, EndCause, Limits, Program, StartFailure, StartSpec, UserIds};
+use client::drivers::{Bind, Driver, ExitCause, Limits, Program, StartFailure, StartSpec, UserIds};
 use proto::model::Isolate;
 
-use crate::support::{self, Host, alive, assert_root, ended, kill, start, wait_for};
+use crate::support::{self, Host, alive, assert_root, await_exit, kill, start, wait_for};
 
-async fn refused(driver: &impl Driver, spec: &StartSpec) -> StartFailure {
-    driver.start(spec.clone()).await.expect("reached").expect_err("it must not start")
+async fn start_failure(driver: &impl Driver, spec: &StartSpec) -> StartFailure {
+    driver.start(spec.clone()).await.expect("the executor is reachable").expect_err("it must not start")
 }
 
-/// Runs a script that shall succeed and returns what it printed.
+/// Runs a script that must succeed and returns its output.
 async fn output(host: &Host, spec: StartSpec) -> String {
     let driver = host.connect();
     start(&driver, &spec).await;
-    let end = ended(&driver, &spec).await;
-    assert_eq!(end.cause, EndCause::Exit(0), "{end:?}");
+    let end = await_exit(&driver, &spec).await;
+    assert_eq!(end.cause, ExitCause::Exit(0), "{end:?}");
     end.tail
 }
 
@@ -34,46 +34,46 @@ fn memory(bytes: u64) -> Limits {
     Limits { memory_bytes: Some(bytes), ..Limits::default() }
 }
 
-/// Grows without end, in this process.
+/// A script whose main process allocates memory without limit.
 const HOG: &str = "exec tail /dev/zero";
 
-test_cgroup_modes!(beyond_its_memory_a_task_ends_with_oom: v2, v1);
-async fn beyond_its_memory_a_task_ends_with_oom(cgroups: &'static str) {
+test_cgroup_modes!(exceeding_memory_limit_reports_oom: v2, v1);
+async fn exceeding_memory_limit_reports_oom(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
     let spec = StartSpec { limits: memory(24 << 20), ..host.script(HOG) };
     start(&driver, &spec).await;
-    let end = ended(&driver, &spec).await;
-    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Oom, false), "{cgroups}");
+    let end = await_exit(&driver, &spec).await;
+    assert_eq!((end.cause, end.stop_requested), (ExitCause::Oom, false), "{cgroups}");
     let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
     let peak = used.memory_peak_bytes.unwrap();
     assert!((20 << 20..=24 << 20).contains(&peak), "{cgroups}: {used:?}");
-    // A child that dies so is the task's own affair.
+    // The OOM kill of a child process does not count as an OOM exit of the task.
     let spec = StartSpec { limits: memory(24 << 20), ..host.script("tail /dev/zero; exit 3") };
     start(&driver, &spec).await;
-    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(3), "{cgroups}");
+    assert_eq!(await_exit(&driver, &spec).await.cause, ExitCause::Exit(3), "{cgroups}");
 }
 
-test_cgroup_modes!(a_kill_by_others_or_by_us_is_no_oom_however_much_memory_is_limited: v2, v1);
-async fn a_kill_by_others_or_by_us_is_no_oom_however_much_memory_is_limited(cgroups: &'static str) {
+test_cgroup_modes!(sigkill_is_not_reported_as_oom: v2, v1);
+async fn sigkill_is_not_reported_as_oom(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
     let spec = StartSpec { limits: memory(64 << 20), ..host.script("kill -9 $$") };
     start(&driver, &spec).await;
-    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
-    let spec = StartSpec { limits: memory(64 << 20), ..host.script(support::STUBBORN) };
+    assert_eq!(await_exit(&driver, &spec).await.cause, ExitCause::Signal(libc::SIGKILL), "{cgroups}");
+    let spec = StartSpec { limits: memory(64 << 20), ..host.script(support::IGNORES_SIGTERM) };
     start(&driver, &spec).await;
-    host.printed(&spec, "ready").await;
+    host.wait_for_output(&spec, "ready").await;
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(100)).await.unwrap().unwrap();
-    let end = ended(&driver, &spec).await;
-    assert_eq!((end.cause, end.stopped_by_us), (EndCause::Killed, true), "{cgroups}");
+    let end = await_exit(&driver, &spec).await;
+    assert_eq!((end.cause, end.stop_requested), (ExitCause::Killed, true), "{cgroups}");
 }
 
-test_cgroup_modes!(a_fork_bomb_meets_its_limit_and_dies_with_the_stop: v2, v1);
-async fn a_fork_bomb_meets_its_limit_and_dies_with_the_stop(cgroups: &'static str) {
+test_cgroup_modes!(fork_bomb_is_limited_and_can_be_stopped: v2, v1);
+async fn fork_bomb_is_limited_and_can_be_stopped(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
-    // The shell says "Cannot fork" where it meets the limit.
+    // The shell prints "Cannot fork" when it reaches the limit.
     let script = "b() { b & b & sleep 1000; }; b & exec sleep 1000";
     let limits = Limits { pids: Some(20), ..Limits::default() };
     let spec = StartSpec { limits, env: path(), ..host.script(script) };
@@ -86,40 +86,40 @@ async fn a_fork_bomb_meets_its_limit_and_dies_with_the_stop(cgroups: &'static st
     let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
     assert!((1..=20).contains(&used.processes), "{cgroups}: {used:?}");
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
-    ended(&driver, &spec).await;
+    await_exit(&driver, &spec).await;
     assert_eq!(driver.stats(spec.id.clone()).await.unwrap().unwrap().processes, 0, "{cgroups}");
 }
 
-test_cgroup_modes!(a_share_of_cpu_is_all_it_gets: v2, v1);
-async fn a_share_of_cpu_is_all_it_gets(cgroups: &'static str) {
+test_cgroup_modes!(cpu_limit_is_enforced: v2, v1);
+async fn cpu_limit_is_enforced(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
     let limits = Limits { cpu_millis: Some(100), ..Limits::default() };
     let spec = StartSpec { limits, ..host.script("while :; do :; done") };
     start(&driver, &spec).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let used = driver.stats(spec.id.clone()).await.unwrap().unwrap();
-    let share = used.cpu_us.unwrap() as f64 / begun.elapsed().as_micros() as f64;
-    assert!((0.02..0.25).contains(&share), "{cgroups}: {share:.2} of a core, 0.1 was given");
+    let share = used.cpu_us.unwrap() as f64 / started.elapsed().as_micros() as f64;
+    assert!((0.02..0.25).contains(&share), "{cgroups}: used {share:.2} cores with a limit of 0.1");
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(1)).await.unwrap().unwrap();
-    ended(&driver, &spec).await;
+    await_exit(&driver, &spec).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn groups_go_with_the_attempt_wherever_they_were() {
+async fn cgroups_are_removed_from_every_hierarchy_on_exit() {
     assert_root();
     let host = Host::new("auto");
     let driver = host.connect();
-    let name = fs::read_to_string(host.data().join("keeper/name")).unwrap();
+    let name = fs::read_to_string(host.data().join("executor/name")).unwrap();
     let groups = || -> Vec<String> {
         let mounts = fs::read_to_string("/proc/mounts").unwrap();
         let mounts = mounts.lines().filter(|line| line.contains(" cgroup"));
         let bases = mounts.map(|line| format!("{}/minijob/{name}", line.split(' ').nth(1).unwrap()));
         bases
             .flat_map(|base| fs::read_dir(base).into_iter().flatten().flatten())
-            .filter(|entry| entry.path().is_dir() && entry.file_name() != "keeper")
+            .filter(|entry| entry.path().is_dir() && entry.file_name() != "executor")
             .map(|entry| entry.path().display().to_string())
             .collect()
     };
@@ -128,13 +128,13 @@ async fn groups_go_with_the_attempt_wherever_they_were() {
     start(&driver, &spec).await;
     assert!(!groups().is_empty());
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_secs(5)).await.unwrap().unwrap();
-    ended(&driver, &spec).await;
-    wait_for("no group", || groups().is_empty().then_some(())).await;
+    await_exit(&driver, &spec).await;
+    wait_for("the cgroups to be removed", || groups().is_empty().then_some(())).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn limits_of_the_kernel_are_what_was_asked_for() {
+async fn rlimits_nice_and_oom_score_are_applied() {
     assert_root();
     let host = Host::new("auto");
     let mut spec = host.script(
@@ -154,7 +154,7 @@ async fn limits_of_the_kernel_are_what_was_asked_for() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn new_privileges_are_gained_only_where_a_job_says_so() {
+async fn no_new_privs_is_set_unless_disabled() {
     assert_root();
     let host = Host::new("auto");
     for (allowed, seen) in [(false, "NoNewPrivs:\t1\n"), (true, "NoNewPrivs:\t0\n")] {
@@ -167,11 +167,11 @@ async fn new_privileges_are_gained_only_where_a_job_says_so() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_task_has_exactly_the_capabilities_it_was_given() {
+async fn task_has_exactly_the_configured_capabilities() {
     assert_root();
     let host = Host::new("auto");
     let net_bind = 1u64 << 10;
-    for (user, capabilities, wanted) in [
+    for (user, capabilities, expected) in [
         (nobody(), None, Some(0)),
         (nobody(), Some(0), Some(0)),
         (nobody(), Some(net_bind), Some(net_bind)),
@@ -189,9 +189,9 @@ async fn a_task_has_exactly_the_capabilities_it_was_given() {
             u64::from_str_radix(line.trim(), 16).unwrap()
         };
         let case = format!("{user:?} {capabilities:?}");
-        match wanted {
-            Some(wanted) => assert_eq!((set("CapEff:"), set("CapPrm:")), (wanted, wanted), "{case}"),
-            None => assert_ne!(set("CapEff:") & 1 << 21, 0, "{case}: root is root"),
+        match expected {
+            Some(expected) => assert_eq!((set("CapEff:"), set("CapPrm:")), (expected, expected), "{case}"),
+            None => assert_ne!(set("CapEff:") & 1 << 21, 0, "{case}: root keeps CAP_SYS_ADMIN"),
         }
         if let Some(bounded) = capabilities {
             assert_eq!(set("CapBnd:"), bounded, "{case}");
@@ -199,8 +199,8 @@ async fn a_task_has_exactly_the_capabilities_it_was_given() {
     }
 }
 
-test_cgroup_modes!(in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended: v2, v1, off_as_root);
-async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended(cgroups: &'static str) {
+test_cgroup_modes!(pid_namespace_isolates_task_and_preserves_exit_status: v2, v1, off_as_root);
+async fn pid_namespace_isolates_task_and_preserves_exit_status(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
     let isolated = |script: &str| {
@@ -210,23 +210,27 @@ async fn in_its_own_pid_namespace_a_task_sees_itself_alone_and_ends_as_it_ended(
     };
     let spec = isolated("echo $$; ls /proc | grep -c '^[0-9]'; kill -TERM $$; sleep 10");
     let pid = start(&driver, &spec).await.pid;
-    assert!(pid > 2, "as the machine counts");
-    let end = ended(&driver, &spec).await;
-    assert_eq!(end.cause, EndCause::Signal(libc::SIGTERM), "{cgroups}: no init has translated it");
+    assert!(pid > 2, "the reported PID is from the host's namespace");
+    let end = await_exit(&driver, &spec).await;
+    assert_eq!(
+        end.cause,
+        ExitCause::Signal(libc::SIGTERM),
+        "{cgroups}: init must not turn the signal into an exit code"
+    );
     let seen: Vec<u32> = end.tail.lines().map(|line| line.parse().unwrap()).collect();
-    assert_eq!(seen[0], 2, "{cgroups}: beside its init");
-    assert!(seen[1] <= 4, "{cgroups}: itself, its init, and what counts: {seen:?}");
+    assert_eq!(seen[0], 2, "{cgroups}: the task is PID 2, after init");
+    assert!(seen[1] <= 4, "{cgroups}: only the task, init, ls and grep are visible: {seen:?}");
 
-    // What it leaves behind gets its signal and its time, then everything is gone, the init too.
+    // Leftover processes get the stop signal and the grace period. Then all processes exit, including init.
     let spec = isolated(
         "trap 'exit 5' TERM; (setsid sh -c 'trap \"\" TERM; sleep 1000' &) ; echo ready; while :; do sleep 0.02; done",
     );
     let pid = start(&driver, &spec).await.pid;
-    host.printed(&spec, "ready").await;
+    host.wait_for_output(&spec, "ready").await;
     let inits = || support::children(host.reaper).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
     assert_eq!(inits().count(), 1, "{cgroups}");
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
-    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Exit(5), "{cgroups}");
+    assert_eq!(await_exit(&driver, &spec).await.cause, ExitCause::Exit(5), "{cgroups}");
     assert!(!alive(pid));
     wait_for("no init", || (inits().count() == 0).then_some(())).await;
 }
@@ -235,24 +239,24 @@ fn comm(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned()
 }
 
-test_cgroup_modes!(a_pid_namespace_outlives_the_executor_and_ends_with_its_task: v2, off_as_root);
-async fn a_pid_namespace_outlives_the_executor_and_ends_with_its_task(cgroups: &'static str) {
+test_cgroup_modes!(pid_namespace_outlives_executor_and_ends_with_task: v2, off_as_root);
+async fn pid_namespace_outlives_executor_and_ends_with_task(cgroups: &'static str) {
     let host = Host::new(cgroups);
     let driver = host.connect();
     let mut spec = StartSpec { env: path(), ..host.script("sleep 1000 & echo ready; wait; exit 4") };
     spec.isolation.isolate.pid = true;
     let pid = start(&driver, &spec).await.pid;
-    host.printed(&spec, "ready").await;
+    host.wait_for_output(&spec, "ready").await;
     kill(host.executor);
     let known = driver.list().await.unwrap();
     assert_eq!(known[0].pid, pid);
-    // The next executor starts others outside of it.
+    // The next executor starts tasks outside that namespace.
     let mut plain = StartSpec { env: path(), ..host.script("readlink /proc/self/ns/pid") };
     plain.user = None;
     let own = fs::read_link("/proc/self/ns/pid").unwrap().display().to_string();
     assert_eq!(output(&host, plain).await.trim(), own);
     kill(pid);
-    assert_eq!(ended(&driver, &spec).await.cause, EndCause::Signal(libc::SIGKILL), "{cgroups}");
+    assert_eq!(await_exit(&driver, &spec).await.cause, ExitCause::Signal(libc::SIGKILL), "{cgroups}");
     wait_for("only the executor beneath the reaper", || {
         (support::children(host.reaper).len() == 1).then_some(())
     })
@@ -261,21 +265,21 @@ async fn a_pid_namespace_outlives_the_executor_and_ends_with_its_task(cgroups: &
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_start_that_fails_leaves_no_init() {
+async fn failed_start_leaves_no_init_process() {
     assert_root();
     let host = Host::new("off");
     let driver = host.connect();
     let mut spec = host.script("exit 0");
     spec.program = Program::Command("/no/such/program".into());
     spec.isolation.isolate.pid = true;
-    assert_eq!(refused(&driver, &spec).await.step, "exec");
+    assert_eq!(start_failure(&driver, &spec).await.step, "exec");
     wait_for("only the executor", || (support::children(host.reaper).len() == 1).then_some(())).await;
     assert!(alive(host.executor));
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn without_the_machines_network_only_loopback_is_left_and_works() {
+async fn network_isolation_leaves_only_a_working_loopback() {
     assert_root();
     let host = Host::new("auto");
     let mut spec = host.script("cut -d: -f1 -s /proc/net/dev; cat /sys/class/net/lo/flags 2>/dev/null; cat /proc/net/fib_trie | grep -c 127.0.0.1; exit 0");
@@ -290,65 +294,65 @@ async fn without_the_machines_network_only_loopback_is_left_and_works() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn its_own_mounts_hide_tmp_and_keep_its_folders() {
+async fn mount_isolation_hides_tmp_and_keeps_task_directories() {
     assert_root();
     let host = Host::new("auto");
-    let folder = host.dir.path().join("alloc/tasks/web");
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("mine"), "kept").unwrap();
-    // Below /tmp or not, wherever tests put their files.
+    let dir = host.dir.path().join("alloc/tasks/web");
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("mine"), "kept").unwrap();
+    // Use the system's temporary directory, which may or may not be below /tmp.
     let outside = std::env::temp_dir().join(format!("minijob-test-{}", std::process::id()));
     fs::write(&outside, "hidden").unwrap();
     let inside = outside.with_extension("inside");
     let script = format!(
         "cat {}/mine; echo; ls -A /tmp | grep -c minijob-test; mkdir -p {} && stat -c %a /tmp; echo new > {}/made",
-        folder.display(),
+        dir.display(),
         inside.display(),
-        folder.display()
+        dir.display()
     );
-    let mut spec = StartSpec { env: path(), workdir: Some(folder.clone()), ..host.script(&script) };
+    let mut spec = StartSpec { env: path(), workdir: Some(dir.clone()), ..host.script(&script) };
     spec.isolation.isolate.mount = true;
-    spec.folders = vec![folder.clone()];
+    spec.dirs = vec![dir.clone()];
     let text = output(&host, spec).await;
     fs::remove_file(outside).unwrap();
     assert_eq!(text, "kept\n0\n1777\n");
-    assert_eq!(fs::read_to_string(folder.join("made")).unwrap(), "new\n");
+    assert_eq!(fs::read_to_string(dir.join("made")).unwrap(), "new\n");
     assert!(!inside.exists());
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_task_of_another_user_reaches_its_folder_and_its_volumes_through_what_was_made_on_the_way() {
+async fn unprivileged_task_can_traverse_created_mount_points() {
     assert_root();
     use std::os::unix::fs::PermissionsExt;
     let host = Host::new("auto");
-    let folder = host.dir.path().join("alloc/tasks/web");
+    let dir = host.dir.path().join("alloc/tasks/web");
     let data = host.dir.path().join("data-volume");
-    for made in [&folder, &data] {
+    for made in [&dir, &data] {
         fs::create_dir_all(made).unwrap();
     }
     fs::set_permissions(host.dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(data.join("row"), "1").unwrap();
     for own_tmp in [true, false] {
         let script = "pwd; cat deep/data/row; id -u";
-        let mut spec = StartSpec { env: path(), workdir: Some(folder.clone()), ..host.script(script) };
+        let mut spec = StartSpec { env: path(), workdir: Some(dir.clone()), ..host.script(script) };
         spec.user = Some(UserIds { uid: 65534, gid: 65534, groups: vec![65534] });
         spec.isolation.isolate.mount = own_tmp;
-        spec.folders = vec![folder.clone()];
-        spec.binds = vec![Bind { source: data.clone(), target: folder.join("deep/data"), read_only: false }];
-        assert_eq!(output(&host, spec).await, format!("{}\n165534\n", folder.display()), "{own_tmp}");
-        fs::remove_dir_all(folder.join("deep")).unwrap();
+        spec.dirs = vec![dir.clone()];
+        spec.binds = vec![Bind { source: data.clone(), target: dir.join("deep/data"), read_only: false }];
+        assert_eq!(output(&host, spec).await, format!("{}\n165534\n", dir.display()), "{own_tmp}");
+        fs::remove_dir_all(dir.join("deep")).unwrap();
     }
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
+async fn volumes_are_mounted_at_their_targets_with_correct_access() {
     assert_root();
     let host = Host::new("auto");
-    let folder = host.dir.path().join("alloc/tasks/web");
+    let dir = host.dir.path().join("alloc/tasks/web");
     let (data, fixed) = (host.dir.path().join("data-volume"), host.dir.path().join("fixed"));
-    for made in [&folder, &data, &fixed] {
+    for made in [&dir, &data, &fixed] {
         fs::create_dir_all(made).unwrap();
     }
     fs::write(data.join("row"), "1").unwrap();
@@ -358,12 +362,12 @@ async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
         target: target.to_owned(),
         read_only,
     };
-    let mut spec = StartSpec { env: path(), workdir: Some(folder.clone()), ..host.script("") };
-    spec.folders = vec![folder.clone()];
+    let mut spec = StartSpec { env: path(), workdir: Some(dir.clone()), ..host.script("") };
+    spec.dirs = vec![dir.clone()];
     spec.binds = vec![
-        bind(&data, &folder.join("deep/data"), false),
+        bind(&data, &dir.join("deep/data"), false),
         bind(&data, "/tmp/ro".as_ref(), true),
-        bind(&host.dir.path().join("one.conf"), &folder.join("one.conf"), true),
+        bind(&host.dir.path().join("one.conf"), &dir.join("one.conf"), true),
         bind(&data, "/mnt".as_ref(), true),
     ];
     spec.args[1] = "cat deep/data/row one.conf; echo; echo 2 > deep/data/row; cat /tmp/ro/row /mnt/row; \
@@ -371,22 +375,22 @@ async fn volumes_are_where_the_task_wants_them_and_as_writable_as_it_may() {
         .into();
     assert_eq!(output(&host, spec.clone()).await, "1conf\n2\n2\n");
     assert_eq!(fs::read_to_string(data.join("row")).unwrap(), "2\n");
-    assert!(!std::path::Path::new("/mnt/row").exists(), "nothing of it shows on the machine");
-    // A task must not lead its next start astray.
+    assert!(!std::path::Path::new("/mnt/row").exists(), "the mount is not visible on the host");
+    // A symlink left by a task must not redirect the mounts of its next start.
     let driver = host.connect();
-    fs::remove_dir_all(folder.join("deep")).unwrap();
-    std::os::unix::fs::symlink("/etc", folder.join("deep")).unwrap();
-    let astray = StartSpec { binds: spec.binds[..1].to_vec(), ..host.script("exit 0") };
-    let failure = refused(&driver, &StartSpec { folders: spec.folders.clone(), ..astray }).await;
+    fs::remove_dir_all(dir.join("deep")).unwrap();
+    std::os::unix::fs::symlink("/etc", dir.join("deep")).unwrap();
+    let redirected = StartSpec { binds: spec.binds[..1].to_vec(), ..host.script("exit 0") };
+    let failure = start_failure(&driver, &StartSpec { dirs: spec.dirs.clone(), ..redirected }).await;
     assert_eq!((failure.step.as_str(), failure.errno), ("mount", Some(libc::ELOOP)), "{failure}");
     for (source, target, named) in
         [("/no/such/volume", "/mnt", "/no/such/volume"), ("/mnt", "/no/such/target", "/no/such/target")]
     {
         let spec =
             StartSpec { binds: vec![bind(source.as_ref(), target.as_ref(), false)], ..host.script("exit 0") };
-        let failure = refused(&driver, &spec).await;
+        let failure = start_failure(&driver, &spec).await;
         assert_eq!(
-            (failure.step.as_str(), failure.errno, failure.hopeless),
+            (failure.step.as_str(), failure.errno, failure.permanent),
             ("mount", Some(libc::ENOENT), true)
         );
         assert!(failure.message.contains(named), "{failure}");

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use executor::{Choice, Config};
+use executor::{CgroupMode, Config};
 use nix::sys::signal::{SigHandler, Signal, signal};
 
 const DATA_DIR: &str = "MINIJOB_TEST_DATA_DIR";
@@ -42,15 +42,15 @@ extern "C" fn launch() {
     // SAFETY: No handler function is installed.
     unsafe { signal(Signal::SIGPIPE, SigHandler::SigIgn) }.unwrap();
     let cgroups = match std::env::var(CGROUPS).unwrap().as_str() {
-        "auto" => Choice::Auto,
-        "v2" => Choice::V2,
-        "v1" => Choice::V1,
-        "off" => Choice::Off,
+        "auto" => CgroupMode::Auto,
+        "v2" => CgroupMode::V2,
+        "v1" => CgroupMode::V1,
+        "off" => CgroupMode::Off,
         other => panic!("unknown cgroup mode {other}"),
     };
-    let end_with_agent = std::env::var_os(PERSISTENT).is_none().then_some(Duration::from_millis(1500));
-    let line = match executor::ensure(&Config { end_with_agent, cgroups, ..Config::new(data_dir) }) {
-        Ok(running) => format!("ok {} {} {}", running.executor_pid, running.reaper_pid, running.found),
+    let exit_with_agent = std::env::var_os(PERSISTENT).is_none().then_some(Duration::from_millis(1500));
+    let line = match executor::ensure(&Config { exit_with_agent, cgroups, ..Config::new(data_dir) }) {
+        Ok(running) => format!("ok {} {} {}", running.executor_pid, running.reaper_pid, running.reused),
         Err(error) => format!("error {error}"),
     };
     std::io::stdout().write_all(format!("{line}\n").as_bytes()).unwrap();

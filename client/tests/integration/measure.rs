@@ -39,14 +39,14 @@ async fn start_latency_and_density() {
             fs::read_dir(format!("/proc/{}/task", host.executor)),
         );
         let mut latencies = Vec::new();
-        let begun = Instant::now();
+        let started = Instant::now();
         let cpu = cpu_ms(host.executor);
         for _ in 0..1000 {
             let one = Instant::now();
             driver.start(sleeper(&host)).await.unwrap().unwrap();
             latencies.push(one.elapsed());
         }
-        let all = begun.elapsed();
+        let all = started.elapsed();
         latencies.sort();
         let after = [pss_kb(host.executor), pss_kb(host.reaper)];
         println!(
@@ -65,28 +65,28 @@ async fn start_latency_and_density() {
         tokio::time::sleep(idle).await;
         println!("{cgroups}: idle cpu {} ms in {idle:?}", cpu_ms(host.executor) + cpu_ms(host.reaper) - cpu);
         drop(driver);
-        let begun = Instant::now();
+        let started = Instant::now();
         let host = host.restart_agent();
-        let ensured = begun.elapsed();
+        let ensured = started.elapsed();
         let known = host.connect().list().await.unwrap().len();
         println!(
-            "{cgroups}: re-adopted {known} in {:?}, of which the agent's start {ensured:?}",
-            begun.elapsed()
+            "{cgroups}: reattached {known} in {:?}, including {ensured:?} for the agent's start",
+            started.elapsed()
         );
         support::kill(host.executor);
-        let begun = Instant::now();
+        let started = Instant::now();
         let known = host.connect().list().await.unwrap().len();
-        println!("{cgroups}: {known} after the executor's death in {:?}", begun.elapsed());
+        println!("{cgroups}: {known} after the executor's death in {:?}", started.elapsed());
         let driver = host.connect();
-        let begun = Instant::now();
+        let started = Instant::now();
         for known in driver.list().await.unwrap() {
             driver.stop(known.id, libc::SIGTERM, Duration::from_secs(5)).await.unwrap().unwrap();
         }
-        let mut ends = driver.ends();
+        let mut ends = driver.exits();
         for _ in 0..1000 {
             ends.next().await.unwrap();
         }
-        println!("{cgroups}: 1000 stopped and ended in {:?}", begun.elapsed());
+        println!("{cgroups}: 1000 stopped and ended in {:?}", started.elapsed());
         for known in driver.list().await.unwrap() {
             driver.collect(known.id).await.unwrap().unwrap();
         }
@@ -95,31 +95,31 @@ async fn start_latency_and_density() {
 
 #[tokio::test]
 #[ignore = "a measurement without assertions"]
-async fn a_loud_task_and_its_neighbours() {
+async fn start_latency_next_to_a_noisy_task() {
     let host = Host::new("auto");
     let driver = host.connect();
-    let mut loud = StartSpec {
+    let mut noisy = StartSpec {
         args: vec!["-c".into(), "exec yes 0123456789012345678901234567890".into()],
         ..host.script("")
     };
-    loud.logs = executor::logs::Policy { files: 3, file_bytes: 10 << 20 };
+    noisy.logs = executor::logs::Policy { files: 3, file_bytes: 10 << 20 };
     let read = |pid: u32| -> u64 {
         let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
         io.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
     };
-    driver.start(loud).await.unwrap().unwrap();
-    let (begun, bytes, cpu) = (Instant::now(), read(host.executor), cpu_ms(host.executor));
+    driver.start(noisy).await.unwrap().unwrap();
+    let (started, bytes, cpu) = (Instant::now(), read(host.executor), cpu_ms(host.executor));
     let mut latencies = Vec::new();
-    while begun.elapsed() < Duration::from_secs(5) {
+    while started.elapsed() < Duration::from_secs(5) {
         let one = Instant::now();
         driver.start(sleeper(&host)).await.unwrap().unwrap();
         latencies.push(one.elapsed());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let rate = (read(host.executor) - bytes) as f64 / begun.elapsed().as_secs_f64() / 1e6;
+    let rate = (read(host.executor) - bytes) as f64 / started.elapsed().as_secs_f64() / 1e6;
     latencies.sort();
     println!(
-        "loud: {rate:.0} MB/s, executor cpu {} ms in 5 s, neighbours start p50 {:?} max {:?}, executor PSS {} kB",
+        "noisy task: {rate:.0} MB/s, executor cpu {} ms in 5 s, start of other tasks p50 {:?} max {:?}, executor PSS {} kB",
         cpu_ms(host.executor) - cpu,
         latencies[latencies.len() / 2],
         latencies.last().unwrap(),

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use client::drivers::process::Processes;
-use client::drivers::testing::conformance::{Behaviour, Subject, end_of};
-use client::drivers::{AttemptId, BoxFuture, Driver, Ended, Program, StartSpec, Started};
+use client::drivers::process::ProcessDriver;
+use client::drivers::testing::conformance::{Behavior, Subject, wait_for_exit};
+use client::drivers::{AttemptId, BoxFuture, Driver, Exited, Program, StartSpec, Started};
 
 /// Defines one test per cgroup mode for `async fn $test(cgroups: &'static str)`, in a module of that name.
 macro_rules! test_cgroup_modes {
@@ -43,20 +43,20 @@ pub fn assert_root() {
 }
 
 pub async fn start(driver: &impl Driver, spec: &StartSpec) -> Started {
-    driver.start(spec.clone()).await.expect("reached").expect("started")
+    driver.start(spec.clone()).await.expect("the executor is reachable").expect("started")
 }
 
-pub async fn ended(driver: &impl Driver, spec: &StartSpec) -> Ended {
-    end_of(&mut driver.ends(), &spec.id).await
+pub async fn await_exit(driver: &impl Driver, spec: &StartSpec) -> Exited {
+    wait_for_exit(&mut driver.exits(), &spec.id).await
 }
 
 /// Timeout of every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A script that only SIGKILL ends, and says when it has come to that.
-pub const STUBBORN: &str = "trap '' TERM; echo ready; while :; do sleep 0.02; done";
+/// A script that ignores SIGTERM and prints `ready` once the trap is set.
+pub const IGNORES_SIGTERM: &str = "trap '' TERM; echo ready; while :; do sleep 0.02; done";
 
-/// A data directory and the agent that ensured its executor.
+/// A data directory, with the agent process that launched or found its executor.
 pub struct Host {
     pub dir: Arc<tempfile::TempDir>,
     pub agent: Child,
@@ -67,33 +67,38 @@ pub struct Host {
 }
 
 impl Host {
-    /// Makes an executor that ends everything shortly after the test's last connection.
+    /// Launches an executor that kills its tasks and exits shortly after the last connection closes.
     pub fn new(cgroups: &'static str) -> Host {
         let host = Host::at(Arc::new(tempfile::tempdir().unwrap()), cgroups).expect("an executor");
         if matches!(cgroups, "v1" | "v2") {
             // The executor falls back to running without cgroups, which would defeat the test.
-            let log = fs::read_to_string(host.data().join("keeper/log")).unwrap();
+            let log = fs::read_to_string(host.data().join("executor/log")).unwrap();
             assert!(log.contains(&format!(" {cgroups}\n")), "no cgroup {cgroups} here: {log}");
         }
         host
     }
 
-    /// Plays an agent on a directory; the error is what it reported.
+    /// Launches an agent on an existing directory. The error is the agent's output.
     pub fn at(dir: Arc<tempfile::TempDir>, cgroups: &'static str) -> Result<Host, String> {
-        Host::of(&host_binary(), dir, cgroups)
+        Host::with_binary(&host_binary(), dir, cgroups)
     }
 
-    /// Plays an agent with a program of its own.
-    pub fn of(program: &Path, dir: Arc<tempfile::TempDir>, cgroups: &'static str) -> Result<Host, String> {
-        Host::play(program, dir, cgroups, false)
+    /// Launches an agent from the given binary.
+    pub fn with_binary(
+        program: &Path,
+        dir: Arc<tempfile::TempDir>,
+        cgroups: &'static str,
+    ) -> Result<Host, String> {
+        Host::launch(program, dir, cgroups, false)
     }
 
-    /// Makes an executor that stays, as that of an agent does. The test has to see to its end.
-    pub fn staying() -> Host {
-        Host::play(&host_binary(), Arc::new(tempfile::tempdir().unwrap()), "auto", true).expect("an executor")
+    /// Launches an executor that outlives its agent, as in production. The test must make it exit.
+    pub fn persistent() -> Host {
+        Host::launch(&host_binary(), Arc::new(tempfile::tempdir().unwrap()), "auto", true)
+            .expect("an executor")
     }
 
-    fn play(
+    fn launch(
         program: &Path,
         dir: Arc<tempfile::TempDir>,
         cgroups: &'static str,
@@ -143,11 +148,11 @@ impl Host {
         self.dir.path().join("logs")
     }
 
-    pub fn connect(&self) -> Processes {
-        Processes::at(self.data().join("keeper.sock"))
+    pub fn connect(&self) -> ProcessDriver {
+        ProcessDriver::at(self.data().join("executor.sock"))
     }
 
-    /// A spec for a shell script with an id of its own.
+    /// Returns a spec for a shell script, with a unique attempt ID.
     pub fn script(&self, script: &str) -> StartSpec {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -158,7 +163,7 @@ impl Host {
         spec
     }
 
-    /// All output of a stream that is kept.
+    /// Returns all retained output of a stream.
     pub fn output(&self, spec: &StartSpec, stream: executor::logs::Stream) -> String {
         let numbers = executor::logs::files::numbers(&self.logs(), &spec.id.task, stream).unwrap();
         numbers
@@ -169,7 +174,7 @@ impl Host {
     }
 
     /// Waits until a task has printed `text`.
-    pub async fn printed(&self, spec: &StartSpec, text: &str) {
+    pub async fn wait_for_output(&self, spec: &StartSpec, text: &str) {
         wait_for(&format!("output {text:?}"), || self.stdout(spec).contains(text).then_some(())).await;
     }
 
@@ -182,7 +187,7 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.kill_agent();
         if std::thread::panicking() {
-            let log = fs::read_to_string(self.data().join("keeper/log")).unwrap_or_default();
+            let log = fs::read_to_string(self.data().join("executor/log")).unwrap_or_default();
             eprintln!("executor {} reaper {}:\n{log}", self.executor, self.reaper);
         }
     }
@@ -193,21 +198,21 @@ impl Subject for Host {
         Arc::new(self.connect())
     }
 
-    fn shape(&self, spec: &mut StartSpec, behaviour: Behaviour) {
-        let script = match behaviour {
-            Behaviour::Forever => "exec sleep 1000".into(),
-            Behaviour::IgnoresTerm => STUBBORN.into(),
-            Behaviour::Exits(code) => format!("sleep 0.02; exit {code}"),
-            Behaviour::Prints(text) => format!("echo {text}; exit 1"),
-            Behaviour::Missing => return spec.program = Program::Command("/no/such/program".into()),
+    fn configure(&self, spec: &mut StartSpec, behavior: Behavior) {
+        let script = match behavior {
+            Behavior::Forever => "exec sleep 1000".into(),
+            Behavior::IgnoresTerm => IGNORES_SIGTERM.into(),
+            Behavior::Exits(code) => format!("sleep 0.02; exit {code}"),
+            Behavior::Prints(text) => format!("echo {text}; exit 1"),
+            Behavior::Missing => return spec.program = Program::Command("/no/such/program".into()),
         };
         spec.program = Program::Command("/bin/sh".into());
         spec.args = vec!["-c".into(), script];
         spec.env = vec![("PATH".into(), "/usr/bin:/bin".into())];
     }
 
-    fn settled<'a>(&'a self, spec: &'a StartSpec) -> BoxFuture<'a, ()> {
-        Box::pin(self.printed(spec, "ready"))
+    fn wait_ready<'a>(&'a self, spec: &'a StartSpec) -> BoxFuture<'a, ()> {
+        Box::pin(self.wait_for_output(spec, "ready"))
     }
 
     fn log_dir(&self) -> PathBuf {
@@ -215,35 +220,35 @@ impl Subject for Host {
     }
 }
 
-/// The program that plays the agent.
+/// Returns the binary that acts as the agent.
 pub fn host_binary() -> PathBuf {
     std::env::current_exe().unwrap()
 }
 
-/// Waits until `state` returns something.
-pub async fn wait_for<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
+/// Polls `state` until it returns a value. Panics after [`TIMEOUT`].
+pub async fn wait_for<T>(description: &str, mut state: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = state() {
             return value;
         }
-        assert!(Instant::now() < until, "waited in vain for: {what}");
+        assert!(Instant::now() < until, "timed out waiting for {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Whether a process exists and is no zombie.
+/// Returns whether a process exists and is not a zombie.
 pub fn alive(pid: u32) -> bool {
     stat(pid).is_some_and(|(state, _)| state != "Z" && state != "X")
 }
 
-/// State and parent of a process.
+/// Returns the state and parent PID of a process.
 pub fn stat(pid: u32) -> Option<(String, u32)> {
     let stat = procfs::process::Process::new(pid as i32).ok()?.stat().ok()?;
     Some((stat.state.to_string(), stat.ppid as u32))
 }
 
-/// Children of a process with their states.
+/// Returns the children of a process with their states.
 pub fn children(pid: u32) -> Vec<(u32, String)> {
     let pids = executor::processes();
     pids.filter_map(|child| stat(child).filter(|(_, parent)| *parent == pid).map(|(state, _)| (child, state)))

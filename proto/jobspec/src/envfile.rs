@@ -1,81 +1,75 @@
-//! Environment files: one `KEY=VALUE` a line, as docker and systemd read them, with quotes.
+//! Parser for environment files: one `KEY=VALUE` per line, as in Docker and systemd, with optional quotes.
 //!
-//! - Empty lines and lines that begin with `#` mean nothing; a leading `export ` is allowed, as in a file for the shell.
-//! - Without quotes the value is the rest of the line as it stands, without blanks at its end: `#`, `$` and `\` are ordinary.
-//! - In single quotes it is what stands between them. In double quotes `\"`, `\\`, `\n`, `\r`, `\t` and `\$` are one character each,
-//!   every other `\` stands for itself. Quoted values may go on over several lines.
-//! - Nothing is looked up: `$X` stays `$X`. A name that comes twice is in the list twice; the later one wins.
+//! - Empty lines and lines that start with `#` are ignored. A leading `export ` is allowed.
+//! - An unquoted value is the rest of the line without trailing whitespace. `#`, `$` and `\` have no special
+//!   meaning.
+//! - Single-quoted values are literal. Double-quoted values support the escapes `\"`, `\\`, `\n`, `\r`, `\t`
+//!   and `\$`; any other `\` is literal. Quoted values may span several lines.
+//! - Variables are not expanded: `$X` stays `$X`. A duplicate name is returned twice, and the later value
+//!   takes precedence.
 //!
-//! Errors name the line and never what is in it: it may be a secret, or somebody else's file.
+//! Errors give the line number but never the line's content, which may be a secret or come from another
+//! user's file.
 
-/// The most bytes an environment file may have, as every small file that a job refers to.
-pub const BYTES_MAX: usize = 256 << 10;
+/// Maximum size of an environment file, in bytes.
+pub const MAX_BYTES: usize = 256 << 10;
 
-/// Why a text is not an environment file.
+/// A syntax error in an environment file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {fault}")]
+#[error("line {line}: {kind}")]
 pub struct EnvFileError {
-    /// The line, from 1.
+    /// Line number, starting at 1.
     pub line: u32,
-    /// What is wrong in it, and what would be right.
-    pub fault: EnvFileFault,
+    pub kind: EnvFileErrorKind,
 }
 
-/// What can be wrong in a line.
+/// The kinds of syntax error in an environment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EnvFileFault {
-    /// There is no `=`.
-    #[error("there is no `=`: write KEY=VALUE, or # before a comment")]
-    NoValue,
-    /// The part before `=` cannot be a variable.
-    #[error(
-        "the part before `=` is no name of a variable: use letters, digits, `_`, `.` and `-`, and no digit first"
-    )]
-    BadName,
-    /// A quote is never closed.
-    #[error("the quote that begins the value is never closed")]
-    OpenQuote,
-    /// Something follows a closed quote.
-    #[error("something follows the closing quote: quote all of the value, or none of it")]
-    AfterQuote,
-    /// No variable can hold it.
-    #[error("it holds a zero byte, which no variable can")]
-    ZeroByte,
+pub enum EnvFileErrorKind {
+    #[error("missing `=`: write KEY=VALUE, or start a comment with #")]
+    MissingEquals,
+    #[error("invalid variable name: use letters, digits, `_`, `.` and `-`, and do not start with a digit")]
+    InvalidName,
+    #[error("missing closing quote")]
+    UnclosedQuote,
+    #[error("unexpected text after the closing quote: quote the whole value or remove the quotes")]
+    TextAfterQuote,
+    #[error("the value contains a NUL character")]
+    NulByte,
 }
 
-/// A variable as its line has it.
+/// One variable definition in an environment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// Its number, from 1.
+    /// Line number, starting at 1.
     pub number: u32,
-    /// The variable.
     pub name: String,
-    /// What follows its `=`, without quotes and with escapes resolved; none: there is no `=`.
+    /// The value, unquoted and unescaped. `None` if the line has no `=`.
     pub value: Option<String>,
-    /// The quote that the value stands in.
+    /// The quote character around the value, if any.
     pub quote: Option<char>,
 }
 
-/// Reads an environment file; variables come in the order of their lines.
+/// Parses an environment file in linear time and returns its variables in file order.
 ///
 /// # Errors
-/// [`EnvFileError`] for the first line that cannot be read. The text is searched once: time and memory are proportional to it.
+/// Returns [`EnvFileError`] for the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, EnvFileError> {
     let variable = |line: Result<Line, EnvFileError>| {
         let Line { number, name, value, .. } = line?;
-        let value = value.ok_or(EnvFileError { line: number, fault: EnvFileFault::NoValue })?;
+        let value = value.ok_or(EnvFileError { line: number, kind: EnvFileErrorKind::MissingEquals })?;
         Ok((name, value))
     };
     lines(text, "$").map(variable).collect()
 }
 
-/// Returns the variables of an environment file one by one, for whoever has rules of their own; nothing follows an error. `dollar` is what `\$` in
-/// double quotes stands for.
+/// Iterates over the definitions in an environment file, for callers that apply their own rules. Iteration
+/// stops after the first error. `dollar` is the replacement for `\$` in double quotes.
 pub fn lines<'t>(
     text: &'t str,
     dollar: &'static str,
 ) -> impl Iterator<Item = Result<Line, EnvFileError>> + 't {
-    // Some editors begin a file with it; it is not part of the first name.
+    // Skip the byte order mark that some editors write.
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut number = 1;
     std::iter::from_fn(move || {
@@ -90,22 +84,22 @@ pub fn lines<'t>(
         if rest.is_empty() {
             return None;
         }
-        match line(rest, number, dollar) {
-            Ok((line, taken)) => {
-                number += rest[..taken].matches('\n').count() as u32;
-                rest = &rest[taken..];
+        match parse_line(rest, number, dollar) {
+            Ok((line, consumed)) => {
+                number += rest[..consumed].matches('\n').count() as u32;
+                rest = &rest[consumed..];
                 Some(Ok(line))
             }
-            Err(fault) => {
+            Err(kind) => {
                 rest = "";
-                Some(Err(EnvFileError { line: number, fault }))
+                Some(Err(EnvFileError { line: number, kind }))
             }
         }
     })
 }
 
-/// Reads the variable at the beginning of a text; returns it with how much of the text it takes.
-fn line(text: &str, number: u32, dollar: &str) -> Result<(Line, usize), EnvFileFault> {
+/// Parses the definition at the start of `text`. Also returns the number of bytes consumed.
+fn parse_line(text: &str, number: u32, dollar: &str) -> Result<(Line, usize), EnvFileErrorKind> {
     let end = text.find('\n').map_or(text.len(), |end| end + 1);
     let (name, value) = match text[..end].split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -114,7 +108,11 @@ fn line(text: &str, number: u32, dollar: &str) -> Result<(Line, usize), EnvFileF
     let name = name.trim();
     let name = name.strip_prefix("export ").map_or(name, str::trim_start);
     if !is_name(name) {
-        return Err(if value.is_none() { EnvFileFault::NoValue } else { EnvFileFault::BadName });
+        return Err(if value.is_none() {
+            EnvFileErrorKind::MissingEquals
+        } else {
+            EnvFileErrorKind::InvalidName
+        });
     }
     let plain = |value: Option<&str>| Line {
         number,
@@ -123,18 +121,18 @@ fn line(text: &str, number: u32, dollar: &str) -> Result<(Line, usize), EnvFileF
         quote: None,
     };
     let value = value.map(|value| value.trim_start_matches([' ', '\t']));
-    let (line, taken) = match value.and_then(|value| Some((value, value.chars().next()?))) {
+    let (line, consumed) = match value.and_then(|value| Some((value, value.chars().next()?))) {
         Some((value, quote @ ('"' | '\''))) => {
             let from = end - value.len() + 1;
-            let (value, taken) = quoted(&text[from..], quote, dollar)?;
-            (Line { value: Some(value), quote: Some(quote), ..plain(None) }, from + taken)
+            let (value, consumed) = parse_quoted(&text[from..], quote, dollar)?;
+            (Line { value: Some(value), quote: Some(quote), ..plain(None) }, from + consumed)
         }
         _ => (plain(value), end),
     };
     if line.value.as_ref().is_some_and(|value| value.contains('\0')) {
-        return Err(EnvFileFault::ZeroByte);
+        return Err(EnvFileErrorKind::NulByte);
     }
-    Ok((line, taken))
+    Ok((line, consumed))
 }
 
 fn is_name(name: &str) -> bool {
@@ -143,8 +141,9 @@ fn is_name(name: &str) -> bool {
         && name.chars().all(inner)
 }
 
-/// Reads what follows an opening quote; returns the value, and how much of the text it takes with the rest of its last line.
-fn quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize), EnvFileFault> {
+/// Parses the text after an opening quote. Returns the value and the number of bytes consumed, including the
+/// rest of the last line.
+fn parse_quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize), EnvFileErrorKind> {
     let mut value = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -153,7 +152,7 @@ fn quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize), EnvF
             let end = after.find('\n').map_or(after.len(), |end| end + 1);
             let rest_of_line = after[..end].trim();
             if !rest_of_line.is_empty() && !rest_of_line.starts_with('#') {
-                return Err(EnvFileFault::AfterQuote);
+                return Err(EnvFileErrorKind::TextAfterQuote);
             }
             return Ok((value, at + 1 + end));
         }
@@ -171,7 +170,7 @@ fn quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize), EnvF
             None => break,
         }
     }
-    Err(EnvFileFault::OpenQuote)
+    Err(EnvFileErrorKind::UnclosedQuote)
 }
 
 #[cfg(test)]
@@ -181,46 +180,46 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Vec<(String, String)> {
-        parse(text).expect("it is an environment file")
+        parse(text).expect("valid environment file")
     }
 
-    fn one(text: &str) -> String {
+    fn single_value(text: &str) -> String {
         let mut variables = read(text);
         assert_eq!(variables.len(), 1, "{variables:?}");
         variables.remove(0).1
     }
 
-    fn fault(text: &str) -> (u32, EnvFileFault) {
-        let error = parse(text).expect_err("it is no environment file");
-        (error.line, error.fault)
+    fn parse_error(text: &str) -> (u32, EnvFileErrorKind) {
+        let error = parse(text).expect_err("invalid environment file");
+        (error.line, error.kind)
     }
 
     #[test]
-    fn a_value_without_quotes_is_the_rest_of_the_line_as_it_stands() {
-        assert_eq!(one("DB=postgres://u:p@h/db?x=1#frag"), "postgres://u:p@h/db?x=1#frag");
-        assert_eq!(one("A= two words \t\r\n"), "two words");
-        assert_eq!(one("A=$HOME \\n it's"), "$HOME \\n it's");
-        assert_eq!(one("A="), "");
-        assert_eq!(one("export A.b-C = 1"), "1");
+    fn unquoted_value_is_literal_rest_of_line() {
+        assert_eq!(single_value("DB=postgres://u:p@h/db?x=1#frag"), "postgres://u:p@h/db?x=1#frag");
+        assert_eq!(single_value("A= two words \t\r\n"), "two words");
+        assert_eq!(single_value("A=$HOME \\n it's"), "$HOME \\n it's");
+        assert_eq!(single_value("A="), "");
+        assert_eq!(single_value("export A.b-C = 1"), "1");
     }
 
     #[test]
-    fn comments_and_empty_lines_mean_nothing() {
+    fn comments_and_empty_lines_are_ignored() {
         let variables = read("\u{feff}# first\n\n   # second\nA=1\r\n\nB=2");
         assert_eq!(variables, [("A".to_owned(), "1".to_owned()), ("B".to_owned(), "2".to_owned())]);
     }
 
     #[test]
-    fn quotes_keep_blanks_and_lines_and_double_ones_know_escapes() {
-        assert_eq!(one("A='  $x \\n \"y\" '  # comment"), "  $x \\n \"y\" ");
-        assert_eq!(one(r#"A="a\"b\\c\n\$d\q""#), "a\"b\\c\n$d\\q");
+    fn quotes_preserve_whitespace_and_double_quotes_unescape() {
+        assert_eq!(single_value("A='  $x \\n \"y\" '  # comment"), "  $x \\n \"y\" ");
+        assert_eq!(single_value(r#"A="a\"b\\c\n\$d\q""#), "a\"b\\c\n$d\\q");
         let variables = read("KEY=\"-----BEGIN\nabc\n-----END\"\nB=2");
         assert_eq!(variables[0].1, "-----BEGIN\nabc\n-----END");
         assert_eq!(variables[1], ("B".into(), "2".into()));
     }
 
     #[test]
-    fn lines_say_how_they_are_written() {
+    fn lines_report_number_and_quote_style() {
         let lines: Vec<Line> =
             lines("A=1\n\nB\nC=\"\\$x\"\n", "$$").collect::<Result<_, _>>().expect("right");
         let shown: Vec<_> =
@@ -229,36 +228,36 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_comes_twice_is_there_twice_in_order() {
+    fn duplicate_names_are_returned_in_order() {
         let values: Vec<String> = read("A=1\nA=2").into_iter().map(|(_, value)| value).collect();
         assert_eq!(values, ["1", "2"]);
     }
 
     #[test]
-    fn a_fault_names_its_line() {
-        assert_eq!(fault("A=1\nnonsense\n"), (2, EnvFileFault::NoValue));
-        assert_eq!(fault("1A=1"), (1, EnvFileFault::BadName));
-        assert_eq!(fault("=1"), (1, EnvFileFault::BadName));
-        assert_eq!(fault("A='x\ny'\nB B=1"), (3, EnvFileFault::BadName));
-        assert_eq!(fault("A=1\nB=\"x\n\nC=1"), (2, EnvFileFault::OpenQuote));
-        assert_eq!(fault("A='x'y"), (1, EnvFileFault::AfterQuote));
-        assert_eq!(fault("A=x\0y"), (1, EnvFileFault::ZeroByte));
+    fn error_reports_line_number() {
+        assert_eq!(parse_error("A=1\nnonsense\n"), (2, EnvFileErrorKind::MissingEquals));
+        assert_eq!(parse_error("1A=1"), (1, EnvFileErrorKind::InvalidName));
+        assert_eq!(parse_error("=1"), (1, EnvFileErrorKind::InvalidName));
+        assert_eq!(parse_error("A='x\ny'\nB B=1"), (3, EnvFileErrorKind::InvalidName));
+        assert_eq!(parse_error("A=1\nB=\"x\n\nC=1"), (2, EnvFileErrorKind::UnclosedQuote));
+        assert_eq!(parse_error("A='x'y"), (1, EnvFileErrorKind::TextAfterQuote));
+        assert_eq!(parse_error("A=x\0y"), (1, EnvFileErrorKind::NulByte));
     }
 
     #[test]
-    fn a_fault_never_says_what_is_in_the_line() {
-        let said = parse("root:$6$secret:19000:0").expect_err("it is somebody else's file").to_string();
-        assert!(!said.contains("secret") && said.starts_with("line 1: "), "{said}");
+    fn error_does_not_leak_line_content() {
+        let message = parse("root:$6$secret:19000:0").expect_err("not an environment file").to_string();
+        assert!(!message.contains("secret") && message.starts_with("line 1: "), "{message}");
     }
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "\\PC*|[A-C=\"'\\\\\n #]{0,60}") {
+        fn arbitrary_input_does_not_panic(text in "\\PC*|[A-C=\"'\\\\\n #]{0,60}") {
             let _ = parse(&text);
         }
 
         #[test]
-        fn what_is_written_in_double_quotes_reads_back(value in "[^\0]{0,40}", name in "[A-Za-z_][A-Za-z0-9_]{0,9}") {
+        fn double_quoted_value_round_trips(value in "[^\0]{0,40}", name in "[A-Za-z_][A-Za-z0-9_]{0,9}") {
             let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
             let text = format!("X=1\n{name}=\"{escaped}\"\nY=2\n");
             let variables = read(&text);

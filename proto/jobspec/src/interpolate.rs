@@ -1,18 +1,19 @@
-//! `${name}` in `args`, `env`, `workdir` and two paths of the node: filled in by the agent when it starts a task, checked when a job is submitted.
+//! `${name}` interpolation in `args`, `env`, `workdir`, `logs.file` and `env_files`. Names are validated when
+//! a job is submitted, and the agent substitutes them when it starts a task.
 
-/// A name that stands for nothing.
+/// A `${name}` reference that cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`${{{name}}}` names nothing that is known here")]
+#[error("unknown variable `${{{name}}}`")]
 pub struct UnknownName {
-    /// What stands between the braces; of one that is never closed, all that follows.
+    /// The text between the braces, or the rest of the string if the closing brace is missing.
     pub name: String,
 }
 
-/// Fills in a template: `${name}` becomes what `lookup` says, `$${` becomes `${`, all else stays. What is filled in is not
-/// looked through again.
+/// Replaces each `${name}` with the result of `lookup`, and `$${` with a literal `${`. Substituted values are
+/// not expanded again.
 ///
 /// # Errors
-/// [`UnknownName`] for the first name that `lookup` does not know, and for a `${` that is never closed.
+/// Returns [`UnknownName`] for the first name that `lookup` does not resolve, or for an unclosed `${`.
 pub fn render(template: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, UnknownName> {
     let mut text = String::with_capacity(template.len());
     for part in parts(template) {
@@ -28,24 +29,24 @@ pub fn render(template: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Result
     Ok(text)
 }
 
-/// Returns whether nothing of a text would be filled in, so that it may stand where nothing is.
+/// Returns whether `text` contains no `${...}` references.
 #[must_use]
 pub fn is_plain(text: &str) -> bool {
     parts(text).all(|part| matches!(part, Part::Text(_)))
 }
 
-/// A piece of a template.
+/// A token of an interpolated string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part<'t> {
-    /// Stays as it is.
+    /// Literal text.
     Text(&'t str),
-    /// Between `${` and `}`.
+    /// The name between `${` and `}`.
     Name(&'t str),
-    /// After a `${` that is never closed.
+    /// The text after an unclosed `${`.
     Unclosed(&'t str),
 }
 
-/// Takes a template apart.
+/// Splits a string into literal text and references.
 pub(super) fn parts(template: &str) -> impl Iterator<Item = Part<'_>> {
     let mut rest = template;
     std::iter::from_fn(move || {
@@ -70,7 +71,7 @@ pub(super) fn parts(template: &str) -> impl Iterator<Item = Part<'_>> {
             };
             return Some(part);
         }
-        // A `$` that begins neither is text, and so is all up to the next one.
+        // Any other `$` is literal. The text extends to the next `$`.
         let next = rest.char_indices().skip(1).find(|(_, c)| *c == '$');
         let end = next.map_or(rest.len(), |(at, _)| at);
         let (text, left) = rest.split_at(end);
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn known_names_are_filled_in_once() {
+    fn known_names_are_substituted_once() {
         let check = |template: &str, expected: &str| {
             assert_eq!(render(template, &lookup).as_deref(), Ok(expected), "{template}");
         };
@@ -110,23 +111,23 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_is_named() {
+    fn error_reports_unknown_name() {
         let unknown = |template: &str| render(template, &lookup).map_err(|error| error.name);
         assert_eq!(unknown("x ${nope}"), Err("nope".into()));
         assert_eq!(unknown("${}"), Err(String::new()));
         assert_eq!(unknown("${job.name"), Err("job.name".into()));
         let error = render("${nope}", &lookup).expect_err("unknown");
-        assert_eq!(error.to_string(), "`${nope}` names nothing that is known here");
+        assert_eq!(error.to_string(), "unknown variable `${nope}`");
     }
 
     proptest! {
         #[test]
-        fn a_text_without_a_name_stays_as_it_is(text in "[^{]{0,40}") {
+        fn text_without_references_is_unchanged(text in "[^{]{0,40}") {
             prop_assert_eq!(render(&text, &lookup), Ok(text));
         }
 
         #[test]
-        fn no_template_makes_it_panic(text in "[$é{}a.]{0,40}") {
+        fn arbitrary_template_does_not_panic(text in "[$é{}a.]{0,40}") {
             let _ = render(&text, &lookup);
         }
     }

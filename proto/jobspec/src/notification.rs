@@ -9,38 +9,35 @@ use proto::model::{Action, Alert, AlertKind, Message};
 
 use crate::template::TEMPLATE_STEPS;
 
-/// What a template can name, with what it is.
-pub const FACTS: [(&str, &str); 21] = [
-    ("label", "the job, or what else it is about"),
-    (
-        "action",
-        "what happened to it: `failed`, `is well again`; a plain supervisor's `spawned` and `stopped`",
-    ),
-    ("error", "the cause, or nothing where all is well"),
-    ("time", "when it began"),
+/// The variables available in a notification template, with their descriptions.
+pub const VARIABLES: [(&str, &str); 21] = [
+    ("label", "the job name, or the name of the alert's subject"),
+    ("action", "what happened: `failed`, `recovered`, or a process supervisor's `spawned` and `stopped`"),
+    ("error", "the cause of the failure, or empty if there is none"),
+    ("time", "when the alert started"),
     ("hostname", "the node"),
-    ("id", "the alert's number"),
-    ("summary", "what went wrong, in one line"),
-    ("details", "more lines"),
+    ("id", "the alert ID"),
+    ("summary", "a one-line summary"),
+    ("details", "additional lines of detail"),
     ("kind", "`task_failed`, `node_lost` and so on"),
     ("severity", "`info`, `warning` or `critical`"),
-    ("state", "`began`, `worse`, `lasts`, `escalated`, `over` or `test`"),
+    ("state", "`firing`, `severity_raised`, `repeat`, `escalated`, `resolved` or `test`"),
     ("subject", "`job default/web`, `node n2`"),
     ("namespace", "the job's namespace"),
     ("job", "the job"),
     ("alloc", "`job.group.index`"),
     ("task", "the task"),
     ("node", "the node"),
-    ("reason", "the cause in a word: `exit`, `oom`"),
+    ("reason", "the cause as one word: `exit`, `oom`"),
     ("tail", "the last lines of output"),
-    ("next", "the command that shows more"),
-    ("link", "`link` of the file"),
+    ("next", "a command that shows more information"),
+    ("link", "the `link` from the alert file"),
 ];
 
-/// The values of [`FACTS`].
-pub type Facts = BTreeMap<&'static str, String>;
+/// Values for the [`VARIABLES`], by name.
+pub type NotificationContext = BTreeMap<&'static str, String>;
 
-/// A template that can be rendered.
+/// A validated notification template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotificationTemplate {
     source: String,
@@ -48,59 +45,66 @@ pub struct NotificationTemplate {
 }
 
 impl NotificationTemplate {
-    /// Checks a template.
+    /// Parses a template and renders it once with sample values.
     ///
     /// # Errors
-    /// What is wrong with it, with its line where that is known.
+    /// Returns a message, with the line number if known, for a syntax error, an unknown variable or a
+    /// rendering failure.
     pub fn new(source: &str) -> Result<Self, String> {
-        let wording = Self { source: source.to_owned(), is_go: is_go(source) };
-        if !wording.is_go {
+        let parsed = Self { source: source.to_owned(), is_go: is_go(source) };
+        if !parsed.is_go {
             let environment = environment(str::to_owned);
-            let template = environment.template_from_str(source).map_err(|error| said(&error))?;
+            let template = environment.template_from_str(source).map_err(|error| error_message(&error))?;
             let is_known = |name: &String| {
-                FACTS.iter().any(|(fact, _)| fact == name)
+                VARIABLES.iter().any(|(variable, _)| variable == name)
                     || environment.globals().any(|(global, _)| global == name)
             };
             let mut unknown: Vec<String> =
                 template.undeclared_variables(false).into_iter().filter(|name| !is_known(name)).collect();
             unknown.sort_unstable();
             if let Some(name) = unknown.first() {
-                let names = FACTS.map(|(fact, _)| fact).join(", ");
-                return Err(format!("there is no `{name}`; what there is: {names}"));
+                let names = VARIABLES.map(|(variable, _)| variable).join(", ");
+                return Err(format!("unknown variable `{name}`; available: {names}"));
             }
         }
-        if let Some(name) = wording.fields().find(|name| !FACTS.iter().any(|(fact, _)| fact == name)) {
-            let names = FACTS.map(|(fact, _)| fact).join(", ");
-            return Err(format!("there is no `.{name}`; what there is: {names}"));
+        if let Some(name) =
+            parsed.go_fields().find(|name| !VARIABLES.iter().any(|(variable, _)| variable == name))
+        {
+            let names = VARIABLES.map(|(variable, _)| variable).join(", ");
+            return Err(format!("unknown variable `.{name}`; available: {names}"));
         }
-        let sample = FACTS.iter().map(|(name, _)| (*name, "text".to_owned())).collect();
-        wording.render(&sample, str::to_owned).map(|_| wording)
+        let sample = VARIABLES.iter().map(|(name, _)| (*name, "text".to_owned())).collect();
+        parsed.render(&sample, str::to_owned).map(|_| parsed)
     }
 
-    /// Returns the names that a template of Go takes: there, one that means nothing is no fault.
-    fn fields(&self) -> impl Iterator<Item = &str> {
+    /// Returns the field names that a Go template uses. The Go engine does not report unknown fields itself.
+    fn go_fields(&self) -> impl Iterator<Item = &str> {
         let actions = self.source.split("{{").skip(1).filter(|_| self.is_go);
         let words = actions.filter_map(|part| part.split("}}").next()).flat_map(|action| {
-            // What stands in quotes is no name.
+            // Skip quoted strings.
             action.split('"').step_by(2).flat_map(|code| code.split([' ', '(', ')', '|', '-']))
         });
         words.filter_map(|word| word.strip_prefix('.')).filter(|name| !name.is_empty())
     }
 
-    /// Renders it.
+    /// Renders the template, passing every value through `escape`.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub fn render(&self, facts: &Facts, escape: fn(&str) -> String) -> Result<String, String> {
+    /// Returns the template engine's error message.
+    pub fn render(
+        &self,
+        context: &NotificationContext,
+        escape: fn(&str) -> String,
+    ) -> Result<String, String> {
         if self.is_go {
-            // It cannot be told what to make of a value, only given another one.
+            // The Go engine has no formatter hook, so escape the values beforehand.
             let values: HashMap<String, gtmpl::Value> =
-                facts.iter().map(|(name, text)| ((*name).to_owned(), escape(text).into())).collect();
+                context.iter().map(|(name, text)| ((*name).to_owned(), escape(text).into())).collect();
             return gtmpl::template(&self.source, values).map_err(|error| error.to_string());
         }
         let values: BTreeMap<&str, Value> =
-            facts.iter().map(|(name, text)| (*name, Value::from(text.as_str()))).collect();
-        environment(escape).render_str(&self.source, values).map_err(|error| said(&error))
+            context.iter().map(|(name, text)| (*name, Value::from(text.as_str()))).collect();
+        environment(escape).render_str(&self.source, values).map_err(|error| error_message(&error))
     }
 }
 
@@ -118,12 +122,12 @@ fn environment<'source>(escape: fn(&str) -> String) -> Environment<'source> {
     environment
 }
 
-fn said(error: &minijinja::Error) -> String {
-    let what = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-    error.line().map_or(what.clone(), |line| format!("line {line}: {what}"))
+fn error_message(error: &minijinja::Error) -> String {
+    let detail = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
+    error.line().map_or(detail.clone(), |line| format!("line {line}: {detail}"))
 }
 
-/// Returns whether a template is one of Go: there, a value begins with a dot.
+/// Returns whether a template uses Go syntax, where values start with a dot.
 fn is_go(source: &str) -> bool {
     source.split("{{").skip(1).any(|part| {
         let word = part.trim_start_matches('-').trim_start();
@@ -133,38 +137,38 @@ fn is_go(source: &str) -> bool {
     })
 }
 
-/// Returns what a template may say of one alert of a message. `link` is added by who has it.
+/// Returns the template variables for one alert of a message. `link` is left empty for the caller to set.
 #[must_use]
-pub fn facts(message: &Message, alert: &Alert) -> Facts {
+pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     let name = alert.subject.split_once(' ').map_or(alert.subject.as_str(), |(_, name)| name);
-    // A plain supervisor knows programs, not jobs.
-    let program = alert.task.clone().filter(|_| alert.kind.is_moment());
+    // Start and stop notifications are labeled with the task name, as in a process supervisor.
+    let program = alert.task.clone().filter(|_| alert.kind.is_one_shot());
     let label = program.or_else(|| alert.job.clone()).unwrap_or_else(|| name.to_owned());
-    let is_over = message.action == Action::Over;
-    let ended_well = alert.kind == AlertKind::Stopped && alert.reason.is_empty();
-    let lasts = !is_over && alert.kind != AlertKind::Started && !ended_well;
-    // Templates name it beside its name.
+    let is_resolved = message.action == Action::Resolved;
+    let exited_cleanly = alert.kind == AlertKind::Stopped && alert.reason.is_empty();
+    let is_failing = !is_resolved && alert.kind != AlertKind::Started && !exited_cleanly;
+    // Templates print the label next to the cause, so strip it from the summary.
     let cause =
         alert.summary.strip_prefix(label.as_str()).unwrap_or(&alert.summary).trim_start_matches([':', ' ']);
     let ended = match alert.reason.as_str() {
-        "stopped" if is_over => Some("is stopped"),
-        "complete" if is_over => Some("is complete"),
-        "purged" if is_over => Some("is purged"),
+        "stopped" if is_resolved => Some("is stopped"),
+        "complete" if is_resolved => Some("is complete"),
+        "purged" if is_resolved => Some("is purged"),
         _ => None,
     };
-    Facts::from([
+    NotificationContext::from([
         ("label", label.clone()),
-        ("action", ended.unwrap_or_else(|| action(message.action, alert.kind)).to_owned()),
-        ("error", if lasts { cause.to_owned() } else { String::new() }),
+        ("action", ended.unwrap_or_else(|| action_phrase(message.action, alert.kind)).to_owned()),
+        ("error", if is_failing { cause.to_owned() } else { String::new() }),
         ("time", alert.since.to_string()),
         ("hostname", text(&alert.node)),
         ("id", alert.id.to_string()),
         ("summary", alert.summary.clone()),
         ("details", alert.details.join("\n")),
-        ("kind", alert.kind.word().to_owned()),
-        ("severity", alert.severity.word().to_owned()),
-        ("state", message.action.word().to_owned()),
+        ("kind", alert.kind.as_str().to_owned()),
+        ("severity", alert.severity.as_str().to_owned()),
+        ("state", message.action.as_str().to_owned()),
         ("subject", alert.subject.clone()),
         ("namespace", text(&alert.namespace)),
         ("job", text(&alert.job)),
@@ -178,21 +182,21 @@ pub fn facts(message: &Message, alert: &Alert) -> Facts {
     ])
 }
 
-/// What is said of an alert, in words that stand behind its name.
+/// Returns the phrase that follows an alert's label in a notification, such as "failed".
 #[must_use]
-pub const fn action(action: Action, kind: AlertKind) -> &'static str {
+pub const fn action_phrase(action: Action, kind: AlertKind) -> &'static str {
     match (action, kind) {
         (_, AlertKind::Started) => "spawned",
         (_, AlertKind::Stopped) => "stopped",
-        (_, AlertKind::Test) => "is tried out",
-        (Action::Test, _) => "is tried out",
-        (Action::Over, AlertKind::NodeLost) => "is back",
-        (Action::Over, _) => "is well again",
-        (Action::Lasts | Action::Escalated, _) => "still fails",
-        (Action::Worse, _) => "is worse",
-        (Action::Began, AlertKind::NodeLost | AlertKind::MassLoss) => "is lost",
-        (Action::Began, AlertKind::Unplaceable) => "has no place",
-        (Action::Began, _) => "failed",
+        (_, AlertKind::Test) => "is a test",
+        (Action::Test, _) => "is a test",
+        (Action::Resolved, AlertKind::NodeLost) => "is back",
+        (Action::Resolved, _) => "recovered",
+        (Action::Repeat | Action::Escalated, _) => "is still failing",
+        (Action::SeverityRaised, _) => "got worse",
+        (Action::Firing, AlertKind::NodeLost | AlertKind::MassLoss) => "is lost",
+        (Action::Firing, AlertKind::Unplaceable) => "cannot be placed",
+        (Action::Firing, _) => "failed",
     }
 }
 
@@ -200,10 +204,11 @@ pub const fn action(action: Action, kind: AlertKind) -> &'static str {
 mod tests {
     use super::*;
 
-    fn sample() -> Facts {
-        let mut facts: Facts = FACTS.iter().map(|(name, _)| (*name, String::new())).collect();
-        facts.extend([("label", "my_web".to_owned()), ("action", "failed".to_owned())]);
-        facts
+    fn sample() -> NotificationContext {
+        let mut context: NotificationContext =
+            VARIABLES.iter().map(|(name, _)| (*name, String::new())).collect();
+        context.extend([("label", "my_web".to_owned()), ("action", "failed".to_owned())]);
+        context
     }
 
     fn upper(text: &str) -> String {
@@ -211,27 +216,31 @@ mod tests {
     }
 
     #[test]
-    fn templates_of_both_languages_say_the_same() {
+    fn jinja_and_go_templates_render_the_same() {
         let jinja =
             NotificationTemplate::new("*{{ label }}* {{ action }}{% if error %} {{ error }}{% endif %}")
                 .expect("right");
         let go = NotificationTemplate::new("*{{.label}}* {{.action}}{{if .error}} {{.error}}{{end}}")
             .expect("right");
-        for wording in [jinja, go] {
-            assert_eq!(wording.render(&sample(), str::to_owned).expect("right"), "*my_web* failed");
-            assert_eq!(wording.render(&sample(), upper).expect("right"), "*MY_WEB* FAILED", "values alone");
+        for template in [jinja, go] {
+            assert_eq!(template.render(&sample(), str::to_owned).expect("right"), "*my_web* failed");
+            assert_eq!(
+                template.render(&sample(), upper).expect("right"),
+                "*MY_WEB* FAILED",
+                "only values are escaped"
+            );
         }
     }
 
     #[test]
-    fn what_is_wrong_is_found_before_anything_goes_wrong() {
-        let unknown = NotificationTemplate::new("{{ lable }}").expect_err("there is no such name");
-        assert!(unknown.starts_with("there is no `lable`; what there is: label, "), "{unknown}");
-        NotificationTemplate::new("{{ label").expect_err("it has no end");
-        NotificationTemplate::new("{{.lable}}").expect_err("there is no such name");
+    fn invalid_templates_are_rejected_when_parsed() {
+        let unknown = NotificationTemplate::new("{{ lable }}").expect_err("unknown variable");
+        assert!(unknown.starts_with("unknown variable `lable`; available: label, "), "{unknown}");
+        NotificationTemplate::new("{{ label").expect_err("unclosed tag");
+        NotificationTemplate::new("{{.lable}}").expect_err("unknown variable");
         NotificationTemplate::new(
             "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}",
         )
-        .expect_err("it takes too long");
+        .expect_err("exceeds the instruction budget");
     }
 }

@@ -4,58 +4,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every such name begins so.
+/// Prefix of the labels and environment variables that Registrator reads.
 pub const PREFIX: &str = "SERVICE_";
 
-/// What is said of one port.
+/// The `SERVICE_*` settings that apply to one port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceLabels {
-    /// Texts by name, in lower case and without what they begin with.
-    pub texts: BTreeMap<String, String>,
-    /// The names that were said of this port, and not of all.
-    pub of_port: BTreeSet<String>,
+    /// Values by lowercase key, without the prefix and the port number.
+    pub values: BTreeMap<String, String>,
+    /// The keys that were set for this port specifically, as in `SERVICE_80_NAME`.
+    pub port_specific: BTreeSet<String>,
 }
 
 impl ServiceLabels {
-    /// Reads names and texts in this order: variables, then labels, which win; and what names the port wins over what does not.
+    /// Collects the settings for `port`. Later entries override earlier ones, so pass environment variables
+    /// before labels. A port-specific setting always overrides a general one.
     #[must_use]
-    pub fn of<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>, port: u16) -> Self {
-        let mut said = Self::default();
-        for (key, text) in all {
+    pub fn for_port<'a>(entries: impl IntoIterator<Item = (&'a str, &'a str)>, port: u16) -> Self {
+        let mut labels = Self::default();
+        for (key, text) in entries {
             let Some(key) = key.strip_prefix(PREFIX).map(str::to_lowercase) else { continue };
-            let of_one =
+            let port_and_key =
                 key.split_once('_').and_then(|(number, rest)| Some((number.parse::<i64>().ok()?, rest)));
-            match of_one {
+            match port_and_key {
                 Some((number, _)) if number != i64::from(port) => {}
                 Some((_, rest)) => {
-                    said.of_port.insert(rest.to_owned());
-                    said.texts.insert(rest.to_owned(), text.to_owned());
+                    labels.port_specific.insert(rest.to_owned());
+                    labels.values.insert(rest.to_owned(), text.to_owned());
                 }
-                None if said.of_port.contains(&key) => {}
+                None if labels.port_specific.contains(&key) => {}
                 None => {
-                    said.texts.insert(key, text.to_owned());
+                    labels.values.insert(key, text.to_owned());
                 }
             }
         }
-        said
+        labels
     }
 
-    /// Takes out what a name says; nothing where it is empty.
+    /// Removes and returns a setting. An empty value counts as unset.
     pub fn take(&mut self, name: &str) -> Option<String> {
-        self.texts.remove(name).filter(|text| !text.is_empty())
+        self.values.remove(name).filter(|text| !text.is_empty())
     }
 }
 
-/// Returns the name of a service whose container says none: the last part of its image's, without the tag.
+/// Returns the default service name for an image: the last path component without the tag.
 #[must_use]
-pub fn name_of(image: &str) -> &str {
+pub fn default_name(image: &str) -> &str {
     let last = image.trim_end_matches('/').rsplit('/').next().unwrap_or(image);
     last.split(':').next().unwrap_or(last)
 }
 
-/// Splits tags at commas that have no backslash before them; the last comes first.
+/// Splits tags at unescaped commas and returns them in reverse order, as Registrator does.
 #[must_use]
-pub fn tags(text: &str) -> Vec<String> {
+pub fn parse_tags(text: &str) -> Vec<String> {
     let (mut tags, mut tag) = (Vec::new(), String::new());
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
@@ -76,19 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_are_split_at_commas_without_a_backslash_and_turned_round() {
-        assert_eq!(tags("a,b,,c"), ["c", "b", "a"]);
-        assert_eq!(tags(r"/(;\,:-_)/"), ["/(;,:-_)/"]);
-        assert_eq!(tags(r"a\,b,c\d"), [r"c\d", "a,b"]);
-        assert_eq!(tags(""), [""; 0]);
+    fn tags_are_split_at_unescaped_commas_and_reversed() {
+        assert_eq!(parse_tags("a,b,,c"), ["c", "b", "a"]);
+        assert_eq!(parse_tags(r"/(;\,:-_)/"), ["/(;,:-_)/"]);
+        assert_eq!(parse_tags(r"a\,b,c\d"), [r"c\d", "a,b"]);
+        assert_eq!(parse_tags(""), [""; 0]);
     }
 
     #[test]
-    fn what_names_the_port_wins_and_another_port_says_nothing() {
+    fn port_specific_labels_win_and_other_ports_are_ignored() {
         let all =
             [("SERVICE_80_NAME", "web"), ("SERVICE_NAME", "all"), ("SERVICE_81_TAGS", "a"), ("OTHER", "x")];
-        let said = ServiceLabels::of(all, 80);
-        assert_eq!(said.texts, [("name".to_owned(), "web".to_owned())].into());
-        assert!(said.of_port.contains("name"));
+        let labels = ServiceLabels::for_port(all, 80);
+        assert_eq!(labels.values, [("name".to_owned(), "web".to_owned())].into());
+        assert!(labels.port_specific.contains("name"));
     }
 }

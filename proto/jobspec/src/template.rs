@@ -1,7 +1,8 @@
-//! File templates in Jinja syntax, with task and node attributes as variables and functions for service lookups.
+//! File templates in Jinja syntax, with task and node attributes as variables and functions for service
+//! lookups.
 //!
-//! Rendering is pure. Lookups without an answer are returned as a set of `Need`s. The caller resolves them and renders again.
-//! This terminates because answers are only added.
+//! Rendering is pure. Unresolved lookups are returned to the caller, which resolves them and renders again.
+//! This terminates because results are only added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,27 +20,27 @@ pub(crate) const TEMPLATE_STEPS: u64 = 1_000_000;
 /// limit a template could overflow the stack of the server that validates it.
 const MAX_CHAIN: usize = 250;
 
-/// What stands for what is known without asking, each a mapping: `{{ node.name }}`, `{{ env["DB-HOST"] }}`.
-pub const FACTS: [&str; 10] =
+/// The template variables. Each is a mapping: `{{ node.name }}`, `{{ env["DB-HOST"] }}`.
+pub const VARIABLES: [&str; 10] =
     ["job", "group", "task", "alloc", "node", "port", "addr", "meta", "attr", "env"];
-/// What asks others: `{% for one in service("web") %}`, `{{ key("shop/color", "red") }}`.
+/// The functions that query a registry: `{% for s in service("web") %}`, `{{ key("shop/color", "red") }}`.
 const FUNCTIONS: [&str; 2] = ["service", "key"];
 
-/// What is known without asking, by the names of [`FACTS`].
-pub type Facts = BTreeMap<&'static str, BTreeMap<String, String>>;
-/// What others have answered.
-pub type Known = BTreeMap<Need, Answer>;
+/// Values for the [`VARIABLES`], by name.
+pub type TemplateContext = BTreeMap<&'static str, BTreeMap<String, String>>;
+/// The lookups resolved so far.
+pub type LookupResults = BTreeMap<Lookup, LookupResult>;
 
-/// What others have to be asked.
+/// A registry query made by a template.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
-    /// Where the service of this name is found that passes its checks.
+pub enum Lookup {
+    /// The healthy instances of the named service.
     Service(String),
-    /// What a key says.
+    /// The value of a key in the key-value store.
     Key(String),
 }
 
-impl std::fmt::Display for Need {
+impl std::fmt::Display for Lookup {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Service(name) => write!(out, "service `{name}`"),
@@ -48,48 +49,43 @@ impl std::fmt::Display for Need {
     }
 }
 
-/// What they say.
+/// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Everywhere where it is found, in a stable order.
+pub enum LookupResult {
+    /// All instances, in a stable order.
     Service(Vec<Instance>),
-    /// Its text; none: there is no such key.
+    /// The value, or `None` if the key does not exist.
     Key(Option<String>),
 }
 
-/// One place where a service is found.
+/// One instance of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Instance {
-    /// Where it is reached.
     pub address: String,
-    /// At which port.
     pub port: u16,
-    /// Its id in the registry.
+    /// The service ID in the registry.
     pub id: String,
-    /// The machine's name there.
+    /// The node name in the registry.
     pub node: String,
-    /// As registered.
     pub tags: Vec<String>,
-    /// As registered.
     pub meta: BTreeMap<String, String>,
 }
 
-/// What a template came to.
+/// The result of rendering a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rendered {
-    /// The text; none as long as something that it needs is not known.
+    /// The output, or `None` while any lookup is unresolved.
     pub text: Option<String>,
-    /// All that it has asked for.
-    pub needs: BTreeSet<Need>,
+    /// Every lookup that the template made, resolved or not.
+    pub lookups: BTreeSet<Lookup>,
 }
 
-/// What is wrong with a template.
+/// An error in a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
 pub struct Diagnostic {
-    /// Counted from 1; none: it is none of a line.
+    /// Line number, starting at 1, if known.
     pub line: Option<usize>,
-    /// In words for people.
     pub message: String,
 }
 
@@ -103,16 +99,16 @@ impl From<Error> for Diagnostic {
     }
 }
 
-/// Checks a template without rendering it: its syntax, and that all names stand for something.
+/// Checks a template's syntax and variable names without rendering it.
 ///
 /// # Errors
-/// The first that is wrong.
+/// Returns the first syntax error, unknown variable or exceeded complexity limit.
 pub fn check(source: &str) -> Result<(), Diagnostic> {
     check_chains(source)?;
     let environment = environment();
     let template = environment.template_from_str(source)?;
     let is_known = |name: &str| {
-        FACTS.contains(&name)
+        VARIABLES.contains(&name)
             || FUNCTIONS.contains(&name)
             || environment.globals().any(|(global, _)| global == name)
     };
@@ -121,8 +117,8 @@ pub fn check(source: &str) -> Result<(), Diagnostic> {
     unknown.sort_unstable();
     let Some(name) = unknown.first() else { return Ok(()) };
     let line = source.lines().position(|line| line.contains(name.as_str())).map(|line| line + 1);
-    let names = FACTS.iter().chain(&FUNCTIONS).copied().collect::<Vec<_>>().join(", ");
-    Err(Diagnostic { line, message: format!("there is no `{name}`; what there is: {names}") })
+    let names = VARIABLES.iter().chain(&FUNCTIONS).copied().collect::<Vec<_>>().join(", ");
+    Err(Diagnostic { line, message: format!("unknown variable `{name}`; available: {names}") })
 }
 
 /// Enforces [`MAX_CHAIN`] on the tokens, before the parser sees them.
@@ -154,48 +150,54 @@ fn check_chains(source: &str) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-/// Renders a template as far as what is known goes.
+/// Renders a template with the lookup results that are available so far.
 ///
 /// # Errors
-/// When it cannot be rendered whatever else becomes known, also because a key is missing that has no default.
-pub fn render(source: &str, facts: &Facts, known: &Arc<Known>) -> Result<Rendered, Diagnostic> {
-    let needs = Arc::<Mutex<BTreeSet<Need>>>::default();
+/// Fails if all lookups are resolved and rendering still fails, for example on a missing key without a
+/// default.
+pub fn render(
+    source: &str,
+    context: &TemplateContext,
+    results: &Arc<LookupResults>,
+) -> Result<Rendered, Diagnostic> {
+    let lookups = Arc::<Mutex<BTreeSet<Lookup>>>::default();
     let mut environment = environment();
-    let ask = {
-        let (needs, known) = (needs.clone(), known.clone());
-        move |need: Need| {
-            let answer = known.get(&need).cloned();
-            needs.lock().unwrap_or_else(PoisonError::into_inner).insert(need);
+    let resolve = {
+        let (lookups, results) = (lookups.clone(), results.clone());
+        move |lookup: Lookup| {
+            let answer = results.get(&lookup).cloned();
+            lookups.lock().unwrap_or_else(PoisonError::into_inner).insert(lookup);
             answer
         }
     };
-    let ask_service = ask.clone();
+    let resolve_service = resolve.clone();
     environment.add_function("service", move |name: String, options: Kwargs| -> Result<Value, Error> {
         let tag: Option<String> = options.get("tag")?;
         options.assert_all_used()?;
-        let found = match ask_service(Need::Service(name)) {
-            Some(Answer::Service(found)) => found,
+        let found = match resolve_service(Lookup::Service(name)) {
+            Some(LookupResult::Service(found)) => found,
             _ => Vec::new(),
         };
-        let is_meant = |one: &Instance| tag.as_ref().is_none_or(|tag| one.tags.contains(tag));
-        Ok(found.into_iter().filter(is_meant).map(|one| Value::from(Serde(one))).collect())
+        let has_tag = |one: &Instance| tag.as_ref().is_none_or(|tag| one.tags.contains(tag));
+        Ok(found.into_iter().filter(has_tag).map(|one| Value::from(Serde(one))).collect())
     });
     environment.add_function("key", move |path: String, default: Option<String>| -> Result<String, Error> {
-        match ask(Need::Key(path.clone())) {
-            Some(Answer::Key(Some(text))) => Ok(text),
+        match resolve(Lookup::Key(path.clone())) {
+            Some(LookupResult::Key(Some(text))) => Ok(text),
             Some(_) => default.ok_or_else(|| {
-                let message = format!("there is no key `{path}`; `key(\"{path}\", \"TEXT\")` does without");
+                let message =
+                    format!("key `{path}` not found; set a default with `key(\"{path}\", \"TEXT\")`");
                 Error::new(ErrorKind::InvalidOperation, message)
             }),
             None => Ok(String::new()),
         }
     });
-    let rendered = environment.render_str(source, Serde(facts));
-    let needs = std::mem::take(&mut *needs.lock().unwrap_or_else(PoisonError::into_inner));
-    // What fails on an answer that is still to come may not fail then.
-    match needs.iter().all(|need| known.contains_key(need)) {
-        true => Ok(Rendered { text: Some(rendered?), needs }),
-        false => Ok(Rendered { text: None, needs }),
+    let rendered = environment.render_str(source, Serde(context));
+    let lookups = std::mem::take(&mut *lookups.lock().unwrap_or_else(PoisonError::into_inner));
+    // Ignore errors while lookups are unresolved, because the placeholder values may have caused them.
+    match lookups.iter().all(|lookup| results.contains_key(lookup)) {
+        true => Ok(Rendered { text: Some(rendered?), lookups }),
+        false => Ok(Rendered { text: None, lookups }),
     }
 }
 
@@ -203,7 +205,7 @@ fn environment<'source>() -> Environment<'source> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
-    // A line that holds a block alone leaves nothing, and a file ends as its source does.
+    // Drop lines that contain only a block tag, and keep the trailing newline.
     let mut syntax = SyntaxConfig::builder();
     syntax.trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true);
     if let Ok(syntax) = syntax.build() {
@@ -219,17 +221,17 @@ mod tests {
 
     const UPSTREAM: &str = "upstream web {\n  {% for one in service(\"web\") %}\n  server {{ one.address }}:{{ one.port }};\n  {% endfor %}\n}\n";
 
-    fn facts() -> Facts {
+    fn context() -> TemplateContext {
         let node = BTreeMap::from([("name".to_owned(), "vm7".to_owned())]);
-        Facts::from([("node", node), ("env", BTreeMap::new())])
+        TemplateContext::from([("node", node), ("env", BTreeMap::new())])
     }
 
-    fn known(answers: impl IntoIterator<Item = (Need, Answer)>) -> Arc<Known> {
-        Arc::new(answers.into_iter().collect())
+    fn lookup_results(results: impl IntoIterator<Item = (Lookup, LookupResult)>) -> Arc<LookupResults> {
+        Arc::new(results.into_iter().collect())
     }
 
-    fn service(name: &str) -> Need {
-        Need::Service(name.to_owned())
+    fn service(name: &str) -> Lookup {
+        Lookup::Service(name.to_owned())
     }
 
     fn instance(address: &str, tag: &str) -> Instance {
@@ -237,11 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_asked_for_and_rendered_when_it_is() {
-        let first = render(UPSTREAM, &facts(), &known([])).expect("it is right");
-        assert_eq!(first, Rendered { text: None, needs: [service("web")].into() });
-        let both = Answer::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
-        let then = render(UPSTREAM, &facts(), &known([(service("web"), both)])).expect("it is right");
+    fn renders_once_lookups_are_resolved() {
+        let first = render(UPSTREAM, &context(), &lookup_results([])).expect("valid");
+        assert_eq!(first, Rendered { text: None, lookups: [service("web")].into() });
+        let both = LookupResult::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
+        let then = render(UPSTREAM, &context(), &lookup_results([(service("web"), both)])).expect("valid");
         let text = "upstream web {\n  server 10.0.0.1:80;\n  server 10.0.0.2:80;\n}\n";
         assert_eq!(then.text.as_deref(), Some(text));
     }
@@ -249,30 +251,34 @@ mod tests {
     #[test]
     fn services_are_chosen_by_tag_and_keys_have_defaults() {
         let source = "{% for one in service('web', tag='b') %}{{ one.address }}{% endfor %} {{ key('x', 'red') }} {{ node.name }}";
-        let both = Answer::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
-        let answers = known([(service("web"), both), (Need::Key("x".into()), Answer::Key(None))]);
-        let rendered = render(source, &facts(), &answers).expect("it is right");
+        let both = LookupResult::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
+        let results =
+            lookup_results([(service("web"), both), (Lookup::Key("x".into()), LookupResult::Key(None))]);
+        let rendered = render(source, &context(), &results).expect("valid");
         assert_eq!(rendered.text.as_deref(), Some("10.0.0.2 red vm7"));
     }
 
     #[test]
-    fn a_missing_key_and_a_missing_fact_are_faults_with_their_line() {
-        let answers = known([(Need::Key("a/b".into()), Answer::Key(None))]);
-        let fault = render("\n{{ key('a/b') }}", &facts(), &answers).expect_err("there is no key");
-        assert_eq!(fault.to_string(), "line 2: there is no key `a/b`; `key(\"a/b\", \"TEXT\")` does without");
-        render("{{ env.NOTHING }}", &facts(), &known([])).expect_err("there is no such variable");
+    fn missing_key_and_missing_variable_are_errors() {
+        let results = lookup_results([(Lookup::Key("a/b".into()), LookupResult::Key(None))]);
+        let error = render("\n{{ key('a/b') }}", &context(), &results).expect_err("there is no key");
+        assert_eq!(
+            error.to_string(),
+            "line 2: key `a/b` not found; set a default with `key(\"a/b\", \"TEXT\")`"
+        );
+        render("{{ env.NOTHING }}", &context(), &lookup_results([])).expect_err("there is no such variable");
     }
 
     #[test]
-    fn what_is_wrong_is_found_without_rendering() {
-        check(UPSTREAM).expect("it is right");
-        check("{% set x = node.name %}{{ x }}{{ range(3) }}").expect("it is right");
-        let fault = check("a\n{% for one in service('web') %}").expect_err("it has no end");
-        assert!(fault.line.is_some(), "{fault}");
-        let fault = check("a\n{{ nodes.name }}").expect_err("there is no such name");
+    fn check_finds_errors_without_rendering() {
+        check(UPSTREAM).expect("valid");
+        check("{% set x = node.name %}{{ x }}{{ range(3) }}").expect("valid");
+        let error = check("a\n{% for one in service('web') %}").expect_err("unclosed block");
+        assert!(error.line.is_some(), "{error}");
+        let error = check("a\n{{ nodes.name }}").expect_err("there is no such name");
         assert!(
-            fault.to_string().starts_with("line 2: there is no `nodes`; what there is: job, "),
-            "{fault}"
+            error.to_string().starts_with("line 2: unknown variable `nodes`; available: job, "),
+            "{error}"
         );
     }
 
@@ -299,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn one_that_never_ends_is_ended() {
+    fn long_running_template_is_aborted() {
         let source = "{% for a in range(9999) %}{% for b in range(9999) %}{{ b }}{% endfor %}{% endfor %}";
-        render(source, &facts(), &known([])).expect_err("it takes too long");
+        render(source, &context(), &lookup_results([])).expect_err("it takes too long");
     }
 }

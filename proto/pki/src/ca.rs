@@ -1,4 +1,5 @@
-//! The cluster's own certificate authority: makes certificates for members out of their public keys. It never sees a private one.
+//! The cluster's certificate authority. It issues member certificates from signing requests and never sees a
+//! member's private key.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,15 +13,16 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use crate::identity::pem_of;
+use crate::identity::encode_pem;
 use crate::member::{Member, Role};
 
-/// Validity of a member certificate. A node that was off for a holiday can still renew, and a revoked one expires.
-pub const CERTIFICATE_LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Validity of a member certificate. Long enough for a node to renew after weeks offline, and short enough
+/// for revoked certificates to expire.
+pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Remaining validity below which renewal is overdue. Renewal starts when a third remains.
-pub const CERTIFICATE_LEAST: Duration = Duration::from_secs(CERTIFICATE_LASTS.as_secs() / 6);
+pub const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(CERTIFICATE_VALIDITY.as_secs() / 6);
 /// Validity of the cluster CA. Operators rotate it explicitly.
-const CA_LASTS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// Maximum size of a certificate signing request. One for a P-256 key has 250 bytes.
@@ -28,62 +30,55 @@ const REQUEST_BYTES: usize = 4 << 10;
 /// Maximum number of additional host names and addresses in a server certificate.
 const HOSTS_MAX: usize = 16;
 
-/// A certificate authority. Its private key is never shown by accident.
+/// A certificate authority. The `Debug` output omits the private key.
 pub struct Ca {
     key: KeyPair,
     certificate: CertificateDer<'static>,
 }
 
-/// Why a certificate authority cannot be made or read, or a certificate not issued.
+/// An error in creating or loading a CA, or in issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The text holds no key and no certificate of a CA.
+    /// The PEM text lacks a valid CA key or certificate. The field names the part.
     #[error(
-        "this is no certificate authority: {0} is missing or damaged; restore the file, or enrol this server anew"
+        "invalid certificate authority: {0} is missing or corrupt; restore the file, or enroll this server again"
     )]
     Content(&'static str),
-    /// No certificate can name such a member.
-    #[error("`{name}` cannot be the name of a member: {rule}", rule = proto::names::MACHINE_RULE)]
-    Name {
-        /// As it was given.
-        name: String,
-    },
-    /// A server may not be reached by that.
-    #[error("`{host}` cannot be a server's address: it must be a host's name or an IP address")]
-    Host {
-        /// As it was given.
-        host: String,
-    },
-    /// It has too many.
-    #[error("a server has at most {HOSTS_MAX} addresses, this one names {0}")]
+    #[error("invalid member name `{name}`: {rule}", rule = proto::names::HOST_RULE)]
+    Name { name: String },
+    #[error("invalid server address `{host}`: expected a host name or an IP address")]
+    Host { host: String },
+    #[error("too many server addresses: {0} (limit {HOSTS_MAX})")]
     Hosts(usize),
-    /// The request cannot be read, or was not signed by the key in it.
-    #[error("the request for a certificate is damaged")]
+    /// The signing request is malformed, too large, not for a P-256 key, or not signed by its own key.
+    #[error("invalid certificate signing request")]
     Request,
-    /// The key was refused, or there is no randomness.
-    #[error("cannot make a certificate")]
-    Make(#[source] rcgen::Error),
+    /// Key generation or signing failed.
+    #[error("cannot create a certificate")]
+    Generate(#[source] rcgen::Error),
 }
 
 impl Ca {
-    /// Makes a new one for a cluster, by the text that people know the cluster by. Valid for `CA_LASTS`.
+    /// Creates a self-signed CA that is valid for `CA_VALIDITY`. `cluster` becomes part of its common name.
     ///
     /// # Errors
-    /// [`Error::Make`] without randomness.
+    /// Returns [`Error::Generate`] if key generation or signing fails.
     pub fn create(cluster: &str, now: Timestamp) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(Error::Make)?;
-        // Its name must differ from every member's, or a program takes a member's certificate for one that signed itself.
-        let mut params = params(&format!("minijob CA {cluster}"), now, CA_LASTS);
+        let key = KeyPair::generate().map_err(Error::Generate)?;
+        // The subject must differ from every member's, or TLS libraries treat the member's certificate as
+        // self-signed.
+        let mut params = params(&format!("minijob CA {cluster}"), now, CA_VALIDITY);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = params.self_signed(&key).map_err(Error::Make)?.der().clone();
+        let certificate = params.self_signed(&key).map_err(Error::Generate)?.der().clone();
         Ok(Self { key, certificate })
     }
 
-    /// Reads what [`Ca::secret_pem`] wrote.
+    /// Parses the output of [`Ca::secret_pem`].
     ///
     /// # Errors
-    /// [`Error::Content`]; also when key and certificate do not belong together.
+    /// Returns [`Error::Content`] if the key or the certificate is missing or invalid, or if they do not
+    /// match.
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let parts = pem::parse_many(text).map_err(|_| Error::Content("its key"))?;
         let part = |tag| parts.iter().find(|part| part.tag() == tag);
@@ -91,40 +86,42 @@ impl Ca {
         let key = key.ok_or(Error::Content("its key"))?;
         let certificate = part("CERTIFICATE").ok_or(Error::Content("its certificate"))?.contents().to_vec();
         let parsed = x509_parser::parse_x509_certificate(&certificate);
-        let belongs = parsed.is_ok_and(|(_, parsed)| {
+        let key_matches = parsed.is_ok_and(|(_, parsed)| {
             parsed.is_ca() && parsed.public_key().subject_public_key.data == key.public_key_raw()
         });
-        if !belongs {
+        if !key_matches {
             return Err(Error::Content("its certificate"));
         }
         Ok(Self { key, certificate: certificate.into() })
     }
 
-    /// Returns key and certificate, for a file that only its owner reads, or to be sealed.
+    /// Returns the private key and the certificate as PEM. Seal the result, or store it in a file that only
+    /// its owner can read.
     #[must_use]
     pub fn secret_pem(&self) -> String {
-        pem_of("PRIVATE KEY", self.key.serialized_der()) + &self.certificate_pem()
+        encode_pem("PRIVATE KEY", self.key.serialized_der()) + &self.certificate_pem()
     }
 
-    /// Returns what everybody may know and members trust.
+    /// Returns the public CA certificate as PEM.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
-        pem_of("CERTIFICATE", &self.certificate)
+        encode_pem("CERTIFICATE", &self.certificate)
     }
 
-    /// Returns the same as DER.
+    /// Returns the public CA certificate as DER.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
-    /// Issues a certificate (DER) to who holds the private key of a request (PKCS #10, DER). Of the request only the public key counts;
-    /// who asks is the caller's to know. `hosts` are a server's other names and addresses, for programs that go by them.
+    /// Issues a certificate (DER) to `member` for a signing request (PKCS #10, DER). Only the request's
+    /// public key is used, and the caller must authenticate the requester. `hosts` are additional subject
+    /// alternative names, used only for servers.
     ///
-    /// Every call makes another certificate; older ones hold until they expire.
+    /// Each call issues a new certificate. Earlier ones stay valid until they expire.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Fails if the member name, a host or the request is invalid, or if signing fails.
     pub fn issue(
         &self,
         request: &[u8],
@@ -138,13 +135,13 @@ impl Ca {
         if request.len() > REQUEST_BYTES {
             return Err(Error::Request);
         }
-        // Checks that the request is signed by its own key: whoever asks has it.
+        // Parsing verifies the request's signature, which proves possession of the private key.
         let request =
             CertificateSigningRequestParams::from_der(&request.into()).map_err(|_| Error::Request)?;
         if request.public_key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
             return Err(Error::Request);
         }
-        let mut params = params(&member.dns(), now, CERTIFICATE_LASTS);
+        let mut params = params(&member.dns(), now, CERTIFICATE_VALIDITY);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match member.role {
             Role::Server => vec![Eku::ServerAuth, Eku::ClientAuth],
@@ -154,7 +151,7 @@ impl Ca {
         params.subject_alt_names = names(member, hosts)?;
         let issuer = Issuer::from_ca_cert_der(&self.certificate, &self.key)
             .map_err(|_| Error::Content("its certificate"))?;
-        let issued = params.signed_by(&request.public_key, &issuer).map_err(Error::Make)?;
+        let issued = params.signed_by(&request.public_key, &issuer).map_err(Error::Generate)?;
         Ok(issued.der().to_vec())
     }
 }
@@ -165,14 +162,14 @@ impl fmt::Debug for Ca {
     }
 }
 
-fn params(common_name: &str, now: Timestamp, lasts: Duration) -> CertificateParams {
+fn params(common_name: &str, now: Timestamp, validity: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    // The field takes 64 characters and a member's name may have as many; its full name is among the alternative ones.
+    // A common name is limited to 64 characters. The full name is in the subject alternative names.
     let shown: String = common_name.chars().take(64).collect();
     params.distinguished_name.push(DnType::CommonName, shown);
     params.not_before = date(Timestamp(now.0.saturating_sub(proto::time::millis(BACKDATED))));
-    params.not_after = date(now.plus(lasts));
+    params.not_after = date(now.plus(validity));
     params
 }
 
@@ -187,7 +184,7 @@ fn names(member: &Member, hosts: &[String]) -> Result<Vec<SanType>, Error> {
     }
     let text = |text: String| text.as_str().try_into().map_err(|_| Error::Host { host: text.clone() });
     let mut names = vec![SanType::DnsName(text(member.dns())?), SanType::URI(text(member.uri())?)];
-    // Nobody connects to an agent.
+    // Agents accept no connections, so they need no host names.
     for host in hosts.iter().filter(|_| member.role == Role::Server) {
         let name = match host.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
@@ -213,11 +210,11 @@ fn is_host(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::certificate;
-    use crate::identity::Pending;
+    use crate::identity::PendingIdentity;
     use crate::testing::{self, NOW, member};
 
     #[test]
-    fn a_ca_comes_back_from_its_text_and_hides_its_key() {
+    fn ca_round_trips_through_pem_and_hides_its_key() {
         let ca = Ca::create("c1", NOW).unwrap();
         let text = ca.secret_pem();
         let back = Ca::from_pem(&text).unwrap();
@@ -230,17 +227,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_ca_is_refused() {
+    fn invalid_ca_pem_is_rejected() {
         let (one, other) = (testing::ca(), testing::ca());
-        let mixed = pem_of("PRIVATE KEY", one.key.serialized_der()) + &other.certificate_pem();
-        let own = testing::issue(&one, &member(Role::Server, "s1", 1), NOW);
-        for text in ["", "nonsense", &one.certificate_pem(), &mixed, &own.secret_pem()] {
+        let mixed = encode_pem("PRIVATE KEY", one.key.serialized_der()) + &other.certificate_pem();
+        let identity = testing::issue(&one, &member(Role::Server, "s1", 1), NOW);
+        for text in ["", "nonsense", &one.certificate_pem(), &mixed, &identity.secret_pem()] {
             assert!(matches!(Ca::from_pem(text), Err(Error::Content(_))), "{text}");
         }
     }
 
     #[test]
-    fn only_the_key_of_a_request_counts() {
+    fn only_the_public_key_of_a_request_is_used() {
         let ca = testing::ca();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -259,10 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_has_its_addresses_and_both_purposes() {
+    fn server_certificate_has_hosts_and_both_key_usages() {
         let (ca, server) = (testing::ca(), member(Role::Server, "s1", 5));
         let hosts = ["10.0.0.1", "::1", "s1.example", "10.0.0.1"].map(str::to_owned);
-        let issued = ca.issue(Pending::new().unwrap().request(), &server, &hosts, NOW).unwrap();
+        let issued = ca.issue(PendingIdentity::new().unwrap().request(), &server, &hosts, NOW).unwrap();
         let (_, parsed) = x509_parser::parse_x509_certificate(&issued).unwrap();
         assert_eq!(parsed.subject_alternative_name().unwrap().unwrap().value.general_names.len(), 5);
         let usage = parsed.extended_key_usage().unwrap().unwrap().value;
@@ -270,9 +267,9 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_damaged_or_claims_what_it_may_not_is_refused() {
+    fn invalid_request_name_or_host_is_rejected() {
         let (ca, server) = (testing::ca(), member(Role::Server, "s1", 5));
-        let request = Pending::new().unwrap().request().to_vec();
+        let request = PendingIdentity::new().unwrap().request().to_vec();
         let issue = |request: &[u8], member: &Member, hosts: &[&str]| {
             let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
             ca.issue(request, member, &hosts, NOW)

@@ -6,72 +6,69 @@ use x509_parser::extensions::GeneralName;
 
 use crate::member::Member;
 
-/// Who a certificate says its holder is, and for how long.
+/// The subject and validity period of a member certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
-    /// Who.
     pub member: Member,
-    /// From when.
-    pub begins_at: Timestamp,
-    /// Until when.
+    pub not_before: Timestamp,
     pub expires_at: Timestamp,
 }
 
-/// Why a certificate names no member.
+/// The reason why a certificate does not identify a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoMember {
-    /// It is none.
+pub enum CertificateInfoError {
     #[error("the certificate cannot be read")]
     Unreadable,
-    /// It belongs to something else than a member.
-    #[error("the certificate names no member of a cluster")]
-    Nobody,
-    /// It names two.
-    #[error("the certificate names more than one member of a cluster")]
+    /// The certificate has no member name or no member ID.
+    #[error("the certificate does not identify a cluster member")]
+    NotAMember,
+    /// The certificate has several member names or IDs, or their roles differ.
+    #[error("the certificate identifies more than one cluster member")]
     Ambiguous,
 }
 
-/// Reads a certificate (DER).
+/// Parses a member certificate (DER) without verifying it.
 ///
 /// # Errors
-/// [`NoMember`]: when it has not exactly one name and one id of a member, or these have different roles.
-pub fn read(certificate: &[u8]) -> Result<CertificateInfo, NoMember> {
+/// Returns [`CertificateInfoError`] unless the certificate has exactly one member name and one member ID,
+/// both with the same role.
+pub fn read(certificate: &[u8]) -> Result<CertificateInfo, CertificateInfoError> {
     let (rest, parsed) =
-        x509_parser::parse_x509_certificate(certificate).map_err(|_| NoMember::Unreadable)?;
+        x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateInfoError::Unreadable)?;
     if !rest.is_empty() {
-        return Err(NoMember::Unreadable);
+        return Err(CertificateInfoError::Unreadable);
     }
     let names = names(&parsed)?;
-    let role_and_name = one(names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(text) => Member::of_dns(text),
+    let role_and_name = exactly_one(names.iter().filter_map(|name| match name {
+        GeneralName::DNSName(text) => Member::parse_dns(text),
         _ => None,
     }))?;
-    let role_and_id = one(names.iter().filter_map(|name| match name {
-        GeneralName::URI(text) => Member::of_uri(text),
+    let role_and_id = exactly_one(names.iter().filter_map(|name| match name {
+        GeneralName::URI(text) => Member::parse_uri(text),
         _ => None,
     }))?;
     let ((role, name), (role_of_id, id)) = (role_and_name, role_and_id);
     if role != role_of_id {
-        return Err(NoMember::Ambiguous);
+        return Err(CertificateInfoError::Ambiguous);
     }
     let validity = parsed.validity();
     let time = |at: i64| Timestamp(u64::try_from(at).unwrap_or(0).saturating_mul(1000));
     Ok(CertificateInfo {
         member: Member { role, name: name.to_owned(), id },
-        begins_at: time(validity.not_before.timestamp()),
+        not_before: time(validity.not_before.timestamp()),
         expires_at: time(validity.not_after.timestamp()),
     })
 }
 
-fn names<'c>(parsed: &'c X509Certificate<'_>) -> Result<&'c [GeneralName<'c>], NoMember> {
-    let names = parsed.subject_alternative_name().map_err(|_| NoMember::Unreadable)?;
-    Ok(&names.ok_or(NoMember::Nobody)?.value.general_names)
+fn names<'c>(parsed: &'c X509Certificate<'_>) -> Result<&'c [GeneralName<'c>], CertificateInfoError> {
+    let names = parsed.subject_alternative_name().map_err(|_| CertificateInfoError::Unreadable)?;
+    Ok(&names.ok_or(CertificateInfoError::NotAMember)?.value.general_names)
 }
 
-/// A second one would let a certificate mean one member here and another there.
-fn one<T>(mut found: impl Iterator<Item = T>) -> Result<T, NoMember> {
-    let first = found.next().ok_or(NoMember::Nobody)?;
-    if found.next().is_some() { Err(NoMember::Ambiguous) } else { Ok(first) }
+/// Requires exactly one item, so that two verifiers cannot read different members from one certificate.
+fn exactly_one<T>(mut found: impl Iterator<Item = T>) -> Result<T, CertificateInfoError> {
+    let first = found.next().ok_or(CertificateInfoError::NotAMember)?;
+    if found.next().is_some() { Err(CertificateInfoError::Ambiguous) } else { Ok(first) }
 }
 
 #[cfg(test)]
@@ -97,27 +94,27 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_who_and_until_when() {
+    fn certificate_yields_member_and_validity() {
         let ca = testing::ca();
         let agent = member(Role::Agent, "vm7.example", 9);
-        let own = testing::issue(&ca, &agent, testing::NOW);
-        let identity = read(own.certificate()).unwrap();
+        let issued = testing::issue(&ca, &agent, testing::NOW);
+        let identity = read(issued.certificate()).unwrap();
         assert_eq!(identity.member, agent);
-        assert_eq!(&identity, own.info());
-        assert_eq!(identity.expires_at, testing::NOW.plus(crate::ca::CERTIFICATE_LASTS));
-        assert!(identity.begins_at < testing::NOW);
+        assert_eq!(&identity, issued.info());
+        assert_eq!(identity.expires_at, testing::NOW.plus(crate::ca::CERTIFICATE_VALIDITY));
+        assert!(identity.not_before < testing::NOW);
     }
 
     #[test]
-    fn a_certificate_without_a_name_and_an_id_names_nobody() {
+    fn certificate_needs_both_name_and_id() {
         let id = member(Role::Agent, "a", 1).uri();
         let cases =
             [vec![], vec![dns("a.agent.minijob")], vec![uri(&id)], vec![dns("www.example"), uri(&id)]];
         for names in cases {
-            assert_eq!(read(&with_names(&names)), Err(NoMember::Nobody), "{names:?}");
+            assert_eq!(read(&with_names(&names)), Err(CertificateInfoError::NotAMember), "{names:?}");
         }
-        assert_eq!(read(b"nonsense"), Err(NoMember::Unreadable));
-        assert_eq!(read(&testing::ca().certificate()[..80]), Err(NoMember::Unreadable));
+        assert_eq!(read(b"nonsense"), Err(CertificateInfoError::Unreadable));
+        assert_eq!(read(&testing::ca().certificate()[..80]), Err(CertificateInfoError::Unreadable));
     }
 
     #[test]
@@ -129,7 +126,7 @@ mod tests {
             vec![dns(&one.dns()), uri(&one.uri()), uri(&other.uri())],
         ];
         for names in cases {
-            assert_eq!(read(&with_names(&names)), Err(NoMember::Ambiguous), "{names:?}");
+            assert_eq!(read(&with_names(&names)), Err(CertificateInfoError::Ambiguous), "{names:?}");
         }
     }
 }

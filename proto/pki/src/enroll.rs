@@ -1,55 +1,56 @@
-//! The enrollment protocol, without I/O. See `docs/decisions/0003-enrolment.md`.
+//! The enrollment protocol, without I/O.
 //!
-//! A member that has the cluster key but no certificate connects without verifying the server ([`crate::tls::unproven`]) and
-//! sends an [`EnrollRequest`]. The server answers with a [`Grant`]. Each message proves possession of the key and is bound to
-//! this TLS connection. Neither side trusts a message before it has checked the proof.
+//! A member that has the cluster key but no certificate connects without verifying the server
+//! ([`crate::tls::unverified`]) and sends an [`EnrollRequest`]. The server answers with a [`Grant`]. Each
+//! message proves possession of the key and is bound to this TLS connection. Neither side trusts a message
+//! before it has checked the proof.
 
 use crate::member::Member;
 use crate::proof::{self, Binding, Proof, Secret};
 
-const ASK: &str = "minijob enrolment: ask, version 1";
-const GRANT: &str = "minijob enrolment: grant, version 1";
+const REQUEST_LABEL: &str = "minijob enrollment: request, version 1";
+const GRANT_LABEL: &str = "minijob enrollment: grant, version 1";
 
-/// What a member says.
+/// A member's request for its first certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnrollRequest {
-    /// Who it wants to be.
+    /// The identity to certify.
     pub member: Member,
-    /// Other names and addresses of a server.
+    /// Additional host names and addresses of a server.
     pub hosts: Vec<String>,
-    /// [`crate::Pending::request`].
+    /// The signing request from [`crate::PendingIdentity::request`].
     pub request: Vec<u8>,
-    /// That it has the key.
+    /// Proves that the member has the cluster key.
     pub proof: Proof,
 }
 
-/// What a server answers.
+/// The server's response to an enrollment request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The member's certificate (DER).
     pub certificate: Vec<u8>,
     /// The CAs that members trust (PEM).
     pub trust: String,
-    /// That the server has the key.
+    /// Proves that the server has the cluster key.
     pub proof: Proof,
 }
 
-/// What is shown for a proof is none.
+/// The reason why a proof of the cluster key is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// The other side has another key, or somebody between passes messages on.
+pub enum ProofError {
+    /// The peer has a different key, or a man in the middle is relaying messages.
     #[error(
-        "the proof does not fit the cluster's key: this machine and the server have different key files, or something between them \
-         answers in the server's place; compare the files that `key_file` names on both"
+        "cluster key mismatch: this host and the server have different key files, or a proxy is intercepting the \
+         connection; compare the `key_file` on both hosts"
     )]
     WrongKey,
-    /// This server has no key.
-    #[error("this server was started without a key file: nobody can enrol with it; start it with --key-file")]
+    /// This server has no cluster key.
+    #[error("this server does not accept enrollment because it has no key file; start it with --key-file")]
     NoKey,
 }
 
 impl EnrollRequest {
-    /// Makes the first message, for one connection.
+    /// Creates a request whose proof is only valid on the connection with this `binding`.
     #[must_use]
     pub fn new(
         secret: &Secret,
@@ -58,52 +59,62 @@ impl EnrollRequest {
         hosts: Vec<String>,
         request: Vec<u8>,
     ) -> Self {
-        let mut ask = Self { member, hosts, request, proof: [0; 32] };
-        ask.proof = ask.said(|parts| proof::prove(secret, binding, ASK, parts));
-        ask
+        let mut enroll_request = Self { member, hosts, request, proof: [0; 32] };
+        enroll_request.proof =
+            enroll_request.with_signed_parts(|parts| proof::prove(secret, binding, REQUEST_LABEL, parts));
+        enroll_request
     }
 
-    /// Checks it on the connection that it came over, against the keys that hold: one, or two while the key is being changed.
-    /// Returns the one that was used, for the answer.
+    /// Verifies the proof against the valid keys, of which there are two during a rotation. Returns the key
+    /// that matched.
     ///
     /// # Errors
-    /// [`Refused`]
-    pub fn check<'s>(&self, secrets: &'s [Secret], binding: &Binding) -> Result<&'s Secret, Refused> {
+    /// Returns [`ProofError`] if `secrets` is empty or no key matches.
+    pub fn check<'s>(&self, secrets: &'s [Secret], binding: &Binding) -> Result<&'s Secret, ProofError> {
         if secrets.is_empty() {
-            return Err(Refused::NoKey);
+            return Err(ProofError::NoKey);
         }
-        let fits =
-            |secret: &&Secret| self.said(|parts| proof::is_proven(secret, binding, ASK, parts, &self.proof));
-        secrets.iter().find(fits).ok_or(Refused::WrongKey)
+        let is_valid = |secret: &&Secret| {
+            self.with_signed_parts(|parts| proof::verify(secret, binding, REQUEST_LABEL, parts, &self.proof))
+        };
+        secrets.iter().find(is_valid).ok_or(ProofError::WrongKey)
     }
 
-    /// Answers it. `secret` is what [`EnrollRequest::check`] returned, `binding` the same as there.
+    /// Builds the response. `secret` must be the key that [`EnrollRequest::check`] returned for the same
+    /// `binding`.
     #[must_use]
     pub fn grant(&self, secret: &Secret, binding: &Binding, certificate: Vec<u8>, trust: String) -> Grant {
-        let proof = proof::prove(secret, binding, GRANT, &[&self.proof, &certificate, trust.as_bytes()]);
+        let proof =
+            proof::prove(secret, binding, GRANT_LABEL, &[&self.proof, &certificate, trust.as_bytes()]);
         Grant { certificate, trust, proof }
     }
 
-    fn said<T>(&self, with: impl FnOnce(&[&[u8]]) -> T) -> T {
+    fn with_signed_parts<T>(&self, with: impl FnOnce(&[&[u8]]) -> T) -> T {
         let Member { role, name, id } = &self.member;
-        let (id, many) = (id.to_be_bytes(), (self.hosts.len() as u64).to_be_bytes());
-        let mut parts = vec![role.word().as_bytes(), name.as_bytes(), &id, &self.request, &many];
+        let (id, host_count) = (id.to_be_bytes(), (self.hosts.len() as u64).to_be_bytes());
+        let mut parts = vec![role.as_str().as_bytes(), name.as_bytes(), &id, &self.request, &host_count];
         parts.extend(self.hosts.iter().map(String::as_bytes));
         with(&parts)
     }
 }
 
 impl Grant {
-    /// Checks that whoever answered has the key too, and answered this question on this connection. Only then may anything in it be used.
+    /// Verifies that the server has the cluster key and answered this request on this connection. Call it
+    /// before using any field.
     ///
     /// # Errors
-    /// [`Refused::WrongKey`]
-    pub fn check(&self, secret: &Secret, binding: &Binding, asked: &EnrollRequest) -> Result<(), Refused> {
-        let parts: [&[u8]; 3] = [&asked.proof, &self.certificate, self.trust.as_bytes()];
-        if proof::is_proven(secret, binding, GRANT, &parts, &self.proof) {
+    /// Returns [`ProofError::WrongKey`] if the proof is invalid.
+    pub fn check(
+        &self,
+        secret: &Secret,
+        binding: &Binding,
+        enroll_request: &EnrollRequest,
+    ) -> Result<(), ProofError> {
+        let parts: [&[u8]; 3] = [&enroll_request.proof, &self.certificate, self.trust.as_bytes()];
+        if proof::verify(secret, binding, GRANT_LABEL, &parts, &self.proof) {
             Ok(())
         } else {
-            Err(Refused::WrongKey)
+            Err(ProofError::WrongKey)
         }
     }
 }
@@ -119,72 +130,72 @@ mod tests {
     const HERE: Binding = Binding([3; 32]);
     const ELSEWHERE: Binding = Binding([4; 32]);
 
-    fn ask() -> EnrollRequest {
+    fn sample_request() -> EnrollRequest {
         EnrollRequest::new(&KEY, &HERE, member(Role::Agent, "a", 1), vec![], b"request".to_vec())
     }
 
     #[test]
-    fn who_has_the_key_enrols_and_knows_that_the_server_has_it() {
-        let ask = ask();
-        let secret = ask.check(&[OTHER, KEY], &HERE).unwrap();
-        assert_eq!(*secret, KEY, "while the key is changed both hold");
-        let grant = ask.grant(secret, &HERE, b"certificate".to_vec(), "trust".into());
-        assert_eq!(grant.check(&KEY, &HERE, &ask), Ok(()));
+    fn enrollment_authenticates_both_sides() {
+        let enroll_request = sample_request();
+        let secret = enroll_request.check(&[OTHER, KEY], &HERE).unwrap();
+        assert_eq!(*secret, KEY, "both keys are valid during a rotation");
+        let grant = enroll_request.grant(secret, &HERE, b"certificate".to_vec(), "trust".into());
+        assert_eq!(grant.check(&KEY, &HERE, &enroll_request), Ok(()));
     }
 
     #[test]
-    fn who_has_another_key_or_none_does_not_enrol() {
-        let ask = ask();
-        assert_eq!(ask.check(&[OTHER], &HERE), Err(Refused::WrongKey));
-        assert_eq!(ask.check(&[], &HERE), Err(Refused::NoKey));
-        let forged = EnrollRequest { proof: [0; 32], ..ask };
-        assert_eq!(forged.check(&[KEY], &HERE), Err(Refused::WrongKey));
+    fn wrong_or_missing_key_is_rejected() {
+        let enroll_request = sample_request();
+        assert_eq!(enroll_request.check(&[OTHER], &HERE), Err(ProofError::WrongKey));
+        assert_eq!(enroll_request.check(&[], &HERE), Err(ProofError::NoKey));
+        let forged = EnrollRequest { proof: [0; 32], ..enroll_request };
+        assert_eq!(forged.check(&[KEY], &HERE), Err(ProofError::WrongKey));
     }
 
     #[test]
-    fn a_message_that_was_overheard_is_worth_nothing_on_another_connection() {
-        let ask = ask();
+    fn proof_is_invalid_on_another_connection() {
+        let enroll_request = sample_request();
         assert_eq!(
-            ask.check(&[KEY], &ELSEWHERE),
-            Err(Refused::WrongKey),
-            "replayed, or passed on by somebody between"
+            enroll_request.check(&[KEY], &ELSEWHERE),
+            Err(ProofError::WrongKey),
+            "replayed or relayed"
         );
-        let grant = ask.grant(&KEY, &ELSEWHERE, b"certificate".to_vec(), "trust".into());
+        let grant = enroll_request.grant(&KEY, &ELSEWHERE, b"certificate".to_vec(), "trust".into());
         assert_eq!(
-            grant.check(&KEY, &HERE, &ask),
-            Err(Refused::WrongKey),
+            grant.check(&KEY, &HERE, &enroll_request),
+            Err(ProofError::WrongKey),
             "an answer from another connection"
         );
     }
 
     #[test]
-    fn nobody_between_changes_what_is_asked_or_granted() {
-        let asked = ask();
+    fn tampered_request_or_grant_is_rejected() {
+        let original = sample_request();
         let changed = [
-            EnrollRequest { member: member(Role::Server, "a", 1), ..asked.clone() },
-            EnrollRequest { member: member(Role::Agent, "b", 1), ..asked.clone() },
-            EnrollRequest { member: member(Role::Agent, "a", 2), ..asked.clone() },
-            EnrollRequest { request: b"theirs".to_vec(), ..asked.clone() },
-            EnrollRequest { hosts: vec!["bank.example".into()], ..asked.clone() },
+            EnrollRequest { member: member(Role::Server, "a", 1), ..original.clone() },
+            EnrollRequest { member: member(Role::Agent, "b", 1), ..original.clone() },
+            EnrollRequest { member: member(Role::Agent, "a", 2), ..original.clone() },
+            EnrollRequest { request: b"theirs".to_vec(), ..original.clone() },
+            EnrollRequest { hosts: vec!["bank.example".into()], ..original.clone() },
         ];
-        for ask in changed {
-            assert_eq!(ask.check(&[KEY], &HERE), Err(Refused::WrongKey), "{ask:?}");
+        for enroll_request in changed {
+            assert_eq!(enroll_request.check(&[KEY], &HERE), Err(ProofError::WrongKey), "{enroll_request:?}");
         }
-        let granted = asked.grant(&KEY, &HERE, b"certificate".to_vec(), "trust".into());
+        let granted = original.grant(&KEY, &HERE, b"certificate".to_vec(), "trust".into());
         let changed = [
             Grant { certificate: b"theirs".to_vec(), ..granted.clone() },
             Grant { trust: "theirs".into(), ..granted.clone() },
-            Grant { proof: asked.proof, ..granted.clone() },
+            Grant { proof: original.proof, ..granted.clone() },
         ];
         for grant in changed {
-            assert_eq!(grant.check(&KEY, &HERE, &asked), Err(Refused::WrongKey), "{grant:?}");
+            assert_eq!(grant.check(&KEY, &HERE, &original), Err(ProofError::WrongKey), "{grant:?}");
         }
         let another =
             EnrollRequest::new(&KEY, &HERE, member(Role::Agent, "b", 9), vec![], b"request".to_vec());
         assert_eq!(
             granted.check(&KEY, &HERE, &another),
-            Err(Refused::WrongKey),
-            "the answer to another question"
+            Err(ProofError::WrongKey),
+            "a response to another request"
         );
     }
 }

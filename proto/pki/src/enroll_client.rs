@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use proto::error::Error as Refusal;
 use proto::wire::v1;
-use proto::wire::v1::enrol_client::EnrolClient;
+use proto::wire::v1::enrollment_client::EnrollmentClient;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
@@ -14,75 +14,59 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use crate::ca::{self, Ca};
-use crate::enroll::{EnrollRequest, Grant, Refused};
-use crate::identity::{self, Identity, Pending};
+use crate::enroll::{EnrollRequest, Grant, ProofError};
+use crate::identity::{self, Identity, PendingIdentity};
 use crate::member::Member;
 use crate::proof::Secret;
-use crate::tls::{BadTrust, Connector, Credentials, Expected, Trust, binding, explain, unproven};
+use crate::tls::{Connector, Credentials, ExpectedServer, Trust, TrustError, binding, explain, unverified};
 use crate::{purpose, seal};
 
 /// Timeout of an enrollment or renewal request.
-const ASKED_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a member has once it has enrolled.
+/// The result of a successful enrollment.
 #[derive(Debug)]
 pub struct Enrolled {
-    /// Its key and certificate.
-    pub own: Identity,
-    /// Whom it believes.
+    pub identity: Identity,
+    /// The CAs to trust.
     pub trust: Trust,
-    /// The CA itself, for servers.
+    /// The CA with its private key. Only servers receive it.
     pub authority: Option<Ca>,
 }
 
-/// Why there is no certificate.
+/// An enrollment or renewal failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nobody answered as agreed.
-    #[error("the server at {addr} gave no certificate: {why}")]
-    Unreached {
-        /// Where.
-        addr: String,
-        /// Why.
-        why: String,
-    },
-    /// The server said no.
-    #[error("the server at {addr} gave no certificate: {why}", why = said(.refusal))]
-    Refused {
-        /// Where.
-        addr: String,
-        /// What it said.
-        refusal: Refusal,
-    },
-    /// Whoever answered does not have the key.
-    #[error("the answer of {addr} is not believed: {source}")]
-    Unproven {
-        /// Where.
-        addr: String,
-        /// Why.
-        source: Refused,
-    },
-    /// No key can be made, or the certificate is for another one.
-    #[error("no certificate: {0}")]
+    /// The connection or the TLS handshake failed, or the request timed out.
+    #[error("cannot get a certificate from the server at {addr}: {message}")]
+    Unreachable { addr: String, message: String },
+    /// The server rejected the request.
+    #[error("cannot get a certificate from the server at {addr}: {why}", why = message_with_hint(.refusal))]
+    Refused { addr: String, refusal: Refusal },
+    /// The server did not prove that it has the cluster key.
+    #[error("cannot verify the response from {addr}: {source}")]
+    Unverified { addr: String, source: ProofError },
+    /// Key generation failed, or the issued certificate does not match the key.
+    #[error("cannot obtain a certificate: {0}")]
     Identity(identity::Error),
-    /// What was given to trust is none.
+    /// The CA bundle in the response is invalid.
     #[error("the CA that came with the certificate cannot be used: {0}")]
-    Trust(BadTrust),
-    /// The sealed CA cannot be opened.
-    #[error("the cluster's CA cannot be opened: {0}")]
+    Trust(TrustError),
+    /// The sealed CA cannot be decrypted.
+    #[error("cannot decrypt the cluster's CA: {0}")]
     Sealed(seal::Error),
-    /// The sealed CA is none.
+    /// The decrypted CA is invalid.
     #[error("the cluster's CA cannot be used: {0}")]
     Authority(ca::Error),
 }
 
-/// Enrols with the server at `addr` (host:port): nothing of what it says is used before it has proven that it has the key, and it learns
-/// nothing of the key. `secrets` are the key's for [`purpose::ENROL`], `sealing` those for [`purpose::AUTHORITY`], empty for agents.
+/// Enrolls with the server at `addr` (`host:port`), trying each of `secrets` in turn. `secrets` are derived
+/// for [`purpose::ENROLL`]. `sealing` are derived for [`purpose::AUTHORITY`], and are empty for agents.
 ///
-/// A second call gives another certificate; the one before stays valid.
+/// Each call gets a new certificate. Earlier ones stay valid.
 ///
 /// # Errors
-/// See [`Error`].
+/// Fails if the server is unreachable, rejects every key, or sends an invalid response.
 pub async fn enroll(
     addr: &str,
     secrets: &[Secret],
@@ -90,116 +74,117 @@ pub async fn enroll(
     member: &Member,
     hosts: &[String],
 ) -> Result<Enrolled, Error> {
-    let mut last = Error::Unproven { addr: addr.to_owned(), source: Refused::NoKey };
+    let mut last = Error::Unverified { addr: addr.to_owned(), source: ProofError::NoKey };
     for secret in secrets {
-        match timeout(ASKED_WITHIN, enrol_with(addr, secret, sealing, member, hosts)).await {
+        match timeout(REQUEST_TIMEOUT, enroll_with(addr, secret, sealing, member, hosts)).await {
             Ok(Ok(enrolled)) => return Ok(enrolled),
-            // While the key is changed a server may not know the next one yet.
+            // During a key rotation, the server may not have this key yet.
             Ok(Err(error @ Error::Refused { .. })) => last = error,
             Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(silent(addr)),
+            Err(_) => return Err(timed_out(addr)),
         }
     }
     Err(last)
 }
 
-async fn enrol_with(
+async fn enroll_with(
     addr: &str,
     secret: &Secret,
     sealing: &[Secret],
     member: &Member,
     hosts: &[String],
 ) -> Result<Enrolled, Error> {
-    let pending = Pending::new().map_err(Error::Identity)?;
-    let stream = dial(addr, &unproven()).await?;
-    let binding = binding(&stream).map_err(|error| unreached(addr, &error))?;
-    let ask =
+    let pending = PendingIdentity::new().map_err(Error::Identity)?;
+    let stream = dial(addr, &unverified()).await?;
+    let binding = binding(&stream).map_err(|error| connection_error(addr, &error))?;
+    let enroll_request =
         EnrollRequest::new(secret, &binding, member.clone(), hosts.to_vec(), pending.request().to_vec());
-    let message = v1::EnrolAsk {
-        role: member.role.word().to_owned(),
+    let message = v1::EnrollRequest {
+        role: member.role.as_str().to_owned(),
         name: member.name.clone(),
         id: member.id,
-        hosts: ask.hosts.clone(),
-        request: ask.request.clone().into(),
-        proof: ask.proof.to_vec().into(),
+        hosts: enroll_request.hosts.clone(),
+        request: enroll_request.request.clone().into(),
+        proof: enroll_request.proof.to_vec().into(),
     };
-    let answer = client(addr, stream).await?.enrol(message).await;
-    let answer = answer.map_err(|status| refused(addr, &status))?.into_inner();
-    let unproven = |source| Error::Unproven { addr: addr.to_owned(), source };
+    let answer = client(addr, stream).await?.enroll(message).await;
+    let answer = answer.map_err(|status| status_error(addr, &status))?.into_inner();
+    let unproven = |source| Error::Unverified { addr: addr.to_owned(), source };
     let grant = Grant {
         certificate: answer.certificate.to_vec(),
         trust: answer.trust,
-        proof: answer.proof.as_ref().try_into().map_err(|_| unproven(Refused::WrongKey))?,
+        proof: answer.proof.as_ref().try_into().map_err(|_| unproven(ProofError::WrongKey))?,
     };
-    grant.check(secret, &binding, &ask).map_err(unproven)?;
+    grant.check(secret, &binding, &enroll_request).map_err(unproven)?;
     let authority = match answer.authority.as_ref() {
         [] => None,
         sealed => Some(open_authority(sealing, sealed)?),
     };
-    let own = pending.certified(grant.certificate).map_err(Error::Identity)?;
+    let identity = pending.with_certificate(grant.certificate).map_err(Error::Identity)?;
     let trust = Trust::from_pem(&grant.trust).map_err(Error::Trust)?;
-    Ok(Enrolled { own, trust, authority })
+    Ok(Enrolled { identity, trust, authority })
 }
 
-/// Opens a CA that was sealed for servers.
+/// Decrypts and parses a sealed CA.
 ///
 /// # Errors
-/// [`Error::Sealed`], [`Error::Authority`]
+/// Returns [`Error::Sealed`] if decryption fails, and [`Error::Authority`] if the content is not a CA.
 pub fn open_authority(secrets: &[Secret], sealed: &[u8]) -> Result<Ca, Error> {
     let text = seal::open(secrets, purpose::AUTHORITY, sealed).map_err(Error::Sealed)?;
     Ca::from_pem(&String::from_utf8_lossy(&text)).map_err(Error::Authority)
 }
 
-/// Gets another certificate from the server at `addr` for who has one that holds.
+/// Gets a new certificate from the server at `addr`, authenticating with the current one.
 ///
 /// # Errors
-/// See [`Error`].
+/// Fails if the server is unreachable, rejects the request, or sends an invalid response.
 pub async fn renew(addr: &str, credentials: &Credentials) -> Result<(Identity, Trust), Error> {
-    let asked = async {
-        let pending = Pending::new().map_err(Error::Identity)?;
-        let stream = dial(addr, &credentials.connector(Expected::default())).await?;
-        let ask = v1::RenewAsk { request: pending.request().to_vec().into() };
-        let answer = client(addr, stream).await?.renew(ask).await;
-        let answer = answer.map_err(|status| refused(addr, &status))?.into_inner();
-        let own = pending.certified(answer.certificate.to_vec()).map_err(Error::Identity)?;
-        Ok((own, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
+    let renewal = async {
+        let pending = PendingIdentity::new().map_err(Error::Identity)?;
+        let stream = dial(addr, &credentials.connector(ExpectedServer::default())).await?;
+        let request = v1::RenewRequest { request: pending.request().to_vec().into() };
+        let answer = client(addr, stream).await?.renew(request).await;
+        let answer = answer.map_err(|status| status_error(addr, &status))?.into_inner();
+        let identity = pending.with_certificate(answer.certificate.to_vec()).map_err(Error::Identity)?;
+        Ok((identity, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
     };
-    timeout(ASKED_WITHIN, asked).await.unwrap_or_else(|_| Err(silent(addr)))
+    timeout(REQUEST_TIMEOUT, renewal).await.unwrap_or_else(|_| Err(timed_out(addr)))
 }
 
 async fn dial(addr: &str, connector: &Connector) -> Result<TlsStream<TcpStream>, Error> {
-    connector.dial(addr).await.map_err(|error| unreached(addr, &error))
+    connector.dial(addr).await.map_err(|error| connection_error(addr, &error))
 }
 
-/// Speaks gRPC over a connection that is there: a second one would have another binding.
-async fn client(addr: &str, stream: TlsStream<TcpStream>) -> Result<EnrolClient<Channel>, Error> {
-    let unreached = |error: tonic::transport::Error| unreached(addr, &error);
+/// Creates a gRPC client that uses only this connection, because a new connection would have a different
+/// binding.
+async fn client(addr: &str, stream: TlsStream<TcpStream>) -> Result<EnrollmentClient<Channel>, Error> {
+    let unreached = |error: tonic::transport::Error| connection_error(addr, &error);
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(unreached)?;
     let once = Mutex::new(Some(stream));
     let connect = service_fn(move |_| {
         let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
         async move { stream.map(TokioIo::new).ok_or_else(|| std::io::Error::from(std::io::ErrorKind::BrokenPipe)) }
     });
-    endpoint.connect_with_connector(connect).await.map(EnrolClient::new).map_err(unreached)
+    endpoint.connect_with_connector(connect).await.map(EnrollmentClient::new).map_err(unreached)
 }
 
-fn silent(addr: &str) -> Error {
-    Error::Unreached { addr: addr.to_owned(), why: format!("it does not answer within {ASKED_WITHIN:?}") }
+fn timed_out(addr: &str) -> Error {
+    Error::Unreachable { addr: addr.to_owned(), message: format!("timed out after {REQUEST_TIMEOUT:?}") }
 }
 
-fn unreached(addr: &str, error: &(dyn std::error::Error + 'static)) -> Error {
-    let why = explain(error).unwrap_or_else(|| innermost(error));
-    Error::Unreached { addr: addr.to_owned(), why }
+fn connection_error(addr: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+    let message = explain(error).unwrap_or_else(|| innermost(error));
+    Error::Unreachable { addr: addr.to_owned(), message }
 }
 
-fn refused(addr: &str, status: &tonic::Status) -> Error {
+fn status_error(addr: &str, status: &tonic::Status) -> Error {
     match explain(status) {
-        Some(why) => Error::Unreached { addr: addr.to_owned(), why },
+        Some(message) => Error::Unreachable { addr: addr.to_owned(), message },
         None => Error::Refused { addr: addr.to_owned(), refusal: Refusal::from(status) },
     }
 }
 
-fn said(refusal: &Refusal) -> String {
+fn message_with_hint(refusal: &Refusal) -> String {
     match refusal.hint.as_str() {
         "" => refusal.message.clone(),
         hint => format!("{}; {hint}", refusal.message),

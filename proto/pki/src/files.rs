@@ -1,4 +1,5 @@
-//! Keys and certificates on disk. What is secret only its owner reads; every file is there whole or not at all.
+//! Stores keys and certificates on disk. Writes are atomic, and files with private keys are readable only by
+//! their owner.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -7,134 +8,109 @@ use std::path::{Path, PathBuf};
 
 use crate::ca::{self, Ca};
 use crate::identity::{self, Identity};
-use crate::tls::{BadTrust, Trust};
+use crate::tls::{Trust, TrustError};
 
 /// Maximum size of a key or certificate file.
 const FILE_BYTES: u64 = 256 << 10;
 
-/// The member's private key and certificate: one file, so that they are replaced together.
+/// The member's private key and certificate. They share one file, so that they are replaced atomically.
 const MEMBER: &str = "member.pem";
-/// The CAs that this member trusts; what people give to other programs.
+/// The trusted CA certificates. Operators copy this file to clients.
 const TRUST: &str = "ca.pem";
-/// The CA with its private key: only on the server that made it, until it is in the state.
+/// The CA with its private key. Exists only on the server that created the CA, until the CA is in the
+/// replicated state.
 const AUTHORITY: &str = "authority.pem";
 const SECRET_MODE: u32 = 0o600;
 const PUBLIC_MODE: u32 = 0o644;
 
-/// A directory with the keys and certificates of one member: its data directory.
+/// The key and certificate files in a member's data directory.
 #[derive(Clone, Debug)]
-pub struct Folder(PathBuf);
+pub struct PkiDir(PathBuf);
 
-/// Why a file cannot be used.
+/// An error in reading or writing a key or certificate file.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It could not be read.
     #[error("cannot read {}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It could not be written.
+    Read { path: PathBuf, source: io::Error },
     #[error("cannot write {}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It holds no key with its certificate.
-    #[error("{} cannot be used: remove it, and this member enrols anew with the cluster's key", path.display())]
-    Member {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: identity::Error,
-    },
-    /// It holds no certificate of a CA.
-    #[error("{} cannot be used: remove it, and this member enrols anew with the cluster's key", path.display())]
-    Trust {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: BadTrust,
-    },
-    /// It holds no CA.
-    #[error("{} cannot be used: restore it", path.display())]
-    Authority {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: ca::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
+    /// `member.pem` does not contain a matching key and certificate.
+    #[error("{} is invalid: remove it to enroll again with the cluster key", path.display())]
+    Member { path: PathBuf, source: identity::Error },
+    /// `ca.pem` does not contain valid CA certificates.
+    #[error("{} is invalid: remove it to enroll again with the cluster key", path.display())]
+    Trust { path: PathBuf, source: TrustError },
+    /// `authority.pem` does not contain a valid CA.
+    #[error("{} is invalid: restore it from a backup", path.display())]
+    Authority { path: PathBuf, source: ca::Error },
 }
 
-impl Folder {
-    /// Names a directory, which is there.
+impl PkiDir {
+    /// Uses the directory at `path`, which must exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Reads this member's key and certificate; none before it has enrolled. Others' rights to the file are taken away.
+    /// Loads the member's key and certificate, or returns `None` before enrollment. Restricts the file's
+    /// permissions to its owner if necessary.
     ///
     /// # Errors
-    /// [`Error::Read`], [`Error::Write`], [`Error::Member`]
+    /// Fails if the file is unreadable or invalid, or if its permissions cannot be changed.
     pub fn member(&self) -> Result<Option<Identity>, Error> {
         let path = self.0.join(MEMBER);
-        let Some(text) = secret(&path)? else { return Ok(None) };
+        let Some(text) = read_secret(&path)? else { return Ok(None) };
         Identity::from_pem(&text).map(Some).map_err(|source| Error::Member { path, source })
     }
 
-    /// Keeps them, in the place of what was there.
+    /// Atomically replaces the member's key and certificate.
     ///
     /// # Errors
-    /// [`Error::Write`]
-    pub fn keep_member(&self, own: &Identity) -> Result<(), Error> {
-        write(&self.0.join(MEMBER), &own.secret_pem(), SECRET_MODE)
+    /// Returns [`Error::Write`] on an I/O error.
+    pub fn save_member(&self, identity: &Identity) -> Result<(), Error> {
+        write(&self.0.join(MEMBER), &identity.secret_pem(), SECRET_MODE)
     }
 
-    /// Reads the CAs that this member trusts; none before it has enrolled.
+    /// Loads the trusted CAs, or returns `None` before enrollment.
     ///
     /// # Errors
-    /// [`Error::Read`], [`Error::Trust`]
+    /// Fails if the file is unreadable or invalid.
     pub fn trust(&self) -> Result<Option<Trust>, Error> {
         let path = self.0.join(TRUST);
         let Some(text) = read(&path)? else { return Ok(None) };
         Trust::from_pem(&text).map(Some).map_err(|source| Error::Trust { path, source })
     }
 
-    /// Keeps them, in the place of what was there.
+    /// Atomically replaces the trusted CAs.
     ///
     /// # Errors
-    /// [`Error::Write`]
-    pub fn keep_trust(&self, trust: &Trust) -> Result<(), Error> {
+    /// Returns [`Error::Write`] on an I/O error.
+    pub fn save_trust(&self, trust: &Trust) -> Result<(), Error> {
         write(&self.0.join(TRUST), trust.pem(), PUBLIC_MODE)
     }
 
-    /// Reads the CA with its private key, on the server that made it.
+    /// Loads the CA with its private key, if this server has a local copy.
     ///
     /// # Errors
-    /// [`Error::Read`], [`Error::Write`], [`Error::Authority`]
+    /// Fails if the file is unreadable or invalid, or if its permissions cannot be changed.
     pub fn authority(&self) -> Result<Option<Ca>, Error> {
         let path = self.0.join(AUTHORITY);
-        let Some(text) = secret(&path)? else { return Ok(None) };
+        let Some(text) = read_secret(&path)? else { return Ok(None) };
         Ca::from_pem(&text).map(Some).map_err(|source| Error::Authority { path, source })
     }
 
-    /// Keeps it, before anything is issued by it.
+    /// Stores the CA with its private key. Call this before issuing any certificate with it.
     ///
     /// # Errors
-    /// [`Error::Write`]
-    pub fn keep_authority(&self, ca: &Ca) -> Result<(), Error> {
+    /// Returns [`Error::Write`] on an I/O error.
+    pub fn save_authority(&self, ca: &Ca) -> Result<(), Error> {
         write(&self.0.join(AUTHORITY), &ca.secret_pem(), SECRET_MODE)
     }
 
-    /// Removes it, once it is kept elsewhere. A second call does nothing.
+    /// Removes the local copy of the CA once it is in the replicated state. Does nothing if there is no copy.
     ///
     /// # Errors
-    /// [`Error::Write`]
-    pub fn forget_authority(&self) -> Result<(), Error> {
+    /// Returns [`Error::Write`] on an I/O error.
+    pub fn remove_authority(&self) -> Result<(), Error> {
         let path = self.0.join(AUTHORITY);
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::Write { path, source }),
@@ -143,7 +119,7 @@ impl Folder {
     }
 }
 
-fn secret(path: &Path) -> Result<Option<String>, Error> {
+fn read_secret(path: &Path) -> Result<Option<String>, Error> {
     let Some(text) = read(path)? else { return Ok(None) };
     let failed = |source| Error::Write { path: path.to_owned(), source };
     let mode = std::fs::metadata(path).map_err(failed)?.permissions().mode();
@@ -181,51 +157,51 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_comes_back_and_secrets_have_one_reader() {
+    fn files_round_trip_and_secrets_are_owner_only() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path());
-        assert!(folder.member().unwrap().is_none() && folder.trust().unwrap().is_none());
-        assert!(folder.authority().unwrap().is_none());
+        let files = PkiDir::new(dir.path());
+        assert!(files.member().unwrap().is_none() && files.trust().unwrap().is_none());
+        assert!(files.authority().unwrap().is_none());
         let ca = testing::ca();
-        let own = testing::issue(&ca, &member(Role::Agent, "a", 1), NOW);
+        let identity = testing::issue(&ca, &member(Role::Agent, "a", 1), NOW);
         let trust = Trust::from_pem(&ca.certificate_pem()).unwrap();
         for _ in 0..2 {
-            folder.keep_member(&own).unwrap();
-            folder.keep_trust(&trust).unwrap();
-            folder.keep_authority(&ca).unwrap();
+            files.save_member(&identity).unwrap();
+            files.save_trust(&trust).unwrap();
+            files.save_authority(&ca).unwrap();
         }
-        assert_eq!(folder.member().unwrap().unwrap().certificate(), own.certificate());
-        assert_eq!(folder.trust().unwrap().unwrap().pem(), trust.pem());
-        assert_eq!(folder.authority().unwrap().unwrap().certificate(), ca.certificate());
+        assert_eq!(files.member().unwrap().unwrap().certificate(), identity.certificate());
+        assert_eq!(files.trust().unwrap().unwrap().pem(), trust.pem());
+        assert_eq!(files.authority().unwrap().unwrap().certificate(), ca.certificate());
         let modes = [MEMBER, AUTHORITY, TRUST].map(|name| mode(&dir.path().join(name)));
         assert_eq!(modes, [0o600, 0o600, 0o644]);
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3, "nothing else stays behind");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3, "no temporary files remain");
     }
 
     #[test]
-    fn a_secret_that_others_could_read_is_taken_back() {
+    fn loading_a_secret_restricts_its_permissions() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path());
-        folder.keep_authority(&testing::ca()).unwrap();
+        let files = PkiDir::new(dir.path());
+        files.save_authority(&testing::ca()).unwrap();
         let path = dir.path().join(AUTHORITY);
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-        folder.authority().unwrap();
+        files.authority().unwrap();
         assert_eq!(mode(&path), 0o600);
     }
 
     #[test]
-    fn a_damaged_file_is_named_with_what_to_do() {
+    fn corrupt_file_error_names_file_and_fix() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path());
+        let files = PkiDir::new(dir.path());
         for name in [MEMBER, TRUST, AUTHORITY] {
             std::fs::write(dir.path().join(name), "nonsense").unwrap();
         }
         let errors =
-            [folder.member().unwrap_err(), folder.trust().unwrap_err(), folder.authority().unwrap_err()];
+            [files.member().unwrap_err(), files.trust().unwrap_err(), files.authority().unwrap_err()];
         for (error, name) in errors.iter().zip([MEMBER, TRUST, AUTHORITY]) {
             let text = error.to_string();
             assert!(
-                text.contains(name) && (text.contains("enrols anew") || text.contains("restore")),
+                text.contains(name) && (text.contains("enroll again") || text.contains("restore")),
                 "{text}"
             );
         }

@@ -8,10 +8,10 @@ use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::certificate::{self, CertificateInfo, NoMember};
+use crate::certificate::{self, CertificateInfo, CertificateInfoError};
 
 /// A new private key without a certificate.
-pub struct Pending {
+pub struct PendingIdentity {
     key: KeyPair,
     request: Vec<u8>,
 }
@@ -20,83 +20,84 @@ pub struct Pending {
 pub struct Identity {
     key: Vec<u8>,
     certificate: Vec<u8>,
-    identity: CertificateInfo,
+    info: CertificateInfo,
     certified: Arc<CertifiedKey>,
 }
 
-/// Why key and certificate cannot be used.
+/// An error in creating or loading an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no randomness.
-    #[error("cannot make a key")]
-    Make(#[source] rcgen::Error),
-    /// The text has no key or no certificate.
-    #[error("it holds no {0}")]
+    #[error("cannot generate a key")]
+    Generate(#[source] rcgen::Error),
+    /// The PEM text lacks the named part.
+    #[error("no {0} found")]
     Content(&'static str),
-    /// The certificate names nobody.
-    #[error("its certificate is no member's")]
-    Nobody(#[source] NoMember),
-    /// The certificate was made for another key.
-    #[error("key and certificate do not belong together")]
+    #[error("invalid member certificate")]
+    NotAMember(#[source] CertificateInfoError),
+    /// The certificate was issued for another key.
+    #[error("the key does not match the certificate")]
     Mismatch,
 }
 
-impl Pending {
-    /// Makes a key (P-256).
+impl PendingIdentity {
+    /// Generates a P-256 key and a signing request for it.
     ///
     /// # Errors
-    /// [`Error::Make`]
+    /// Returns [`Error::Generate`] if key generation or signing fails.
     pub fn new() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(Error::Make)?;
+        let key = KeyPair::generate().map_err(Error::Generate)?;
         let mut params = CertificateParams::default();
-        // Who asks is said, and proven, beside it.
+        // The subject is empty, because the member's name is sent and authenticated separately.
         params.distinguished_name = rcgen::DistinguishedName::new();
-        let request = params.serialize_request(&key).map_err(Error::Make)?.der().to_vec();
+        let request = params.serialize_request(&key).map_err(Error::Generate)?.der().to_vec();
         Ok(Self { key, request })
     }
 
-    /// Returns the request (PKCS #10, DER): the public key, signed by the private one.
+    /// Returns the certificate signing request (PKCS #10, DER).
     #[must_use]
     pub fn request(&self) -> &[u8] {
         &self.request
     }
 
-    /// Takes the certificate (DER) that was issued for the request.
+    /// Combines the key with the certificate (DER) that was issued for it.
     ///
     /// # Errors
-    /// [`Error::Mismatch`] when it was issued for another one, [`Error::Nobody`].
-    pub fn certified(&self, certificate: Vec<u8>) -> Result<Identity, Error> {
+    /// Returns [`Error::Mismatch`] if the certificate is for another key, and [`Error::NotAMember`] if it
+    /// identifies no member.
+    pub fn with_certificate(&self, certificate: Vec<u8>) -> Result<Identity, Error> {
         Identity::new(self.key.serialize_der(), certificate)
     }
 }
 
 impl Identity {
     fn new(key: Vec<u8>, certificate: Vec<u8>) -> Result<Self, Error> {
-        let identity = certificate::read(&certificate).map_err(Error::Nobody)?;
+        let info = certificate::read(&certificate).map_err(Error::NotAMember)?;
         let chain = vec![CertificateDer::from(certificate.clone())];
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.clone()));
         let certified =
             CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|_| Error::Mismatch)?;
-        Ok(Self { key, certificate, identity, certified: Arc::new(certified) })
+        Ok(Self { key, certificate, info, certified: Arc::new(certified) })
     }
 
-    /// Reads what [`Identity::secret_pem`] wrote.
+    /// Parses the output of [`Identity::secret_pem`].
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Fails if the key or the certificate is missing, if they do not match, or if the certificate identifies
+    /// no member.
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let parts = pem::parse_many(text).map_err(|_| Error::Content("key"))?;
-        let part = |tag, what| {
-            let part = parts.iter().find(|part| part.tag() == tag).ok_or(Error::Content(what))?;
+        let part = |tag, name| {
+            let part = parts.iter().find(|part| part.tag() == tag).ok_or(Error::Content(name))?;
             Ok(part.contents().to_vec())
         };
         Self::new(part("PRIVATE KEY", "key")?, part("CERTIFICATE", "certificate")?)
     }
 
-    /// Returns both, for one file that only its owner reads: so one is never replaced without the other.
+    /// Returns the private key and the certificate as PEM. Store the result in a file that only its owner can
+    /// read.
     #[must_use]
     pub fn secret_pem(&self) -> String {
-        pem_of("PRIVATE KEY", &self.key) + &pem_of("CERTIFICATE", &self.certificate)
+        encode_pem("PRIVATE KEY", &self.key) + &encode_pem("CERTIFICATE", &self.certificate)
     }
 
     /// Returns the certificate (DER).
@@ -105,10 +106,10 @@ impl Identity {
         &self.certificate
     }
 
-    /// Returns who it says this is.
+    /// Returns the certificate's subject and validity period.
     #[must_use]
     pub fn info(&self) -> &CertificateInfo {
-        &self.identity
+        &self.info
     }
 
     pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
@@ -118,17 +119,17 @@ impl Identity {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity").field("identity", &self.identity).finish_non_exhaustive()
+        f.debug_struct("Identity").field("info", &self.info).finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Pending {
+impl fmt::Debug for PendingIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pending(..)")
+        f.write_str("PendingIdentity(..)")
     }
 }
 
-pub(crate) fn pem_of(tag: &str, der: &[u8]) -> String {
+pub(crate) fn encode_pem(tag: &str, der: &[u8]) -> String {
     let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     pem::encode_config(&pem::Pem::new(tag, der), config)
 }
@@ -140,21 +141,21 @@ mod tests {
     use crate::testing::{self, NOW, member};
 
     #[test]
-    fn key_and_certificate_come_back_from_their_text() {
-        let own = testing::issue(&testing::ca(), &member(Role::Agent, "a", 1), NOW);
-        let back = Identity::from_pem(&own.secret_pem()).unwrap();
-        assert_eq!((back.certificate(), back.info()), (own.certificate(), own.info()));
-        assert!(!format!("{own:?}").contains("key"));
+    fn identity_round_trips_through_pem() {
+        let identity = testing::issue(&testing::ca(), &member(Role::Agent, "a", 1), NOW);
+        let back = Identity::from_pem(&identity.secret_pem()).unwrap();
+        assert_eq!((back.certificate(), back.info()), (identity.certificate(), identity.info()));
+        assert!(!format!("{identity:?}").contains("key"));
     }
 
     #[test]
     fn a_certificate_for_another_key_is_refused() {
         let (ca, agent) = (testing::ca(), member(Role::Agent, "a", 1));
-        let (one, other) = (Pending::new().unwrap(), Pending::new().unwrap());
+        let (one, other) = (PendingIdentity::new().unwrap(), PendingIdentity::new().unwrap());
         let certificate = ca.issue(one.request(), &agent, &[], NOW).unwrap();
-        assert!(matches!(other.certified(certificate.clone()), Err(Error::Mismatch)));
-        assert!(one.certified(certificate).is_ok());
-        assert!(matches!(one.certified(ca.certificate().to_vec()), Err(Error::Nobody(_))));
+        assert!(matches!(other.with_certificate(certificate.clone()), Err(Error::Mismatch)));
+        assert!(one.with_certificate(certificate).is_ok());
+        assert!(matches!(one.with_certificate(ca.certificate().to_vec()), Err(Error::NotAMember(_))));
         assert!(matches!(Identity::from_pem(""), Err(Error::Content("key"))));
         assert!(Identity::from_pem(&ca.secret_pem()).is_err());
     }

@@ -1,9 +1,9 @@
-//! The cluster's public key infrastructure: its CA, certificates for servers and agents, mutual TLS, and enrollment with the
-//! cluster key.
+//! The cluster's public key infrastructure: its CA, certificates for servers and agents, mutual TLS, and
+//! enrollment with the cluster key.
 //!
-//! Servers, agents and the CLI all use this crate. See `docs/decisions/0003-enrolment.md` for the design.
+//! Servers, agents and the CLI all use this crate.
 
-// A test that unwraps fails with the place and the reason, which is what it is for.
+// Tests may use `unwrap`, since its panic shows the location and the cause.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod ca;
@@ -23,5 +23,5 @@ pub mod tls;
 
 pub use ca::Ca;
 pub use certificate::CertificateInfo;
-pub use identity::{Identity, Pending};
+pub use identity::{Identity, PendingIdentity};
 pub use member::{Member, Role};

@@ -1,8 +1,9 @@
-//! What the cluster's key is used for: each purpose has a secret of its own (`ClusterKey::secret`), and the names are never changed.
+//! Labels for deriving a separate secret from the cluster key for each purpose (`ClusterKey::secret`).
+//! Changing a label changes the secret.
 
-/// That who connects is a server, or will be one: [`crate::tls::Keys`].
+/// Authenticates servers to each other, including those that have not joined yet. See [`crate::tls::Keys`].
 pub const PEER: &str = "peer";
-/// That who asks for a first certificate has the key, and who grants it: [`crate::enroll`].
-pub const ENROL: &str = "enrol";
-/// The CA's private key, where others may read: [`crate::seal`]; also the label there.
+/// Authenticates both sides of an enrollment. See [`crate::enroll`].
+pub const ENROLL: &str = "enroll";
+/// Encrypts the CA's private key in the replicated state. Also the label for [`crate::seal`].
 pub const AUTHORITY: &str = "authority";

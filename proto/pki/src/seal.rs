@@ -1,31 +1,32 @@
-//! A secret that is kept where others may read: the CA's private key in the replicated state, and so in every snapshot of it.
+//! Authenticated encryption for the CA's private key, which is stored in the replicated state and its
+//! snapshots.
 
 use proto::ids::random_request_id;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::proof::Secret;
 
-/// The first byte: which way the rest is sealed.
+/// The format version, stored in the first byte.
 const VERSION: u8 = 1;
 
-/// What was sealed cannot be opened.
+/// The reason why sealed data cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// None of the keys fits, or it was changed.
+    /// No key matches, or the data was modified.
     #[error(
-        "it was sealed with another cluster key, or is damaged: give this server the key file that the others have"
+        "it was encrypted with a different cluster key, or is corrupt: give this server the same key file as the other servers"
     )]
     WrongKey,
-    /// A newer version wrote it.
-    #[error("it was sealed by a newer version of minijob: update this server")]
+    /// The format version is unknown.
+    #[error("it was encrypted by a newer version of minijob: upgrade this server")]
     Version,
 }
 
-/// Seals a text. `label` says what it is; it opens under the same label only. Every call makes other bytes. At most a few thousand texts may be
-/// sealed with one secret, which are more than anybody changes a CA.
+/// Encrypts `text` with ChaCha20-Poly1305 and a random nonce. Decryption requires the same `label`. One
+/// secret is meant for at most a few thousand messages, far more than CA rotations need.
 ///
 /// # Errors
-/// [`Error::WrongKey`] never in practice: when the text is longer than the cipher takes.
+/// Returns [`Error::WrongKey`] if `text` exceeds the cipher's size limit, which does not happen in practice.
 pub fn seal(secret: &Secret, label: &str, text: &[u8]) -> Result<Vec<u8>, Error> {
     let random = random_request_id().0.to_be_bytes();
     let mut nonce = [0; NONCE_LEN];
@@ -40,10 +41,10 @@ pub fn seal(secret: &Secret, label: &str, text: &[u8]) -> Result<Vec<u8>, Error>
     Ok(sealed)
 }
 
-/// Opens what was sealed with one of these secrets.
+/// Decrypts data that was sealed with one of `secrets` and the same `label`.
 ///
 /// # Errors
-/// See [`Error`].
+/// Fails if the format version is unknown, no secret matches, or the data was modified.
 pub fn open(secrets: &[Secret], label: &str, sealed: &[u8]) -> Result<Vec<u8>, Error> {
     let (version, rest) = sealed.split_first().ok_or(Error::WrongKey)?;
     if *version != VERSION {
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_and_label_alone() {
+    fn opening_requires_matching_key_and_label() {
         let sealed = seal(&[1; 32], "ca", b"secret").unwrap();
         assert!(!sealed.windows(6).any(|part| part == b"secret"));
         assert_eq!(open(&[[2; 32], [1; 32]], "ca", &sealed).unwrap(), b"secret");
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_does_not_open() {
+    fn modified_data_is_rejected() {
         let sealed = seal(&[1; 32], "ca", b"secret").unwrap();
         for at in 1..sealed.len() {
             let mut changed = sealed.clone();

@@ -3,11 +3,11 @@
 use proto::time::Timestamp;
 
 use crate::ca::Ca;
-use crate::identity::{Identity, Pending};
+use crate::identity::{Identity, PendingIdentity};
 use crate::member::{Member, Role};
 use crate::tls::{Credentials, Trust};
 
-/// A whole second, as certificates have them.
+/// A whole second, because certificates have no finer resolution.
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
 pub(crate) fn ca() -> Ca {
@@ -19,15 +19,15 @@ pub(crate) fn member(role: Role, name: &str, id: u64) -> Member {
 }
 
 pub(crate) fn issue(ca: &Ca, member: &Member, now: Timestamp) -> Identity {
-    let pending = Pending::new().unwrap();
-    pending.certified(ca.issue(pending.request(), member, &[], now).unwrap()).unwrap()
+    let pending = PendingIdentity::new().unwrap();
+    pending.with_certificate(ca.issue(pending.request(), member, &[], now).unwrap()).unwrap()
 }
 
 pub(crate) fn trust(ca: &Ca) -> Trust {
     Trust::from_pem(&ca.certificate_pem()).unwrap()
 }
 
-/// What a member has whose certificate holds at this moment.
+/// Returns member credentials that are valid at the current wall-clock time.
 pub(crate) fn credentials(ca: &Ca, role: Role, name: &str, id: u64) -> Credentials {
-    Credentials::of_member(issue(ca, &member(role, name, id), proto::time::now()), trust(ca))
+    Credentials::for_member(issue(ca, &member(role, name, id), proto::time::now()), trust(ca))
 }

@@ -1,4 +1,4 @@
-//! What people are told when something goes wrong.
+//! Alerts and the notifications that are sent for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,30 +15,29 @@ pub const ALERTS_PER_MESSAGE: usize = 20;
 pub const ALERT_TAIL_BYTES: usize = 1 << 10;
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $word:literal, $severity:ident;)*) => {
-        /// What people can be told of: a closed list, in the order in which one is worse than the one before it for the same job.
+    ($($(#[$doc:meta])* $name:ident = $as_str:literal, $severity:ident;)*) => {
+        /// The kind of an alert. For the same job, a later kind is more serious than an earlier one.
         #[derive(
             Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
         )]
         pub enum AlertKind {
-            $($(#[$doc])* #[serde(rename = $word)] $name,)*
+            $($(#[$doc])* #[serde(rename = $as_str)] $name,)*
         }
 
         impl AlertKind {
-            /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
-            /// Their words.
-            pub const NAMES: &[&str] = &[$($word,)*];
-            /// With their words, as in rules.
-            pub const WORDS: &[(&str, Self)] = &[$(($word, Self::$name),)*];
+            /// The names of all kinds.
+            pub const NAMES: &[&str] = &[$($as_str,)*];
+            /// All kinds with their names, as written in alert rules.
+            pub const WORDS: &[(&str, Self)] = &[$(($as_str, Self::$name),)*];
 
-            /// The word for it, as in rules, JSON and tables.
+            /// Returns the name used in alert rules, JSON and tables.
             #[must_use]
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word,)* }
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $as_str,)* }
             }
 
-            /// How much it matters unless a rule says otherwise.
+            /// Returns the default severity, which a rule can override.
             #[must_use]
             pub const fn severity(self) -> Severity {
                 match self { $(Self::$name => Severity::$severity,)* }
@@ -48,214 +47,204 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A task began. Told only where a rule names it.
+    /// A task started. Sent only if a rule lists this kind.
     Started = "started", Info;
-    /// A task ended, whatever the cause. Told only where a rule names it.
+    /// A task exited for any reason. Sent only if a rule lists this kind.
     Stopped = "stopped", Info;
-    /// Somebody tries a channel out.
+    /// A test notification for a channel.
     Test = "test", Info;
-    /// The checks of a task fail.
+    /// A task's health checks are failing.
     CheckFailing = "check_failing", Warning;
-    /// A task has failed and is tried again.
+    /// A task failed and will be restarted.
     TaskFailed = "task_failed", Warning;
-    /// The kernel killed a task for memory.
+    /// A task ran out of memory and was killed by the kernel.
     OutOfMemory = "oom", Warning;
-    /// A task fails again and again.
+    /// A task is failing repeatedly.
     CrashLoop = "crash_loop", Critical;
-    /// Work has no place.
+    /// An allocation cannot be placed on any node.
     Unplaceable = "unplaceable", Critical;
-    /// Work has failed and is not tried again.
-    GaveUp = "tries_used_up", Critical;
-    /// Something is down that a node runs beside minijob's work.
-    NeighbourDown = "neighbour_down", Warning;
-    /// A node does not answer.
+    /// An allocation failed and will not be retried.
+    RetriesExhausted = "retries_exhausted", Critical;
+    /// A monitored container or systemd unit that minijob does not manage is down.
+    ExternalServiceDown = "external_service_down", Warning;
+    /// A node stopped sending heartbeats.
     NodeLost = "node_lost", Critical;
-    /// Many nodes do not answer: their work is not replaced at once.
+    /// Many nodes were lost at once, so rescheduling is paused.
     MassLoss = "mass_loss", Critical;
-    /// One more server that is lost, and nothing can be changed any more.
-    QuorumInDanger = "quorum_in_danger", Critical;
-    /// No server leads.
+    /// The cluster will lose its quorum if one more server fails.
+    QuorumAtRisk = "quorum_at_risk", Critical;
+    /// The cluster has no leader.
     NoLeader = "no_leader", Critical;
-    /// A server has little room on its disk.
+    /// A server is low on disk space.
     DiskPressure = "disk_pressure", Critical;
-    /// Snapshots that the servers were told to take fail.
+    /// Scheduled snapshots are failing.
     SnapshotOverdue = "snapshot_overdue", Warning;
-    /// A server's certificate ends soon and was not renewed.
-    CertificateOverdue = "certificate_overdue", Critical;
-    /// A channel takes no messages.
+    /// A server's certificate expires soon and has not been renewed.
+    CertificateExpiring = "certificate_expiring", Critical;
+    /// Notifications cannot be delivered to a channel.
     ChannelDown = "channel_down", Critical;
 }
 
 impl AlertKind {
-    /// Returns whether it tells of a moment, not of something that lasts.
+    /// Returns whether this kind reports a one-time event rather than an ongoing condition.
     #[must_use]
-    pub const fn is_moment(self) -> bool {
+    pub const fn is_one_shot(self) -> bool {
         matches!(self, Self::Started | Self::Stopped | Self::Test)
     }
 }
 
-/// What a job says of who is told of it; what it leaves open is as the cluster's rules have it.
+/// A job's alert settings. Unset fields fall back to the cluster's alert rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobAlerts {
-    /// By these channels, in the place of those of the rules; none: by those.
+    /// Channels to notify instead of those in the rules. If empty, the rules apply.
     #[serde(default, skip_serializing_if = "is_default")]
     pub channels: BTreeSet<String>,
-    /// Only of these; none: of all.
+    /// Alert kinds to notify about. Empty means all kinds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on: BTreeSet<AlertKind>,
-    /// Nobody is told.
+    /// Suppresses all notifications for the job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mute: bool,
 }
 
-/// Something that went wrong, from when it began until it was well again; and how far people know.
+/// A problem, tracked from its start until it is resolved, together with its notification state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
-    /// Its number in this cluster: what `alert ack` takes.
+    /// Unique within the cluster. Pass it to `alert ack`.
     pub id: u64,
-    /// What it is about: `job default/web`, `node n2`. There is one at a time about each.
+    /// The affected object, such as `job default/web` or `node n2`. A subject has at most one active alert.
     pub subject: String,
-    /// What went wrong; the worst of it so far.
+    /// The most serious kind that the alert has had so far.
     pub kind: AlertKind,
-    /// How much it matters.
     pub severity: Severity,
-    /// The job's namespace; none: it is about no job.
+    /// The job's namespace. Absent if the alert is not about a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// The allocation that failed last, as `job.group.index`.
+    /// The most recently failed allocation, as `job.group.index`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<String>,
-    /// The task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
     /// The node's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Since when.
     pub since: Timestamp,
-    /// What went wrong, in one line.
+    /// One-line description of the problem.
     pub summary: String,
-    /// More lines, each on its own: what became of the work of a node.
+    /// Additional lines, such as the state of each allocation of a lost node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<String>,
-    /// The cause in a word (`exit`, `oom`), or empty.
+    /// Machine-readable cause, such as `exit` or `oom`. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The last lines of output of what failed, or empty.
+    /// The last lines of output of the failed task. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tail: String,
-    /// The command that shows more.
+    /// A command that shows more details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub next: String,
-    /// How often people were told of it; 0: something has held that back so far.
+    /// Number of notifications sent. Zero if all have been delayed or suppressed so far.
     #[serde(default)]
-    pub told: u32,
-    /// When they were first told.
+    pub notification_count: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_told: Option<Timestamp>,
-    /// When they were told last.
+    pub first_notified_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_told: Option<Timestamp>,
-    /// The channels that were told, each with what it calls that message, or an empty text.
+    pub last_notified_at: Option<Timestamp>,
+    /// The notified channels, each with the message ID that the channel assigned, or an empty string.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub channels: BTreeMap<String, String>,
-    /// Others were told because nobody had said that they know.
+    /// Whether the alert was escalated because nobody acknowledged it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub escalated: bool,
-    /// Who said that they know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<Acknowledged>,
-    /// When it was over; none: it lasts.
+    pub acknowledged: Option<Acknowledgment>,
+    /// When the alert was resolved. Absent while it is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
 }
 
-/// Somebody knows.
+/// The acknowledgment of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Acknowledged {
-    /// Who said so.
+pub struct Acknowledgment {
+    /// The user who acknowledged the alert.
     pub by: String,
-    /// When.
     pub at: Timestamp,
 }
 
-/// Something of which nobody is told for a time.
+/// Suppresses notifications about a subject for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Mute {
-    /// What: `job default/web`, `node n2`, or `*` for everything.
+    /// The muted subject: `job default/web`, `node n2`, or `*` for all subjects.
     pub subject: String,
-    /// Until when.
     pub until: Timestamp,
-    /// Who said so.
+    /// The user who created the mute.
     pub by: String,
 }
 
-/// What a message says of its alerts.
+/// The alert transition that a notification reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// They have begun.
-    Began,
-    /// They are worse than they were.
-    Worse,
-    /// They last.
-    Lasts,
-    /// They last, and nobody has said that they know.
+    /// The alerts started firing.
+    Firing,
+    /// The alerts became more serious.
+    SeverityRaised,
+    /// A reminder that the alerts are still active.
+    Repeat,
+    /// The alerts are still active and have not been acknowledged.
     Escalated,
-    /// They are over.
-    Over,
-    /// Nothing is wrong: somebody wants to see whether messages arrive.
+    /// The alerts are resolved.
+    Resolved,
+    /// A test of the channel. There is no real problem.
     Test,
 }
 
 impl Action {
-    /// The word for it, as in JSON.
+    /// Returns the name used in JSON.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Began => "began",
-            Self::Worse => "worse",
-            Self::Lasts => "lasts",
+            Self::Firing => "firing",
+            Self::SeverityRaised => "severity_raised",
+            Self::Repeat => "repeat",
             Self::Escalated => "escalated",
-            Self::Over => "over",
+            Self::Resolved => "resolved",
             Self::Test => "test",
         }
     }
 }
 
-/// What a channel is to deliver: the body of a webhook.
+/// A notification to deliver to a channel. Webhooks receive it as the request body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Message {
-    /// The same whenever the same message is sent again: who sees one twice can drop it by this.
+    /// Stays the same across delivery retries, so receivers can use it to drop duplicates.
     pub id: String,
-    /// What it says of its alerts.
     pub action: Action,
-    /// When it was made.
+    /// When the notification was created.
     pub at: Timestamp,
-    /// Nobody is to be woken by it.
+    /// Whether to deliver the notification silently, without paging anyone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub quiet: bool,
-    /// The alerts, the worst first; at most [`ALERTS_PER_MESSAGE`].
+    /// The alerts, most serious first. At most [`ALERTS_PER_MESSAGE`].
     pub alerts: Vec<Alert>,
-    /// How many more there are.
+    /// Number of additional alerts that are not listed.
     #[serde(default)]
     pub more: usize,
-    /// Messages before it that were dropped because the channel took none for too long.
+    /// Number of earlier notifications that were dropped because the channel was down for too long.
     #[serde(default)]
     pub dropped: u64,
 }
 
 impl Message {
-    /// Returns the most that any of its alerts matters.
+    /// Returns the highest severity among the alerts.
     #[must_use]
     pub fn severity(&self) -> Severity {
         self.alerts.iter().map(|alert| alert.severity).max().unwrap_or(Severity::Info)
     }
 
-    /// Returns what it is about.
+    /// Returns the subjects of the alerts.
     #[must_use]
     pub fn subjects(&self) -> BTreeSet<&str> {
         self.alerts.iter().map(|alert| alert.subject.as_str()).collect()

@@ -1,4 +1,4 @@
-//! One placed instance of a group: what servers want of it and what its agent saw.
+//! The desired and observed state of an allocation, which is one placed instance of a group.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,79 +6,78 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Checked;
+use super::CheckResult;
 use crate::ids::AllocId;
 use crate::signals;
 use crate::time::Timestamp;
 
-/// What servers want; written by servers only.
+/// The desired state of an allocation. Only servers write it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Desired {
-    /// It should run.
     Run,
-    /// It should end.
     Stop(StopReason),
 }
 
-/// Why servers want an allocation to end.
+/// The reason why the servers are stopping an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StopReason {
-    /// A person stopped the job.
+    /// An operator stopped the job.
     JobStopped,
-    /// The job wants fewer.
+    /// The group's count was reduced.
     ScaledDown,
-    /// A newer version takes its place.
+    /// A newer job version replaces the allocation.
     Replaced,
-    /// Its node was lost and came back after a replacement had been placed.
+    /// The node was lost and reconnected after a replacement had been placed.
     NodeLost,
-    /// A person asked for a restart of it.
+    /// An operator requested a restart.
     Restarted,
-    /// It runs once on every node that is right for it, and its node is not any more.
+    /// The allocation belongs to a system job, and its node no longer qualifies for the job.
     NodeUnsuitable,
-    /// Work of higher priority needs its room.
+    /// A higher-priority job needs the allocation's resources.
     Preempted,
-    /// Its node is drained.
+    /// The node is being drained.
     Drained,
-    /// What it was to replace stays: it was not healthy in time, or that node is drained no more.
-    NotMoved,
-    /// What its templates say has changed, and only a restart tells it of that.
-    Refreshed,
+    /// The allocation was the target of a migration that was aborted, because it did not become healthy in
+    /// time or the drain was canceled.
+    MigrationAborted,
+    /// A template changed, and applying the change requires a restart.
+    TemplateChanged,
 }
 
-/// What the agent saw, in the only order in which it may change.
+/// The state of an allocation as reported by its agent. States only advance in the order listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AllocState {
-    /// Placed; the agent has not begun.
+    /// Placed, but the agent has not started on it yet.
     Pending,
-    /// Directories, files.
+    /// The agent is creating directories and files.
     Preparing,
     /// At least one main task has not started yet.
     Starting,
-    /// Its main tasks have started; a task between two tries counts as running.
+    /// All main tasks have started. A task that is waiting to restart counts as running.
     Running,
-    /// Told to end.
+    /// The tasks are being stopped.
     Stopping,
-    /// Ended: every main task exited 0.
+    /// Terminal: every main task exited with code 0.
     Complete,
-    /// Ended: a main task has failed for good.
+    /// Terminal: a main task failed and will not be restarted.
     Failed,
-    /// Ended because servers wanted it.
+    /// Terminal: the servers stopped the allocation.
     Stopped,
 }
 
 impl AllocState {
-    /// Returns whether nothing of it runs any more and nothing will.
+    /// Returns whether the allocation has stopped running and will never run again.
     #[must_use]
-    pub const fn has_ended(self) -> bool {
+    pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Complete | Self::Failed | Self::Stopped)
     }
 
-    /// Returns its word, as documents, metrics and sentences have it.
+    /// Returns the name used in JSON, metrics and messages.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Preparing => "preparing",
@@ -91,59 +90,60 @@ impl AllocState {
         }
     }
 
-    /// Returns whether an allocation in this state may be reported in `next`: forward only, and an end is final.
+    /// Returns whether `next` may follow this state. States never move backward, and terminal states are
+    /// final.
     #[must_use]
-    pub fn may_become(self, next: Self) -> bool {
-        !self.has_ended() && next >= self
+    pub fn can_transition_to(self, next: Self) -> bool {
+        !self.is_terminal() && next >= self
     }
 }
 
-/// Why a try of a task ended.
+/// The reason why a task attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum EndReason {
-    /// It exited with this code.
+pub enum ExitReason {
+    /// The task exited with this code.
     Exit(i32),
-    /// A signal ended it that was not ours.
+    /// The task was killed by a signal that minijob did not send.
     Signal(i32),
-    /// The kernel killed it for memory.
+    /// The task ran out of memory and was killed by the kernel.
     Oom,
-    /// We stopped it, with or without SIGKILL.
+    /// minijob stopped the task, with or without SIGKILL.
     Stopped,
-    /// It ran longer than it may.
+    /// The task exceeded `max_run`.
     Timeout,
-    /// It could not be started.
+    /// The task could not be started.
     StartFailed {
-        /// What was being done: `exec`, `chdir`, `user`.
+        /// The step that failed, such as `exec`, `chdir` or `user`.
         step: String,
-        /// The kernel's number, 0 when there is none.
+        /// The OS error number, or 0 if there is none.
         errno: i32,
-        /// The sentence for people; names the program.
+        /// Human-readable description, including the name of the program.
         message: String,
     },
-    /// Its checks failed for too long, and it was stopped to start again.
+    /// The task was stopped for a restart because its health checks failed for too long.
     CheckFailed {
-        /// Which check, and what it said.
+        /// The name and output of the failed check.
         message: String,
     },
-    /// Its fence ended it: its node could not reach the servers in time.
+    /// The task was fenced because its node could not reach the servers in time.
     Lease,
-    /// Whoever ran it is gone and nobody knows how it ended.
-    EngineGone,
-    /// Somebody removed its container.
+    /// The Docker daemon or executor that ran the task went away, so the exit status is unknown.
+    DockerUnavailable,
+    /// The task's container was removed outside of minijob.
     Removed,
 }
 
-impl EndReason {
-    /// Returns whether the task did what it was meant to do.
+impl ExitReason {
+    /// Returns whether the task exited with code 0.
     #[must_use]
     pub const fn is_success(&self) -> bool {
         matches!(self, Self::Exit(0))
     }
 
-    /// The word for it, as in JSON and metrics.
+    /// Returns the name used in JSON and metrics.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
+    pub const fn as_str(&self) -> &'static str {
         match self {
             Self::Exit(_) => "exit",
             Self::Signal(_) => "signal",
@@ -153,13 +153,13 @@ impl EndReason {
             Self::StartFailed { .. } => "start_failed",
             Self::CheckFailed { .. } => "check_failed",
             Self::Lease => "lease",
-            Self::EngineGone => "engine_gone",
+            Self::DockerUnavailable => "docker_unavailable",
             Self::Removed => "removed",
         }
     }
 }
 
-impl fmt::Display for EndReason {
+impl fmt::Display for ExitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exit(code) => write!(f, "exit code {code}"),
@@ -170,55 +170,51 @@ impl fmt::Display for EndReason {
             Self::StartFailed { message, .. } => write!(f, "could not start: {message}"),
             Self::CheckFailed { message } => write!(f, "restarted, because a check failed: {message}"),
             Self::Lease => f.write_str("fenced: its node could not reach the servers in time"),
-            Self::EngineGone => f.write_str("ended while nobody watched"),
-            Self::Removed => f.write_str("its container was removed by somebody else"),
+            Self::DockerUnavailable => f.write_str("exited with unknown status while unsupervised"),
+            Self::Removed => f.write_str("its container was removed outside of minijob"),
         }
     }
 }
 
-/// Returns the name of a signal in brackets; of one that has none, nothing.
+/// Returns the signal's name in parentheses, or an empty string if it has no name.
 fn signal_name(number: i32) -> String {
     let name = signals::show(number);
     if name.starts_with("SIG") { format!(" ({name})") } else { String::new() }
 }
 
-/// How one try ended.
+/// The result of one task attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TaskEnd {
-    /// Why.
-    pub reason: EndReason,
-    /// When, by the node's clock.
+pub struct TaskExit {
+    pub reason: ExitReason,
+    /// When the attempt ended, by the node's clock.
     pub at: Timestamp,
-    /// How long it had run.
+    /// How long the attempt ran.
     #[serde(rename = "ran_ms", with = "as_millis")]
     #[schemars(with = "u64")]
     pub ran: Duration,
-    /// Its last lines of output when it failed, at most 4 KiB.
+    /// The last lines of output if the attempt failed. At most 4 KiB.
     pub tail: String,
 }
 
-/// Where a task is.
+/// The lifecycle phase of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskPhase {
-    /// Its turn has not come.
+    /// Waiting for other tasks of the group before it starts.
     Waiting,
-    /// Being started.
     Starting,
-    /// Runs.
     Running,
-    /// Ended, and starts again then (by the node's clock).
+    /// Exited, and will restart at the given time (by the node's clock).
     Backoff(Timestamp),
-    /// Being stopped.
     Stopping,
-    /// Ended for good; `last_end` says how.
+    /// Exited, and will not restart. `last_exit` has the result.
     Ended,
 }
 
 impl TaskPhase {
-    /// The word for it, as in JSON and tables.
+    /// Returns the name used in JSON and tables.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
+    pub const fn as_str(&self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
             Self::Starting => "starting",
@@ -230,39 +226,35 @@ impl TaskPhase {
     }
 }
 
-/// What the agent saw of one task.
+/// The status of a task as reported by its agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
-    /// Its name in the group.
     pub name: String,
-    /// Where it is.
     pub phase: TaskPhase,
-    /// Starts so far; 1 is the first.
+    /// Number of starts so far. The first attempt is 1.
     pub attempt: u32,
-    /// The try of this window and how many the window allows (none: for ever): "try 2 of 4".
-    pub window_try: u32,
-    /// See `window_try`.
-    pub window_tries: Option<u32>,
-    /// Its process while it runs, else 0.
+    /// The attempt number within the current restart interval: the 2 in "attempt 2 of 4".
+    pub restart_attempt: u32,
+    /// Number of attempts allowed per restart interval. `None` means unlimited.
+    pub max_attempts: Option<u32>,
+    /// The process ID while the task is running, otherwise 0.
     pub pid: u32,
-    /// When the present or last try started.
+    /// When the current or most recent attempt started.
     pub started_at: Option<Timestamp>,
-    /// How the last try ended.
-    pub last_end: Option<TaskEnd>,
-    /// What its checks say of the present try; none: it has no checks, or does not run.
-    pub checked: Option<Checked>,
+    /// The result of the most recent finished attempt.
+    pub last_exit: Option<TaskExit>,
+    /// The health check result of the current attempt. `None` if the task has no checks or is not running.
+    pub health: Option<CheckResult>,
 }
 
-/// What the agent saw of one allocation: the latest of it replaces all before.
+/// The status of an allocation as reported by its agent. Each report replaces all earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllocStatus {
-    /// Which.
     pub id: AllocId,
-    /// Grows with every change that the agent saw during one registration of its node.
+    /// Increases with every change that the agent observes during one registration of its node.
     pub seq: u64,
-    /// Where it is.
     pub state: AllocState,
-    /// Its tasks, in the order of their names.
+    /// Sorted by task name.
     pub tasks: Vec<TaskStatus>,
 }
 
@@ -285,27 +277,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn observed_state_moves_forward_only_and_an_end_is_final() {
-        assert!(AllocState::Pending.may_become(AllocState::Running));
+    fn state_only_advances_and_terminal_is_final() {
+        assert!(AllocState::Pending.can_transition_to(AllocState::Running));
         assert!(
-            AllocState::Running.may_become(AllocState::Running),
+            AllocState::Running.can_transition_to(AllocState::Running),
             "a restart changes its tasks, not its state"
         );
-        assert!(!AllocState::Running.may_become(AllocState::Starting));
-        assert!(!AllocState::Complete.may_become(AllocState::Failed));
-        assert!(!AllocState::Failed.may_become(AllocState::Failed));
+        assert!(!AllocState::Running.can_transition_to(AllocState::Starting));
+        assert!(!AllocState::Complete.can_transition_to(AllocState::Failed));
+        assert!(!AllocState::Failed.can_transition_to(AllocState::Failed));
     }
 
     #[test]
-    fn four_ends_read_differently() {
+    fn exit_reasons_have_distinct_messages() {
         let shown: Vec<String> =
-            [EndReason::Signal(9), EndReason::Oom, EndReason::Stopped, EndReason::Timeout]
+            [ExitReason::Signal(9), ExitReason::Oom, ExitReason::Stopped, ExitReason::Timeout]
                 .iter()
                 .map(ToString::to_string)
                 .collect();
         assert_eq!(shown[0], "killed by signal 9 (SIGKILL)");
-        assert_eq!(EndReason::Signal(10).to_string(), "killed by signal 10 (SIGUSR1)");
-        assert_eq!(EndReason::Signal(40).to_string(), "killed by signal 40", "it has no name");
+        assert_eq!(ExitReason::Signal(10).to_string(), "killed by signal 10 (SIGUSR1)");
+        assert_eq!(ExitReason::Signal(40).to_string(), "killed by signal 40", "signal 40 has no name");
         assert_eq!(shown.iter().collect::<std::collections::BTreeSet<_>>().len(), 4);
     }
 }

@@ -1,4 +1,4 @@
-//! A container: its image, and what the engine is told of it.
+//! Container settings: the image and the options passed to the Docker daemon.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,185 +9,184 @@ use serde::{Deserialize, Serialize};
 use super::encoding::{is_default, optional_millis};
 use super::{ImageName, Rlimit};
 
-/// What a container is made of, as far as it differs from a process. Empty and `None` say: as the image or the engine has it.
+/// The container-specific settings of a task. Empty and `None` values use the default of the image or the
+/// Docker daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
-    /// Its image, as it was written; see [`super::ImageName`].
+    /// The image name as written in the job file. See [`super::ImageName`].
     pub image: String,
-    /// What its tag meant when the job was submitted, `sha256:...`: this runs, whatever the tag means by now. None: what the tag means on each
-    /// node. No job file says it; only where the image [`Self::is_kept`].
+    /// The digest (`sha256:...`) that the tag resolved to when the job was submitted. Nodes run this digest
+    /// even if the tag has moved since. If `None`, each node resolves the tag itself. Job files cannot set
+    /// it, and it is only set if [`Self::is_pinnable`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub digest: Option<String>,
-    /// The program that takes the task's `args`; none: that of the image. An empty one is no program: `args` say all.
+    /// The program that receives the task's `args`. `None` uses the image's entrypoint. An empty list means
+    /// that `args` is the whole command.
     #[serde(default, skip_serializing_if = "is_default")]
     pub entrypoint: Option<Vec<String>>,
-    /// When the image is pulled.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pull: Pull,
-    /// Who pulls it, where its registry asks.
+    /// Credentials for the image's registry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auth: Option<Auth>,
-    /// Which network it is on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network: Network,
-    /// Ports of its group that it listens on; see [`super::Group::published_by`].
+    /// Names of the group's ports that the container listens on. See [`super::Group::published_by`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<String>,
-    /// Its own name for itself.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hostname: Option<String>,
-    /// Names beside the task's under which other tasks of its allocation find it.
+    /// Network aliases, in addition to the task name, by which other tasks of the allocation can reach the
+    /// container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub aliases: Vec<String>,
-    /// Entries of its `/etc/hosts`, `NAME:ADDRESS`.
+    /// Additional `/etc/hosts` entries, as `NAME:ADDRESS`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra_hosts: Vec<String>,
     /// Addresses of name servers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: Vec<String>,
-    /// Domains that names are looked up in.
+    /// DNS search domains.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns_search: Vec<String>,
     /// Options of resolv.conf(5).
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns_options: Vec<String>,
-    /// Whether it may do all that root of the node may.
+    /// Whether the container has full root privileges on the node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub privileged: bool,
-    /// Capabilities beyond those of the engine, in lower case without `cap_`, or `all`.
+    /// Capabilities to add to Docker's defaults, in lower case without `cap_`, or `all`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cap_add: Vec<String>,
-    /// Capabilities that it lacks.
+    /// Capabilities to drop.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cap_drop: Vec<String>,
-    /// Devices of the node, `PATH[:PATH_INSIDE[:rwm]]`.
+    /// Host devices to expose, as `PATH[:PATH_INSIDE[:rwm]]`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
-    /// Further groups of its user, names or numbers.
+    /// Supplementary groups of the container's user, as names or numbers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group_add: Vec<String>,
-    /// What security modules are told, `no-new-privileges:true`.
+    /// Security options, such as `no-new-privileges:true`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub security_opt: Vec<String>,
-    /// Whether a small init reaps what its program leaves behind.
+    /// Whether to run an init process that reaps orphaned processes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub init: bool,
-    /// Whether its root file system is read-only.
+    /// Whether the root file system is read-only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
-    /// Directories in memory, `PATH[:OPTIONS]`.
+    /// tmpfs mounts, as `PATH[:OPTIONS]`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tmpfs: Vec<String>,
-    /// Bytes of its `/dev/shm`.
+    /// Size of `/dev/shm`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shm_bytes: Option<u64>,
-    /// Limits of the kernel by their lower-case name, see [`super::RLIMITS`].
+    /// Resource limits by lower-case name. See [`super::RLIMITS`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub ulimits: BTreeMap<String, Rlimit>,
-    /// Parameters of the kernel in its namespaces.
+    /// Namespaced kernel parameters.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sysctls: BTreeMap<String, String>,
-    /// Texts that people and programs find on the container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
-    /// Whether it has a terminal.
+    /// Whether to allocate a terminal.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tty: bool,
-    /// Whether its standard input stays open.
+    /// Whether to keep standard input open.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stdin_open: bool,
-    /// `host`: it sees all processes of the node.
+    /// PID namespace mode. With `host`, the container sees all processes of the node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pid: Option<String>,
-    /// `host`, `private` or `shareable`.
+    /// IPC namespace mode: `host`, `private` or `shareable`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipc: Option<String>,
-    /// The CPUs that it may run on, `0-3,7`.
+    /// The CPUs that the container may run on, such as `0-3,7`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cpuset: Option<String>,
-    /// The platform of its image, `linux/arm64`.
+    /// The image platform, such as `linux/arm64`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub platform: Option<String>,
-    /// The runtime that the engine uses for it.
+    /// The OCI runtime that Docker uses for the container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runtime: Option<String>,
-    /// How its health is known; none: as the image says.
+    /// `None` uses the image's health check.
     #[serde(default, skip_serializing_if = "is_default")]
     pub healthcheck: Option<Healthcheck>,
-    /// Where the engine sends its output, too.
+    /// An additional destination for the container's output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub logging: Option<Logging>,
 }
 
-/// When an image is pulled.
+/// The image pull policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Pull {
-    /// When the node has none of that name.
+    /// Pull only if the node does not have the image.
     #[default]
     Missing,
-    /// Before each allocation's first start.
+    /// Pull before the first start of each allocation.
     Always,
-    /// Never: it has to be there.
+    /// Never pull. The image must already be on the node.
     Never,
 }
 
-/// Which network a container is on.
+/// The network mode of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Network {
-    /// One of its allocation's own, on which the allocation's tasks find each other by name.
+    /// A private bridge network per allocation, on which its tasks reach each other by name.
     #[default]
     Bridge,
-    /// The same with one loopback and one address for all containers that say so.
+    /// Like `Bridge`, but all containers in this mode share one loopback interface and one address.
     Shared,
-    /// That of the node.
+    /// The node's network.
     Host,
-    /// Nothing but a loopback of its own.
+    /// Only a private loopback interface.
     None,
 }
 
-/// Who somebody is to a registry.
+/// Credentials for an image registry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Auth {
-    /// The name.
     pub username: String,
     /// The password, or a token.
     pub password: String,
 }
 
-/// A command that says whether the container is well. What is not given is as the image has it, else the engine's default.
+/// A Docker health check. Unset fields use the image's value, or else Docker's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Healthcheck {
-    /// `CMD` and a command, `CMD-SHELL` and a line for the image's shell, or `NONE`; empty: that of the image.
+    /// `CMD` followed by a command, `CMD-SHELL` followed by a shell command line, or `NONE`. If empty, the
+    /// image's test is used.
     #[serde(default, skip_serializing_if = "is_default")]
     pub test: Vec<String>,
-    /// Between two of them.
+    /// Time between checks.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub interval: Option<Duration>,
-    /// After that one has failed.
+    /// A check that takes longer than this fails.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub timeout: Option<Duration>,
-    /// During that time failures do not count.
+    /// Grace period after the start, during which failures do not count.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub start_period: Option<Duration>,
-    /// Failures in a row that make it unhealthy.
+    /// Number of consecutive failures that make the container unhealthy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<u32>,
 }
 
-/// A logging driver of the engine.
+/// A Docker logging driver and its options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logging {
-    /// Its name, `json-file`.
+    /// The driver name, such as `json-file`.
     pub driver: String,
-    /// What it is told.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
 }
 
 impl Container {
-    /// Returns a container of this image with all defaults.
+    /// Returns a container for `image` with default settings.
     #[must_use]
     pub fn new(image: impl Into<String>) -> Self {
         Self {
@@ -229,14 +228,15 @@ impl Container {
         }
     }
 
-    /// Returns whether its image stays the same until somebody wants another: it is named by a tag, and neither the newest at every start nor
-    /// only what the node has.
+    /// Returns whether the image should be pinned to a digest when the job is submitted. This is the case if
+    /// the name has no digest and the pull policy is `missing`.
     #[must_use]
-    pub fn is_kept(&self) -> bool {
+    pub fn is_pinnable(&self) -> bool {
         self.pull == Pull::Missing && ImageName::parse(&self.image).is_ok_and(|name| name.digest.is_none())
     }
 
-    /// Returns what an engine is asked for: the name as it was written, with the digest that is known.
+    /// Returns the image reference to pass to Docker: the name as written, plus the pinned digest if there is
+    /// one.
     #[must_use]
     pub fn reference(&self) -> String {
         match &self.digest {
@@ -245,7 +245,7 @@ impl Container {
         }
     }
 
-    /// Returns the settings that are lists of texts, with the names of their keys.
+    /// Returns the string list settings with their job file keys.
     #[must_use]
     pub fn lists(&self) -> [(&'static str, &Vec<String>); 12] {
         [
@@ -264,7 +264,7 @@ impl Container {
         ]
     }
 
-    /// The same, to be changed.
+    /// Mutable version of `lists`.
     pub fn lists_mut(&mut self) -> [(&'static str, &mut Vec<String>); 12] {
         [
             ("ports", &mut self.ports),
@@ -282,9 +282,9 @@ impl Container {
         ]
     }
 
-    /// Returns the settings that are one text, with the names of their keys.
+    /// Returns the string settings with their job file keys.
     #[must_use]
-    pub fn texts(&self) -> [(&'static str, &Option<String>); 6] {
+    pub fn strings(&self) -> [(&'static str, &Option<String>); 6] {
         [
             ("hostname", &self.hostname),
             ("pid", &self.pid),
@@ -295,8 +295,8 @@ impl Container {
         ]
     }
 
-    /// The same, to be changed.
-    pub fn texts_mut(&mut self) -> [(&'static str, &mut Option<String>); 6] {
+    /// Mutable version of `strings`.
+    pub fn strings_mut(&mut self) -> [(&'static str, &mut Option<String>); 6] {
         [
             ("hostname", &mut self.hostname),
             ("pid", &mut self.pid),
@@ -307,7 +307,7 @@ impl Container {
         ]
     }
 
-    /// Returns the settings that are on or off, with the names of their keys.
+    /// Returns the Boolean settings with their job file keys.
     #[must_use]
     pub const fn flags(&self) -> [(&'static str, bool); 5] {
         [
@@ -319,7 +319,7 @@ impl Container {
         ]
     }
 
-    /// The same, to be changed.
+    /// Mutable version of `flags`.
     pub const fn flags_mut(&mut self) -> [(&'static str, &mut bool); 5] {
         [
             ("privileged", &mut self.privileged),
@@ -332,13 +332,12 @@ impl Container {
 }
 
 impl Pull {
-    /// The words of a job file.
+    /// All values with their names in job files.
     pub const WORDS: [(&'static str, Self); 3] =
         [("missing", Self::Missing), ("always", Self::Always), ("never", Self::Never)];
 
-    /// Returns its word.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Missing => "missing",
             Self::Always => "always",
@@ -348,13 +347,12 @@ impl Pull {
 }
 
 impl Network {
-    /// The words of a job file.
+    /// All values with their names in job files.
     pub const WORDS: [(&'static str, Self); 4] =
         [("bridge", Self::Bridge), ("shared", Self::Shared), ("host", Self::Host), ("none", Self::None)];
 
-    /// Returns its word.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Bridge => "bridge",
             Self::Shared => "shared",
@@ -363,7 +361,7 @@ impl Network {
         }
     }
 
-    /// Returns whether ports of the node are passed on to it.
+    /// Returns whether node ports are forwarded to containers in this mode.
     #[must_use]
     pub const fn publishes(self) -> bool {
         matches!(self, Self::Bridge | Self::Shared)
@@ -371,12 +369,13 @@ impl Network {
 }
 
 impl Auth {
-    /// What people see in the place of a password. A job that comes back with it keeps the one it had.
+    /// The placeholder shown instead of a password. Submitting a job with this value keeps the stored
+    /// password.
     pub const HIDDEN: &str = "(hidden)";
 }
 
 impl fmt::Debug for Auth {
-    /// Leaves out the password.
+    /// Omits the password.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "Auth({})", self.username)
     }

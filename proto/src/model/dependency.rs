@@ -1,4 +1,4 @@
-//! What a group waits for before it is placed.
+//! Dependencies that must be met before a group is placed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,40 +8,38 @@ use serde::{Deserialize, Serialize};
 use super::Group;
 use super::encoding::is_default;
 
-/// Another group, or all groups of another job, and what is waited for.
+/// A dependency on another group, or on all groups of another job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
-    /// Another job of the namespace, never the job itself; none: the group's own job.
+    /// Another job in the same namespace. `None` refers to the group's own job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub job: Option<String>,
-    /// The group; none: all groups of the other job.
+    /// `None` refers to all groups of the other job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: Option<String>,
-    /// What must be so.
     pub condition: Condition,
 }
 
-/// What must be so of every allocation that the other group wants.
+/// The state that every desired allocation of a dependency must reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Condition {
-    /// Its main tasks have started.
+    /// The main tasks have started.
     #[default]
     Started,
-    /// It is healthy.
+    /// The allocation is healthy.
     Healthy,
-    /// It has done its work.
+    /// The allocation has completed successfully.
     Completed,
 }
 
 impl Condition {
-    /// All, as a file and a sentence name them.
+    /// All conditions with their names in job files and messages.
     pub const WORDS: [(&'static str, Self); 3] =
         [("started", Self::Started), ("healthy", Self::Healthy), ("completed", Self::Completed)];
 
-    /// Returns its word.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Started => "started",
             Self::Healthy => "healthy",
@@ -51,7 +49,7 @@ impl Condition {
 }
 
 impl fmt::Display for Dependency {
-    /// ``group `db` of job `shop` ``, without the job where it is the group's own.
+    /// Formats as ``group `db` of job `shop` ``. The job is omitted for a dependency within the same job.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.group, &self.job) {
             (Some(group), Some(job)) => write!(f, "group `{group}` of job `{job}`"),
@@ -62,95 +60,97 @@ impl fmt::Display for Dependency {
     }
 }
 
-/// What is wrong with a dependency within its job.
+/// An invalid dependency within a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
-    /// It names neither a group nor a job.
+pub enum DependencyError {
+    /// The dependency names neither a group nor a job.
     Empty,
-    /// The group is waited for by itself: it is named, or its whole job is.
-    Itself,
+    /// The group depends on itself or on its own job.
+    SelfReference,
     /// The job has no such group.
-    Unknown,
-    /// The group is of a service, which never completes.
+    UnknownGroup,
+    /// The dependency waits for a service to complete, which never happens.
     NeverCompletes,
-    /// An earlier one of the group names the same.
-    Twice,
-    /// Groups that wait for each other: from the one that the dependency names back to the group itself.
+    /// An earlier dependency of the group has the same target.
+    Duplicate,
+    /// A dependency cycle, listed from the dependency's target back to the dependent group.
     Cycle(Vec<String>),
 }
 
-/// Finds what is wrong with the dependencies of a job's groups: the group, the number of the dependency, and what.
+/// Validates the dependencies of a job's groups. Returns the group name and the dependency's index with each
+/// error.
 ///
-/// `job` is the job's own name. What depends on other jobs is known only where these are. A cycle is told once, at the last
+/// `job` is the name of the job itself. Other jobs are not checked here. Each cycle is reported once, at the
 /// dependency that closes it.
 #[must_use]
-pub fn faults(job: &str, groups: &BTreeMap<String, Box<Group>>) -> Vec<(String, usize, Wrong)> {
-    let mut found = Vec::new();
+pub fn validate(job: &str, groups: &BTreeMap<String, Box<Group>>) -> Vec<(String, usize, DependencyError)> {
+    let mut errors = Vec::new();
     let mut edges: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, group) in groups {
-        let mut named = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for (at, dependency) in group.depends_on.iter().enumerate() {
-            let twice = !named.insert((&dependency.job, &dependency.group));
-            let wrong = wrong(job, groups, name, dependency).or_else(|| twice.then_some(Wrong::Twice));
-            let wrong = match (wrong, own_group(dependency)) {
+            let is_duplicate = !seen.insert((&dependency.job, &dependency.group));
+            let error = check_dependency(job, groups, name, dependency)
+                .or_else(|| is_duplicate.then_some(DependencyError::Duplicate));
+            let error = match (error, own_group(dependency)) {
                 (None, Some(other)) => {
-                    let cycle = path(&edges, other, name).map(Wrong::Cycle);
+                    let cycle = path(&edges, other, name).map(DependencyError::Cycle);
                     if cycle.is_none() {
                         edges.entry(name).or_default().insert(other);
                     }
                     cycle
                 }
-                (wrong, _) => wrong,
+                (error, _) => error,
             };
-            found.extend(wrong.map(|wrong| (name.clone(), at, wrong)));
+            errors.extend(error.map(|error| (name.clone(), at, error)));
         }
     }
-    found
+    errors
 }
 
 fn own_group(dependency: &Dependency) -> Option<&str> {
     dependency.group.as_deref().filter(|_| dependency.job.is_none())
 }
 
-fn wrong(
+fn check_dependency(
     job: &str,
     groups: &BTreeMap<String, Box<Group>>,
     name: &str,
     dependency: &Dependency,
-) -> Option<Wrong> {
+) -> Option<DependencyError> {
     match (&dependency.job, &dependency.group) {
-        (None, None) => Some(Wrong::Empty),
-        (Some(other), _) => (other == job).then_some(Wrong::Itself),
-        (None, Some(other)) if other == name => Some(Wrong::Itself),
+        (None, None) => Some(DependencyError::Empty),
+        (Some(other), _) => (other == job).then_some(DependencyError::SelfReference),
+        (None, Some(other)) if other == name => Some(DependencyError::SelfReference),
         (None, Some(other)) => match groups.get(other) {
-            None => Some(Wrong::Unknown),
+            None => Some(DependencyError::UnknownGroup),
             Some(group) => {
-                let never = dependency.condition == Condition::Completed && !group.kind.has_an_end();
-                never.then_some(Wrong::NeverCompletes)
+                let never = dependency.condition == Condition::Completed && !group.kind.is_batch();
+                never.then_some(DependencyError::NeverCompletes)
             }
         },
     }
 }
 
-/// Returns the way from one group to another along what they wait for, both included.
+/// Returns a path through the dependency graph from `from` to `to`, including both ends.
 fn path(edges: &BTreeMap<&str, BTreeSet<&str>>, from: &str, to: &str) -> Option<Vec<String>> {
     let mut came_from: BTreeMap<&str, &str> = BTreeMap::new();
-    let mut open = vec![from];
-    while let Some(at) = open.pop() {
+    let mut stack = vec![from];
+    while let Some(at) = stack.pop() {
         if at == to {
-            let mut way = vec![at.to_owned()];
+            let mut route = vec![at.to_owned()];
             let mut here = at;
             while here != from {
                 here = came_from.get(here)?;
-                way.push(here.to_owned());
+                route.push(here.to_owned());
             }
-            way.reverse();
-            return Some(way);
+            route.reverse();
+            return Some(route);
         }
         for next in edges.get(at).into_iter().flatten() {
             if *next != from && !came_from.contains_key(next) {
                 came_from.insert(next, at);
-                open.push(next);
+                stack.push(next);
             }
         }
     }
@@ -162,8 +162,12 @@ mod tests {
     use super::*;
     use crate::model::JobType;
 
-    /// Groups `NAME: OTHERS`, each other as `GROUP` or `JOB/GROUP`.
-    fn found(kind: JobType, condition: Condition, groups: &[(&str, &[&str])]) -> Vec<(String, usize, Wrong)> {
+    /// Validates groups given as a name and a list of dependencies, each written as `GROUP` or `JOB/GROUP`.
+    fn errors_for(
+        kind: JobType,
+        condition: Condition,
+        groups: &[(&str, &[&str])],
+    ) -> Vec<(String, usize, DependencyError)> {
         let dependency = |text: &&str| {
             let (job, group) = text.split_once('/').map_or((None, *text), |(job, group)| (Some(job), group));
             let group = Some(group).filter(|group| !group.is_empty()).map(str::to_owned);
@@ -175,37 +179,37 @@ mod tests {
         };
         let groups =
             groups.iter().map(|(name, others)| ((*name).to_owned(), Box::new(group(others)))).collect();
-        faults("shop", &groups)
+        validate("shop", &groups)
     }
 
     #[test]
-    fn a_chain_and_a_diamond_are_well() {
+    fn chain_and_diamond_are_valid() {
         let groups: [(&str, &[&str]); 4] =
             [("a", &["b", "c"]), ("b", &["d"]), ("c", &["d", "other/x"]), ("d", &["other/"])];
-        assert_eq!(found(JobType::Service, Condition::Healthy, &groups), []);
-        assert_eq!(found(JobType::Batch, Condition::Completed, &groups), []);
+        assert_eq!(errors_for(JobType::Service, Condition::Healthy, &groups), []);
+        assert_eq!(errors_for(JobType::Batch, Condition::Completed, &groups), []);
     }
 
     #[test]
-    fn groups_that_wait_for_each_other_are_a_cycle_told_once() {
+    fn cycle_is_reported_once() {
         let groups: [(&str, &[&str]); 4] = [("a", &["b"]), ("b", &["c"]), ("c", &["a"]), ("d", &["a"])];
-        let cycle = Wrong::Cycle(["a", "b", "c"].map(str::to_owned).to_vec());
-        assert_eq!(found(JobType::Service, Condition::Started, &groups), [("c".to_owned(), 0, cycle)]);
+        let cycle = DependencyError::Cycle(["a", "b", "c"].map(str::to_owned).to_vec());
+        assert_eq!(errors_for(JobType::Service, Condition::Started, &groups), [("c".to_owned(), 0, cycle)]);
     }
 
     #[test]
-    fn what_can_never_be_is_wrong() {
+    fn unsatisfiable_dependencies_are_rejected() {
         let one = |kind, condition, other: &[&str]| {
-            let found = found(kind, condition, &[("a", other), ("b", &[])]);
-            found.into_iter().map(|(_, at, wrong)| (at, wrong)).collect::<Vec<_>>()
+            let found = errors_for(kind, condition, &[("a", other), ("b", &[])]);
+            found.into_iter().map(|(_, at, error)| (at, error)).collect::<Vec<_>>()
         };
         let service = JobType::Service;
-        assert_eq!(one(service, Condition::Started, &["a"]), [(0, Wrong::Itself)]);
-        assert_eq!(one(service, Condition::Started, &["shop/"]), [(0, Wrong::Itself)]);
-        assert_eq!(one(service, Condition::Started, &[""]), [(0, Wrong::Empty)]);
-        assert_eq!(one(service, Condition::Started, &["b", "x"]), [(1, Wrong::Unknown)]);
-        assert_eq!(one(service, Condition::Healthy, &["b", "b"]), [(1, Wrong::Twice)]);
-        assert_eq!(one(service, Condition::Completed, &["b"]), [(0, Wrong::NeverCompletes)]);
+        assert_eq!(one(service, Condition::Started, &["a"]), [(0, DependencyError::SelfReference)]);
+        assert_eq!(one(service, Condition::Started, &["shop/"]), [(0, DependencyError::SelfReference)]);
+        assert_eq!(one(service, Condition::Started, &[""]), [(0, DependencyError::Empty)]);
+        assert_eq!(one(service, Condition::Started, &["b", "x"]), [(1, DependencyError::UnknownGroup)]);
+        assert_eq!(one(service, Condition::Healthy, &["b", "b"]), [(1, DependencyError::Duplicate)]);
+        assert_eq!(one(service, Condition::Completed, &["b"]), [(0, DependencyError::NeverCompletes)]);
         assert_eq!(one(JobType::Batch, Condition::Completed, &["b", "x/b"]), []);
     }
 }

@@ -1,4 +1,4 @@
-//! A numbered fact, derived from committed state.
+//! Cluster events, which are derived from committed state changes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,32 +7,32 @@ use crate::ids::{AllocId, JobKey, NodeId, Revision};
 use crate::time::Timestamp;
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $word:literal, $number:literal;)*) => {
-        /// What happened: a closed list. Numbers are stored and never reused.
+    ($($(#[$doc:meta])* $name:ident = $as_str:literal, $number:literal;)*) => {
+        /// The kind of an event. The numbers are persisted and must never be reused.
         #[derive(
             Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
         )]
         pub enum EventKind {
-            $($(#[$doc])* #[serde(rename = $word)] $name = $number,)*
+            $($(#[$doc])* #[serde(rename = $as_str)] $name = $number,)*
         }
 
         impl EventKind {
             /// All kinds, in the order of their numbers.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The word for it, as in JSON and tables.
+            /// Returns the name used in JSON and tables.
             #[must_use]
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word,)* }
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $as_str,)* }
             }
 
-            /// Returns the kind with that word, if this binary knows it.
+            /// Returns the kind with the given name, if this version knows it.
             #[must_use]
-            pub fn from_word(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|kind| kind.word() == word)
+            pub fn from_name(as_str: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|kind| kind.as_str() == as_str)
             }
 
-            /// Returns the kind with that number, if this binary knows it.
+            /// Returns the kind with the given number, if this version knows it.
             #[must_use]
             pub const fn from_number(number: u32) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
@@ -46,7 +46,7 @@ kinds! {
     JobSubmitted = "job_submitted", 1;
     /// A new version of a job was submitted.
     JobUpdated = "job_updated", 2;
-    /// A person stopped a job.
+    /// An operator stopped a job.
     JobStopped = "job_stopped", 3;
     /// A job and its history were removed.
     JobPurged = "job_purged", 4;
@@ -54,97 +54,98 @@ kinds! {
     JobCompleted = "job_completed", 5;
     /// An allocation was placed on a node.
     AllocPlaced = "alloc_placed", 10;
-    /// Servers ordered an allocation to end.
-    AllocStopOrdered = "alloc_stop_ordered", 11;
-    /// An allocation ended complete.
+    /// The servers requested that an allocation stop.
+    AllocStopRequested = "alloc_stop_requested", 11;
+    /// An allocation completed successfully.
     AllocComplete = "alloc_complete", 12;
-    /// An allocation ended failed.
+    /// An allocation failed.
     AllocFailed = "alloc_failed", 13;
-    /// An allocation ended because servers wanted it.
+    /// An allocation stopped at the servers' request.
     AllocStopped = "alloc_stopped", 14;
-    /// Its node was lost, or does not know it any more.
+    /// An allocation's node was lost, or no longer reports the allocation.
     AllocLost = "alloc_lost", 15;
     /// A lost allocation was found running before it was replaced.
     AllocFound = "alloc_found", 16;
-    /// An agent runs an allocation that these servers never placed; it is kept until a person decides.
+    /// An agent is running an allocation that these servers never placed. It keeps running until an operator
+    /// intervenes.
     AllocUnknown = "alloc_unknown", 17;
-    /// A slot that had ended begins anew because a person asked for it.
+    /// An operator restarted a slot whose allocation was terminal.
     AllocRestarted = "alloc_restarted", 18;
-    /// A try of a task started.
+    /// A task attempt started.
     TaskStarted = "task_started", 20;
-    /// A try of a task ended by itself or was killed.
-    TaskEnded = "task_ended", 21;
-    /// The checks of a task have begun to fail.
+    /// A task exited or was killed.
+    TaskExited = "task_exited", 21;
+    /// A task's health checks started failing.
     TaskUnhealthy = "task_unhealthy", 22;
-    /// The checks of a task pass again.
+    /// A task's health checks are passing again.
     TaskHealthy = "task_healthy", 23;
-    /// Something is down that a node runs beside minijob's work.
-    NeighbourDown = "neighbour_down", 24;
-    /// It runs again.
-    NeighbourUp = "neighbour_up", 25;
+    /// A monitored external service is down, or a node has a disk or certificate problem.
+    MonitoredDown = "monitored_down", 24;
+    /// A monitored external service or node condition recovered.
+    MonitoredUp = "monitored_up", 25;
     /// A job cannot be placed.
     Unplaceable = "unplaceable", 30;
-    /// A person said where the data of a slot is, or gave it up.
+    /// An operator moved or released the volume binding of a slot.
     DataMoved = "data_moved", 31;
-    /// Many nodes stopped answering at once: what they ran is not replaced at once.
+    /// Many nodes were lost at once, so rescheduling is paused.
     MassLoss = "mass_loss", 34;
-    /// What was lost with many nodes is not held back any more.
-    MassLossOver = "mass_loss_over", 35;
+    /// Rescheduling resumed after a mass loss of nodes.
+    RescheduleResumed = "reschedule_resumed", 35;
     /// A node registered for the first time.
     NodeRegistered = "node_registered", 40;
     /// A node registered again.
     NodeReturned = "node_returned", 41;
-    /// A node let its lease run out.
+    /// A node's lease expired.
     NodeLost = "node_lost", 42;
-    /// A person cordoned a node: it keeps what it has and takes nothing new.
+    /// An operator cordoned a node. It keeps its allocations but receives no new ones.
     NodeCordoned = "node_cordoned", 43;
-    /// A person uncordoned a node.
+    /// An operator uncordoned a node.
     NodeUncordoned = "node_uncordoned", 44;
-    /// A node that was down was forgotten.
+    /// A down node was removed from the cluster state.
     NodePurged = "node_purged", 45;
-    /// A person drains a node: its work moves to others.
-    NodeDrainBegun = "node_drain_begun", 46;
-    /// A node that was drained has nothing left.
+    /// An operator started draining a node.
+    NodeDrainStarted = "node_drain_started", 46;
+    /// A node finished draining.
     NodeDrained = "node_drained", 47;
-    /// A person cancelled the drain of a node.
-    NodeDrainCancelled = "node_drain_cancelled", 48;
-    /// A drain's deadline has passed: what was left is told to end.
+    /// An operator canceled the drain of a node.
+    NodeDrainCanceled = "node_drain_canceled", 48;
+    /// A drain reached its deadline, and the remaining allocations are being stopped.
     NodeDrainDeadline = "node_drain_deadline", 49;
-    /// A server began to lead.
+    /// A server became the leader.
     LeaderElected = "leader_elected", 50;
-    /// A person changed a setting of the cluster.
+    /// An operator changed a cluster setting.
     SettingChanged = "setting_changed", 51;
-    /// All servers are of a new version: what is new in it begins.
-    LevelRaised = "level_raised", 52;
-    /// A person changed who is told of what goes wrong.
+    /// All servers have been upgraded, and the features of the new cluster version are enabled.
+    ClusterVersionRaised = "cluster_version_raised", 52;
+    /// An operator changed the alert configuration.
     AlertsChanged = "alerts_changed", 53;
-    /// A channel takes no messages for people.
+    /// Notifications cannot be delivered to a channel.
     ChannelDown = "channel_down", 54;
-    /// It takes them again.
+    /// A notification channel recovered.
     ChannelUp = "channel_up", 55;
-    /// A person restored a snapshot: everything is as it was then.
+    /// An operator restored the cluster state from a snapshot.
     StateRestored = "state_restored", 60;
 }
 
-/// How much it matters to a person.
+/// The severity of an event or alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// To look up.
+    /// For reference only.
     Info,
-    /// To know.
+    /// Needs attention.
     Warning,
-    /// To act on.
+    /// Needs immediate action.
     Critical,
 }
 
 impl Severity {
-    /// All of them, the least first.
+    /// All severities in ascending order.
     pub const ALL: [Self; 3] = [Self::Info, Self::Warning, Self::Critical];
 
-    /// The word for it, as in JSON and tables.
+    /// Returns the name used in JSON and tables.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Info => "info",
             Self::Warning => "warning",
@@ -153,43 +154,37 @@ impl Severity {
     }
 }
 
-/// What an event is about; the more is known, the more is filled in.
+/// The objects that an event refers to. Fields that do not apply are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
-    /// The job, with its namespace.
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     pub job: Option<SubjectJob>,
-    /// The group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The slot in the group.
+    /// The slot index within the group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
-    /// The allocation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alloc: Option<AllocId>,
-    /// The task.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// The node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// Its name, where events are read; events are kept without it, as a node may come back under another one.
+    /// The node's current name. It is filled in when the event is read, because a node can register again
+    /// under a different name.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub node_name: Option<String>,
 }
 
-/// A job as events show it.
+/// The job that an event refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SubjectJob {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub job: String,
 }
 
 impl Subject {
-    /// Names a job.
+    /// Returns a subject that refers to a job.
     #[must_use]
     pub fn job(key: &JobKey) -> Self {
         Self {
@@ -198,39 +193,35 @@ impl Subject {
         }
     }
 
-    /// Names a node.
+    /// Returns a subject that refers to a node.
     #[must_use]
     pub fn node(node: NodeId) -> Self {
         Self { node: Some(node), ..Self::default() }
     }
 
-    /// Returns the job's key.
     #[must_use]
     pub fn job_key(&self) -> Option<JobKey> {
         self.job.as_ref().map(|job| JobKey::new(&job.namespace, &job.job))
     }
 }
 
-/// One numbered fact. (revision, ordinal) orders all events of a cluster.
+/// A cluster event. Events are totally ordered by `(revision, ordinal)`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
-    /// The change it derives from.
+    /// The revision of the state change that caused the event.
     pub revision: Revision,
-    /// Its place among the events of that change, from 0.
+    /// The zero-based position among the events of that revision.
     pub ordinal: u32,
-    /// State time.
+    /// The timestamp of the state change.
     pub time: Timestamp,
-    /// What happened.
     pub kind: EventKind,
-    /// How much it matters.
     pub severity: Severity,
-    /// What it is about.
     pub subject: Subject,
-    /// The cause in a word (`exit`, `oom`, `node_lost`), or empty.
+    /// Machine-readable cause, such as `exit`, `oom` or `node_lost`. May be empty.
     pub reason: String,
-    /// A sentence for people.
+    /// Human-readable description.
     pub message: String,
-    /// The last lines of output of what failed, or empty.
+    /// The last lines of output of the failed task. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tail: String,
 }

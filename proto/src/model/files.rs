@@ -1,50 +1,50 @@
-//! What a task finds on disk.
+//! Volumes, mounts and files that are available to a task.
 
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{binary, is_default};
 
-/// Where the data of a volume is.
+/// A volume that the tasks of a group can mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Which place of the node.
     pub source: VolumeSource,
-    /// Whether nobody may write to it.
+    /// Whether all mounts of the volume are read-only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
-    /// Whether its data is on every node that has it, or need not be: an allocation may begin on any of them.
+    /// Whether the data is the same on all nodes or is disposable, so that an allocation may start on any
+    /// node that has the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shared: bool,
 }
 
 impl Volume {
-    /// Makes a volume that is written to and local to its node.
+    /// Returns a writable, node-local volume.
     #[must_use]
-    pub const fn of(source: VolumeSource) -> Self {
+    pub const fn new(source: VolumeSource) -> Self {
         Self { source, read_only: false, shared: false }
     }
 
-    /// Returns whether the container engine keeps it.
+    /// Returns whether Docker manages the volume.
     #[must_use]
-    pub const fn is_engines(&self) -> bool {
+    pub const fn is_docker(&self) -> bool {
         matches!(self.source, VolumeSource::Docker(_))
     }
 }
 
-/// A place of the node.
+/// The location of a volume on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeSource {
-    /// The one that the agent declares under this name.
+    /// A host volume that the agent's configuration declares under this name.
     Host(String),
-    /// This absolute path, where the agent allows it.
+    /// An absolute host path. The agent must allow it.
     Path(String),
-    /// The one of this name that the node's container engine keeps, made when it is first mounted.
+    /// A named Docker volume, which is created when it is first mounted.
     Docker(String),
 }
 
 impl VolumeSource {
-    /// Returns its name, or its path: what tells it from others of its node.
+    /// Returns the name or path that identifies the volume on its node.
     #[must_use]
     pub fn name(&self) -> &str {
         let (Self::Host(name) | Self::Path(name) | Self::Docker(name)) = self;
@@ -52,24 +52,24 @@ impl VolumeSource {
     }
 }
 
-/// A volume as a task sees it.
+/// A volume mounted into a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// The volume's name in the group.
     pub volume: String,
-    /// The absolute path at which the task finds it.
+    /// The absolute path of the mount point inside the task.
     pub to: String,
-    /// Whether this task may not write to it.
+    /// Whether the mount is read-only for this task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
 }
 
-/// A file that travels with the job.
+/// A file whose content is embedded in the job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskFile {
-    /// Where, relative to the task's directory; for a container also an absolute path within it.
+    /// The destination, relative to the task directory. For a container, it may also be an absolute path
+    /// inside the container.
     pub to: String,
-    /// What is in it.
     #[serde(with = "binary")]
     pub content: bytes::Bytes,
     /// Permission bits, at most 0o777.
@@ -77,23 +77,22 @@ pub struct TaskFile {
 }
 
 impl std::fmt::Debug for TaskFile {
-    /// Leaves out the content: it may be a secret, and is long.
+    /// Omits the content, which may be large or secret.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "TaskFile({}, {} bytes, {:o})", self.to, self.content.len(), self.mode)
     }
 }
 
 impl TaskFile {
-    /// 0644.
     pub const DEFAULT_MODE: u32 = 0o644;
 }
 
-/// An environment file of the node.
+/// An environment file that is read from the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEnvFile {
-    /// Its absolute path.
+    /// An absolute path.
     pub path: String,
-    /// Whether the task starts without it, too.
+    /// Whether the task may start if the file is missing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub optional: bool,
 }

@@ -1,53 +1,53 @@
-//! How a job is, and for how long.
+//! The overall health of a job and its history.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// How a job is, in a word.
+/// The overall health of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// Something has failed and nothing runs in its place, or it runs in a crash loop.
+    /// An allocation failed and has no running replacement, or a task is in a crash loop.
     Failing,
-    /// Something cannot be placed.
+    /// An allocation cannot be placed.
     Waiting,
-    /// On its way: being placed, starting, being replaced.
+    /// Allocations are being placed, started or replaced.
     Pending,
-    /// All that is wanted runs and is healthy.
+    /// All desired allocations are running and healthy.
     Healthy,
-    /// A batch job that has done its work.
+    /// The batch job has completed.
     Complete,
-    /// Stopped by a person.
+    /// An operator stopped the job.
     Stopped,
 }
 
 impl Health {
-    /// Returns whether something has to be done about it.
+    /// Returns whether the job needs an operator's attention.
     #[must_use]
     pub const fn is_down(self) -> bool {
         matches!(self, Self::Failing | Self::Waiting)
     }
 
-    /// Returns whether the job shall run.
+    /// Returns whether the job is supposed to be running.
     #[must_use]
-    pub const fn is_wanted(self) -> bool {
+    pub const fn should_run(self) -> bool {
         !matches!(self, Self::Complete | Self::Stopped)
     }
 }
 
-/// A time in which a job was in one state of health. It lasts until the next one begins.
+/// A period during which a job had the same health. It lasts until the next interval starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthInterval {
-    /// How the job was.
     pub health: Health,
-    /// When that began.
+    /// The start of the interval.
     pub since: Timestamp,
-    /// The cause in one line, or empty; of one that began several times the newest.
-    pub why: String,
-    /// How often it began: a short recovery from a failure is a part of it.
+    /// One-line cause, or empty. If several occurrences were merged, this is the most recent cause.
+    pub message: String,
+    /// Number of occurrences. Failures that are separated by only a short recovery are merged into one
+    /// interval.
     pub times: u32,
-    /// For how long it was interrupted in between, together.
+    /// Total duration of the short recoveries within the interval.
     pub breaks_ms: u64,
 }

@@ -1,34 +1,34 @@
-//! Names of images, as container engines read them.
+//! Parsing of container image names, following Docker's rules.
 
 use std::fmt;
 
-/// Where an image is and which one it is: `[REGISTRY/]PATH[:TAG][@DIGEST]`.
+/// A parsed image name: `[REGISTRY/]PATH[:TAG][@DIGEST]`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ImageName {
-    /// The registry's host, with a port where one is written: `docker.io` where none is.
+    /// The registry host, with an optional port. Defaults to `docker.io`.
     pub registry: String,
-    /// The repository there; one part alone is in `library/` of `docker.io`.
+    /// The repository path. On `docker.io`, a single-component path gets the prefix `library/`.
     pub repository: String,
-    /// What moves: `latest` where neither a tag nor a digest is written.
+    /// Defaults to `latest` if the name has neither a tag nor a digest.
     pub tag: Option<String>,
-    /// What never changes: `sha256:...`. With it the tag says nothing.
+    /// The content digest, `sha256:...`. It takes precedence over the tag.
     pub digest: Option<String>,
 }
 
-/// The registry of images whose name has none.
+/// The registry of images whose name does not include one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 
 impl ImageName {
-    /// Reads a name.
+    /// Parses an image name.
     ///
     /// # Errors
-    /// What is wrong with it, as in "the name is ...".
+    /// A phrase that completes the sentence "the name is ...".
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        // What engines take at most, without the tag.
-        const NAME: usize = 255;
+        // Docker's maximum length of a name, excluding the tag.
+        const MAX_NAME_LEN: usize = 255;
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest.to_owned())),
-            Some(_) => return Err("not complete: `@` is followed by a digest, `sha256:` and 64 digits"),
+            Some(_) => return Err("incomplete: `@` must be followed by `sha256:` and 64 hexadecimal digits"),
             None => (text, None),
         };
         // A colon before the last `/` belongs to the registry's port.
@@ -38,18 +38,22 @@ impl ImageName {
         };
         if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
             return Err(if tag.is_empty() {
-                "not complete: it ends with `:`"
+                "incomplete: it ends with `:`"
             } else {
-                "no image: its tag is none"
+                "not a valid image name: the tag is invalid"
             });
         }
         let (registry, path) = match name.split_once('/') {
             Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
             _ => (DEFAULT_REGISTRY, name),
         };
-        if name.len() > NAME || !is_host(registry) || !path.split('/').all(is_component) {
+        if name.len() > MAX_NAME_LEN || !is_host(registry) || !path.split('/').all(is_component) {
             let is_upper = path.chars().any(|c| c.is_ascii_uppercase());
-            return Err(if is_upper { "no image: names are lower-case" } else { "not the name of an image" });
+            return Err(if is_upper {
+                "not a valid image name: names must be lower-case"
+            } else {
+                "not a valid image name"
+            });
         }
         let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
         let repository = if is_official { format!("library/{path}") } else { path.to_owned() };
@@ -58,7 +62,8 @@ impl ImageName {
         Ok(Self { registry: registry.to_owned(), repository, tag, digest })
     }
 
-    /// Returns the name without tag and digest, as the engine lists images: short where it is of `docker.io`.
+    /// Returns the name without tag and digest, in the short form that Docker lists. `docker.io` and
+    /// `library/` are omitted.
     #[must_use]
     pub fn familiar(&self) -> String {
         match (self.registry.as_str(), self.repository.strip_prefix("library/")) {
@@ -70,7 +75,7 @@ impl ImageName {
 }
 
 impl fmt::Display for ImageName {
-    /// Writes the whole name, the registry included.
+    /// Formats the full name, including the registry.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}/{}", self.registry, self.repository)?;
         self.tag.iter().try_for_each(|tag| write!(out, ":{tag}"))?;
@@ -97,11 +102,12 @@ fn is_host(text: &str) -> bool {
     (named || v6) && port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
 
-/// Letters and digits, parted by one `.`, one or two `_`, or any number of `-`.
+/// Returns whether `text` consists of lower-case letters and digits, separated by one `.`, one or two `_`, or
+/// any number of `-`.
 fn is_component(text: &str) -> bool {
     let letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let parted = |part: &str| matches!(part, "" | "." | "_" | "__") || part.chars().all(|c| c == '-');
-    text.starts_with(letter) && text.ends_with(letter) && text.split(letter).all(parted)
+    let is_separator = |part: &str| matches!(part, "" | "." | "_" | "__") || part.chars().all(|c| c == '-');
+    text.starts_with(letter) && text.ends_with(letter) && text.split(letter).all(is_separator)
 }
 
 #[cfg(test)]
@@ -109,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_engines_read_it() {
+    fn names_are_parsed_like_docker() {
         let whole = |text: &str| ImageName::parse(text).map(|name| name.to_string());
         let digest = format!("sha256:{}", "0a".repeat(32));
         for (text, expected) in [
@@ -129,17 +135,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_says_why() {
+    fn invalid_names_are_rejected() {
         for text in
             ["", ":", "a:", "Web", "a b", "a/", "/a", "a//b", "a:b:c", "a@b", "a.", "a___b", "h:x/a", "é"]
         {
             assert!(ImageName::parse(text).is_err(), "{text}");
         }
-        assert_eq!(ImageName::parse("Web"), Err("no image: names are lower-case"));
+        assert_eq!(ImageName::parse("Web"), Err("not a valid image name: names must be lower-case"));
     }
 
     #[test]
-    fn an_engine_lists_images_by_their_short_names() {
+    fn familiar_name_omits_default_registry() {
         let short = |text: &str| ImageName::parse(text).map(|name| name.familiar());
         for text in ["nginx", "a/b", "localhost:5000/a", "quay.io/library/b"] {
             assert_eq!(short(&format!("{text}:1")).as_deref(), Ok(text));

@@ -1,43 +1,43 @@
-//! How long work is meant to run, and how often.
+//! Job types: service, batch, system and sysbatch.
 
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How long a group is meant to run, and whether `count` times or once on every node that is right for it.
+/// Determines whether a group runs indefinitely or to completion, and whether it runs `count` times or once
+/// on every eligible node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum JobType {
-    /// For ever: exit 0 is restarted too.
+    /// Runs indefinitely. Tasks are restarted even after exit code 0.
     Service,
-    /// Until exit 0.
+    /// Runs until it exits with code 0.
     Batch,
-    /// For ever, one on every node that is right for it.
+    /// Runs indefinitely on every eligible node.
     System,
-    /// Until exit 0, once on every node that is right for it.
+    /// Runs on every eligible node until it exits with code 0.
     SysBatch,
 }
 
 impl JobType {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Service, Self::Batch, Self::System, Self::SysBatch];
 
-    /// Returns whether the work is over when it exits with 0.
+    /// Returns whether exit code 0 completes the group.
     #[must_use]
-    pub const fn has_an_end(self) -> bool {
+    pub const fn is_batch(self) -> bool {
         matches!(self, Self::Batch | Self::SysBatch)
     }
 
-    /// Returns whether there is one for every node that is right for it, instead of a count.
+    /// Returns whether the group runs once per eligible node instead of `count` times.
     #[must_use]
     pub const fn is_per_node(self) -> bool {
         matches!(self, Self::System | Self::SysBatch)
     }
 
-    /// Returns the word of job files and JSON.
+    /// Returns the name used in job files and JSON.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Service => "service",
             Self::Batch => "batch",
@@ -49,6 +49,6 @@ impl JobType {
 
 impl fmt::Display for JobType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }

@@ -1,4 +1,4 @@
-//! A machine with an agent.
+//! The identity and status of a node, which is a host that runs an agent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,47 +9,48 @@ use serde::{Deserialize, Serialize};
 use super::Resources;
 use crate::ids::NodeId;
 
-/// What an agent says of itself and its machine when it registers.
+/// The information that an agent sends when it registers its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// Random, kept in the agent's data directory.
+    /// Generated randomly and stored in the agent's data directory.
     pub id: NodeId,
-    /// Unique among live nodes; the host name by default.
+    /// Unique among live nodes. Defaults to the host name.
     pub name: String,
-    /// The machine's own id: a second agent with this node id from another machine is a cloned VM.
+    /// The host's machine ID. The same node ID with a different machine ID indicates a cloned VM.
     pub machine_id: String,
-    /// New with every boot.
+    /// Changes with every boot.
     pub boot_id: String,
-    /// The address that others reach this machine's tasks at.
+    /// The address at which the node's tasks are reachable.
     pub address: String,
     /// The agent's version.
     pub version: String,
-    /// What tasks may take, in all.
+    /// The total resources available to tasks.
     pub capacity: Resources,
-    /// Facts such as `os`, `kernel`, `arch`.
+    /// Attributes such as `os`, `kernel` and `arch`.
     pub attributes: BTreeMap<String, String>,
-    /// What it fails together with: the metal, the rack. None: with nothing but itself.
+    /// The infrastructure whose failure also takes this node down, such as a hypervisor or a rack. If `None`,
+    /// the node is its own failure domain.
     pub failure_domain: Option<String>,
-    /// It is about to end, and wants its node drained within this time first; none: it stays.
+    /// Set if the agent is shutting down and requests a drain with this deadline first.
     pub leaving: Option<Duration>,
 }
 
-/// Whether a node answers; changed by the leader's leases only.
+/// Whether a node is alive. Only the leader's lease tracking changes this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Liveness {
-    /// Holds a lease.
+    /// The node holds a valid lease.
     Up,
-    /// Let its lease run out; its work counts as lost.
+    /// The node's lease has expired, and its allocations are considered lost.
     Down,
 }
 
-/// Whether a node takes new work; changed by people only.
+/// Whether a node accepts new allocations. Only operators change this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Eligibility {
-    /// Takes new work.
+    /// Accepts new allocations.
     Eligible,
-    /// Keeps what it has and takes nothing new.
+    /// Keeps its existing allocations but accepts no new ones.
     Cordoned,
 }

@@ -1,4 +1,4 @@
-//! Where a group may run, and where it is best.
+//! Placement constraints and preferences of a group.
 
 use std::collections::BTreeMap;
 
@@ -6,46 +6,47 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::is_default;
 
-/// What a job says of the nodes that it wants. Expressions and names of facts are texts as they were written; see `jobspec::expr`.
+/// The placement rules of a group. Expressions and attribute names are stored as written. See
+/// `jobspec::expr`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Expressions that must hold on a node.
+    /// Expressions that a node must satisfy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub constraints: Vec<String>,
-    /// Expressions that make a node better or worse.
+    /// Expressions that raise or lower a node's score.
     #[serde(default, skip_serializing_if = "is_default")]
     pub affinities: Vec<Affinity>,
-    /// Facts over whose values the allocations are spread.
+    /// Attributes over whose values the allocations are spread.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spread: Vec<Spread>,
-    /// A fact of which no two allocations of the group may have the same value: `node`, `meta.rack`.
+    /// An attribute whose value must differ for every allocation of the group, such as `node` or `meta.rack`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub distinct: Option<String>,
-    /// The only node that takes it, by its name or id.
+    /// Pins the group to the node with this name or ID.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node: Option<String>,
 }
 
-/// An expression that makes a node better or worse.
+/// An expression that raises or lowers the score of matching nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Affinity {
-    /// The expression.
     pub when: String,
-    /// How much, -100 to 100; below 0 such nodes are liked less.
+    /// From -100 to 100. A negative weight makes the scheduler avoid matching nodes.
     pub weight: i8,
 }
 
-/// A fact over whose values allocations are spread.
+/// Spreads allocations over the values of a node attribute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The fact: `meta.rack`.
+    /// The attribute, such as `meta.rack`.
     pub over: String,
-    /// How much it counts beside affinities and other spreads, 1 to 100.
+    /// The weight relative to affinities and other spreads, from 1 to 100.
     pub weight: u8,
-    /// The share of each value in percent, together at most 100; other values share the rest. Empty: all the same.
+    /// The target percentage for each value, at most 100 in total. Unlisted values share the remainder. If
+    /// empty, allocations are spread evenly.
     #[serde(default, skip_serializing_if = "is_default")]
     pub targets: BTreeMap<String, u8>,
 }
 
-/// The weight of what does not name one.
+/// The default weight of an affinity or spread.
 pub const DEFAULT_WEIGHT: u8 = 50;

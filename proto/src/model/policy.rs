@@ -1,4 +1,4 @@
-//! What happens after an end: restart on the node, reschedule on another.
+//! Restart, reschedule and migration policies.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{is_default, millis};
 
-/// The least delay before a restart: a program that dies at once can never spin.
-pub const LEAST_DELAY: Duration = Duration::from_millis(100);
+/// Minimum delay before a restart. Prevents a busy loop when a program exits immediately.
+pub const MIN_DELAY: Duration = Duration::from_millis(100);
 
-/// How delays grow from one try to the next.
+/// How the delay grows from one attempt to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Backoff {
-    /// Every delay is the first.
+    /// The delay does not change.
     Constant,
-    /// Every delay is twice the one before, up to `max_delay`.
+    /// The delay doubles after each attempt, up to `max_delay`.
     Exponential,
 }
 
@@ -23,63 +23,61 @@ pub enum Backoff {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Interval {
-    /// A window of this length begins with the first restart.
+    /// A window of this length that starts with the first restart.
     Window(#[serde(with = "millis")] Duration),
-    /// One window that never ends.
+    /// The restart count is never reset.
     Forever,
 }
 
-/// What happens when the tries on the node are used up.
+/// The action to take when the restart attempts on a node are exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnExhausted {
-    /// The allocation ends as failed; the servers place a new one, on another node if one fits.
+    /// Fail the allocation and reschedule it, on another node if possible.
     Move,
-    /// Waits until the window ends and tries again on the node.
+    /// Wait until the window ends, then try again on the same node.
     Stay,
-    /// The allocation ends as failed and stays so until a person acts.
+    /// Fail the allocation and wait for an operator.
     Fail,
 }
 
-/// Which ends are followed by a restart. The exit with 0 of a batch job never is: it is complete.
+/// Which exits cause a restart. A batch task that exits with code 0 is complete and is never restarted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RestartOn {
-    /// Every end.
+    /// Restart after every exit.
     #[default]
     Any,
-    /// Ends that are failures. A service that exits with 0 has done what it was meant to do.
+    /// Restart only after a failure. A service that exits with code 0 is not restarted.
     Failure,
-    /// None: a failure ends the allocation as failed.
+    /// Never restart. A task failure fails the allocation.
     Never,
 }
 
-/// The restart policy: what the node tries by itself.
+/// The policy by which an agent restarts tasks on the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
-    /// Restarts inside one window: 3 are 4 starts. `None` never gives up.
+    /// Maximum restarts per window, so 3 allows 4 starts. `None` means unlimited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attempts: Option<u32>,
-    /// The window.
     pub interval: Interval,
-    /// The first delay, at least [`LEAST_DELAY`].
+    /// The initial delay, at least [`MIN_DELAY`].
     #[serde(with = "millis")]
     pub delay: Duration,
-    /// How it grows.
     pub backoff: Backoff,
-    /// Its limit; also the time of good running after which the series starts over.
+    /// The maximum delay. A task that runs for this long also resets the backoff.
     #[serde(with = "millis")]
     pub max_delay: Duration,
-    /// Percent by which a delay varies, 0 to 100, so that a hundred tasks do not start in step.
+    /// Random variation of each delay, from 0 to 100 percent, so that tasks do not all restart at the same
+    /// time.
     pub jitter_percent: u8,
-    /// What then.
     pub on_exhausted: OnExhausted,
-    /// Which ends count.
     pub on: RestartOn,
 }
 
 impl Restart {
-    /// Default of a service: 3 restarts in 5 min, 1 s doubling to 30 s, then elsewhere.
+    /// The default for services: 3 restarts in 5 minutes, with a delay that doubles from 1 s to 30 s, then
+    /// reschedule.
     pub const SERVICE: Self = Self {
         attempts: Some(3),
         interval: Interval::Window(Duration::from_secs(300)),
@@ -90,7 +88,7 @@ impl Restart {
         on_exhausted: OnExhausted::Move,
         on: RestartOn::Any,
     };
-    /// Default of a batch job: 3 restarts in 24 h, 5 s apart and doubling.
+    /// The default for batch jobs: 3 restarts in 24 hours, with a delay that doubles from 5 s.
     pub const BATCH: Self = Self {
         interval: Interval::Window(Duration::from_secs(24 * 3600)),
         delay: Duration::from_secs(5),
@@ -98,49 +96,49 @@ impl Restart {
     };
 }
 
-/// The reschedule policy: how often, and how fast, servers place a failed allocation anew.
+/// The policy by which the servers replace a failed allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reschedule {
-    /// Replacements of one slot; `None` never gives up.
+    /// Maximum replacements per slot. `None` means unlimited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attempts: Option<u32>,
-    /// The first delay.
+    /// The initial delay.
     #[serde(with = "millis")]
     pub delay: Duration,
-    /// How it grows.
     pub backoff: Backoff,
-    /// Its limit.
     #[serde(with = "millis")]
     pub max_delay: Duration,
 }
 
 impl Reschedule {
-    /// Default of a service: for ever, 5 s doubling to 10 min.
+    /// The default for services: unlimited attempts, with a delay that doubles from 5 s to 10 minutes.
     pub const SERVICE: Self = Self {
         attempts: None,
         delay: Duration::from_secs(5),
         backoff: Backoff::Exponential,
         max_delay: Duration::from_secs(600),
     };
-    /// Default of a batch job: once.
+    /// The default for batch jobs: one attempt.
     pub const BATCH: Self = Self { attempts: Some(1), ..Self::SERVICE };
 
-    /// Returns the delay before the replacement that follows `done` earlier ones.
+    /// Returns the delay before the next replacement, given the number of earlier replacements.
     #[must_use]
-    pub fn delay_after(&self, done: u32) -> Duration {
-        grown(self.delay, self.backoff, self.max_delay, done)
+    pub fn delay_after(&self, previous: u32) -> Duration {
+        backoff_delay(self.delay, self.backoff, self.max_delay, previous)
     }
 }
 
-/// The pace at which a group's allocations leave a node that is drained.
+/// Controls how quickly a group's allocations migrate off a draining node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migrate {
-    /// How many of a group may move at once: that many more than its count may run meanwhile. At least 1.
+    /// Maximum number of concurrent migrations, at least 1. The group may temporarily exceed its count by
+    /// this number.
     pub max_parallel: u32,
-    /// How long a replacement must have run, and be healthy, before what it replaces ends.
+    /// How long a replacement must be healthy before the old allocation is stopped.
     #[serde(with = "millis")]
     pub min_healthy_time: Duration,
-    /// How long a replacement may take for that; then it ends and another one is tried. More than `min_healthy_time`.
+    /// How long a replacement may take to become healthy before it is stopped and another is tried. Must
+    /// exceed `min_healthy_time`.
     #[serde(with = "millis")]
     pub healthy_deadline: Duration,
 }
@@ -155,14 +153,14 @@ impl Default for Migrate {
     }
 }
 
-/// Returns the delay after `done` earlier ones, without jitter.
+/// Returns the backoff delay after `previous` earlier attempts, without jitter.
 #[must_use]
-pub fn grown(first: Duration, backoff: Backoff, most: Duration, done: u32) -> Duration {
+pub fn backoff_delay(first: Duration, backoff: Backoff, max: Duration, previous: u32) -> Duration {
     match backoff {
         Backoff::Constant => first,
         Backoff::Exponential => {
-            let factor = 1u32.checked_shl(done).unwrap_or(u32::MAX);
-            first.saturating_mul(factor).min(most.max(first))
+            let factor = 1u32.checked_shl(previous).unwrap_or(u32::MAX);
+            first.saturating_mul(factor).min(max.max(first))
         }
     }
 }
@@ -174,7 +172,7 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_limit() {
         let policy = Reschedule::SERVICE;
-        let seconds: Vec<u64> = (0..9).map(|done| policy.delay_after(done).as_secs()).collect();
+        let seconds: Vec<u64> = (0..9).map(|previous| policy.delay_after(previous).as_secs()).collect();
         assert_eq!(seconds, [5, 10, 20, 40, 80, 160, 320, 600, 600]);
         assert_eq!(policy.delay_after(u32::MAX), policy.max_delay);
     }

@@ -6,41 +6,39 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::is_default;
 
-/// A port of the node that a group has, for TCP and UDP together.
+/// A node port that is reserved for a group, for both TCP and UDP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
-    /// This one, or the group does not fit; none: the server picks one of 20000-32000 that is free on the node.
+    /// A static port number. If `None`, the server assigns a free port from 20000 to 32000.
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: Option<u16>,
-    /// The port that a container listens on inside; none: the same.
+    /// The port inside the container. Defaults to the node port.
     #[serde(default, skip_serializing_if = "is_default")]
     pub to: Option<u16>,
-    /// What is passed on to a container.
+    /// The protocols to forward to a container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Protocol,
-    /// The address of the node at which it is passed on; none: all of them.
+    /// The node address on which the port is published. `None` means all addresses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<IpAddr>,
 }
 
-/// What a container listens for.
+/// The transport protocols of a container's port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// TCP alone.
     #[default]
     Tcp,
-    /// UDP alone.
     Udp,
-    /// Both, on the same number.
+    /// TCP and UDP on the same port number.
     Both,
 }
 
 impl Port {
-    /// One that the server picks.
+    /// A port whose number the server assigns.
     pub const DYNAMIC: Self = Self { number: None, to: None, protocol: Protocol::Tcp, address: None };
 
-    /// Returns this one of the node.
+    /// Returns a port with a static number.
     #[must_use]
     pub const fn fixed(number: u16) -> Self {
         Self { number: Some(number), ..Self::DYNAMIC }
@@ -48,13 +46,12 @@ impl Port {
 }
 
 impl Protocol {
-    /// The words of a job file.
+    /// All values with their names in job files.
     pub const WORDS: [(&'static str, Self); 3] =
         [("tcp", Self::Tcp), ("udp", Self::Udp), ("both", Self::Both)];
 
-    /// Returns its word.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
             Self::Udp => "udp",
@@ -62,9 +59,9 @@ impl Protocol {
         }
     }
 
-    /// Returns the protocols one by one, as engines name them.
+    /// Returns the individual protocols by their Docker names.
     #[must_use]
-    pub const fn each(self) -> &'static [&'static str] {
+    pub const fn docker_names(self) -> &'static [&'static str] {
         match self {
             Self::Tcp => &["tcp"],
             Self::Udp => &["udp"],

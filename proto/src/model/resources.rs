@@ -1,4 +1,4 @@
-//! What a node has and an allocation takes.
+//! CPU and memory amounts, used for node capacity and reservations.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,14 +6,12 @@ use serde::{Deserialize, Serialize};
 /// An amount of CPU and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Resources {
-    /// Thousandths of a core.
     pub cpu_millis: u64,
-    /// Bytes.
     pub memory_bytes: u64,
 }
 
 impl Resources {
-    /// Returns the sum, at most the largest number there is.
+    /// Returns the saturating sum.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -22,7 +20,7 @@ impl Resources {
         }
     }
 
-    /// Returns the difference, or nothing where any dimension would go below zero.
+    /// Returns the difference, or `None` if either resource would be negative.
     #[must_use]
     pub const fn minus(self, other: Self) -> Option<Self> {
         match (
@@ -34,18 +32,18 @@ impl Resources {
         }
     }
 
-    /// Returns the larger amount of each.
+    /// Returns the maximum of each resource.
     #[must_use]
-    pub fn most(self, other: Self) -> Self {
+    pub fn max_each(self, other: Self) -> Self {
         Self {
             cpu_millis: self.cpu_millis.max(other.cpu_millis),
             memory_bytes: self.memory_bytes.max(other.memory_bytes),
         }
     }
 
-    /// Returns whether this much fits into `room`.
+    /// Returns whether this amount fits into `capacity`.
     #[must_use]
-    pub const fn fits(self, room: Self) -> bool {
-        room.minus(self).is_some()
+    pub const fn fits(self, capacity: Self) -> bool {
+        capacity.minus(self).is_some()
     }
 }

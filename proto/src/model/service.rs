@@ -1,4 +1,4 @@
-//! What a group offers, and how it is known to be well.
+//! Services and their health checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,61 +20,60 @@ const SERVICE_META_KEY_BYTES: usize = 128;
 /// Consul's limit for a `meta` value.
 pub const SERVICE_META_BYTES: usize = 512;
 
-/// Something that the allocations of a group offer to others.
+/// A service that the allocations of a group provide.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// What others call it; none: as its job, see [`Group::service_name`].
+    /// Defaults to a name derived from the job. See [`Group::service_name`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
-    /// The port of the group at which it is reached; none: it listens on nothing.
+    /// The name of the group's port on which the service listens, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<String>,
-    /// The task that offers it: its checks speak of that one.
+    /// The task that provides the service. The checks determine this task's health.
     pub task: String,
-    /// How it is known to be well; none: nobody looks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub checks: Vec<Check>,
-    /// When its task is restarted because a check fails; none: never.
+    /// When failing checks restart the task. `None` means never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub check_restart: Option<CheckRestart>,
-    /// Words that registries show beside it, in this order.
+    /// Tags to register, in order.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: Vec<String>,
-    /// Texts by name that registries show beside it, see [`Service::META_KEY`].
+    /// Metadata to register. See [`Service::META_KEY_RULE`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
-    /// The address that registries show.
+    /// The address to register.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Address,
-    /// In which of its agent's registries it is shown, by their names in agent.yml; none: in all.
+    /// The registries to register in, by their names in agent.yml. Empty means all of the agent's registries.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub announce_in: Vec<String>,
-    /// What registries show while its task is down between two tries.
+    pub register_in: Vec<String>,
+    /// How the service appears in registries while its task is waiting to restart.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_down: OnDown,
 }
 
-/// At which address others are told to come.
+/// The address under which a service is registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Address {
-    /// That of the port if it has one, else the one at which its node's tasks are reached.
+    /// The port's address if it has one, otherwise the node's address.
     #[default]
     Private,
-    /// The one that the node's agent.yml names as `public`.
+    /// The `public` address from the node's agent.yml.
     Public,
-    /// That of the node, whatever address its port has.
+    /// The node's address, even if the port has a different one.
     Node,
-    /// That of its container, with the port inside: for who is on the same network.
+    /// The container's address and internal port, for clients on the same network.
     Container,
-    /// This one.
+    /// A fixed address.
     At(IpAddr),
 }
 
 impl Address {
-    /// Returns its word in a job file; that of the usual one is `private`.
+    /// Formats the address as it is written in a job file.
     #[must_use]
-    pub fn word(self) -> String {
+    pub fn to_keyword(self) -> String {
         match self {
             Self::Private => "private".into(),
             Self::Public => "public".into(),
@@ -84,7 +83,7 @@ impl Address {
         }
     }
 
-    /// Reads such a word; none: it is neither a name nor an address.
+    /// Parses a keyword or an IP address from a job file.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         match word {
@@ -97,108 +96,106 @@ impl Address {
     }
 }
 
-/// What registries show of a service whose task is down between two tries.
+/// How a service appears in registries while its task is waiting to restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnDown {
-    /// Nothing.
+    /// Deregister the service.
     #[default]
     Remove,
-    /// That it does not pass its checks, so that whoever watches the registry hears of it.
+    /// Keep the service registered as critical, so that watchers of the registry notice the failure.
     Critical,
 }
 
 impl OnDown {
-    /// The words of a job file.
+    /// All values with their names in job files.
     pub const WORDS: [(&'static str, Self); 2] = [("remove", Self::Remove), ("critical", Self::Critical)];
 }
 
-/// The registries that an agent can have, by their names in agent.yml.
+/// The supported registries, by their names in agent.yml.
 pub const REGISTRIES: [&str; 5] = ["consul", "consul_kv", "etcd", "skydns", "zookeeper"];
 
-/// A question that is asked again and again.
+/// A periodic health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// What is asked.
     pub probe: Probe,
-    /// Between two questions, at least [`Self::INTERVAL_LEAST`].
+    /// Time between checks, at least [`Self::MIN_INTERVAL`].
     #[serde(with = "millis")]
     pub interval: Duration,
-    /// After that the answer is a bad one, at least [`Self::TIMEOUT_LEAST`].
+    /// A probe that takes longer than this fails. At least [`Self::MIN_TIMEOUT`].
     #[serde(with = "millis")]
     pub timeout: Duration,
-    /// Good answers in a row that make a failing check pass, 1 or more.
+    /// Number of consecutive successes that make a failing check pass. At least 1.
     pub success: u32,
-    /// Bad answers in a row that make a passing check fail, 1 or more.
+    /// Number of consecutive failures that make a passing check fail. At least 1.
     pub failures: u32,
-    /// What it counts as before its first answer.
+    /// The status before the first result.
     #[serde(default, skip_serializing_if = "is_default")]
     pub initial: Initial,
 }
 
-/// What is asked of a task.
+/// The method by which a check probes a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Probe {
-    /// A request of HTTP to the service's port: an answer of 200 to 299 is a good one.
+    /// Sends an HTTP request to the service's port. Passes on a 2xx status.
     Http(HttpProbe),
-    /// Whether the service's port takes a connection.
+    /// Passes if the service's port accepts a connection.
     Tcp,
-    /// What the health service of gRPC says of a service; empty: of the whole server.
+    /// Queries the gRPC health service for the named service, or for the whole server if the name is empty.
     Grpc(String),
-    /// A program beside the task, as the task runs: exit 0 is a good answer.
+    /// Runs a command in the task's environment. Passes on exit code 0.
     Script(Vec<String>),
-    /// What the container's own health check says.
+    /// Uses the result of the container's Docker health check.
     Docker,
-    /// Whether the task has touched the file [`ALIVE`] in its directory within this time.
+    /// Passes if the task has touched the file [`TTL_FILE`] in its directory within this time.
     Ttl(#[serde(with = "millis")] Duration),
 }
 
-/// The file by which a task says that it is well.
-pub const ALIVE: &str = "alive";
+/// The file that a task touches to pass a `ttl` check.
+pub const TTL_FILE: &str = "alive";
 
-/// A request of HTTP.
+/// The request that an HTTP check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpProbe {
-    /// The path, with what follows a `?`.
+    /// The path, including the query string.
     pub path: String,
-    /// The method, in capitals.
+    /// The method, in upper case.
     pub method: String,
-    /// Headers beside `host` and `user-agent`, which may be replaced.
+    /// Additional headers. They may override `host` and `user-agent`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
-    /// What is sent; empty: nothing.
     pub body: String,
-    /// Whether TLS is spoken. The certificate is not looked at: it is for the names by which others come.
+    /// Whether to use TLS. The certificate is not verified, because it is issued for the service's public
+    /// names.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tls: bool,
 }
 
-/// What a check counts as before its first answer.
+/// The status of a check before its first result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Initial {
-    /// As failing: nobody relies on the task before it has answered well.
+    /// Failing, so that nothing relies on the task before its first successful check.
     #[default]
     Critical,
-    /// As passing.
     Passing,
 }
 
-/// When a task is restarted because a check fails.
+/// The policy for restarting a task whose checks fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckRestart {
-    /// Bad answers in a row, 1 or more.
+    /// Number of consecutive failures that trigger a restart. At least 1.
     pub limit: u32,
-    /// Those that come sooner after a start do not count.
+    /// Grace period after a start, during which failures do not count.
     #[serde(with = "millis")]
     pub grace: Duration,
 }
 
 impl Service {
-    /// Returns a service of a task with nothing else said.
+    /// Returns a service of `task` with default settings.
     #[must_use]
-    pub fn of(task: impl Into<String>) -> Self {
+    pub fn new(task: impl Into<String>) -> Self {
         Self {
             name: None,
             port: None,
@@ -208,44 +205,44 @@ impl Service {
             tags: Vec::new(),
             meta: BTreeMap::new(),
             address: Address::Private,
-            announce_in: Vec::new(),
+            register_in: Vec::new(),
             on_down: OnDown::Remove,
         }
     }
 
-    /// What a key of `meta` may be: what Consul takes, without the names that are the agent's own.
-    pub const META_KEY: &str = "letters, digits, `_` and `-`, and does not begin with `minijob_`";
+    /// Human-readable rule for `meta` keys. It matches Consul's rule and excludes the prefix that the agent
+    /// reserves.
+    pub const META_KEY_RULE: &str = "letters, digits, `_` and `-`, not starting with `minijob_`";
 
-    /// Returns whether registries take these as a key and its text.
+    /// Returns whether registries accept this `meta` key and value.
     #[must_use]
-    pub fn is_meta(key: &str, text: &str) -> bool {
+    pub fn is_valid_meta(key: &str, value: &str) -> bool {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let is_key = !key.is_empty() && key.len() <= SERVICE_META_KEY_BYTES && key.chars().all(fits);
-        is_key && !key.starts_with("minijob_") && text.len() <= SERVICE_META_BYTES
+        is_key && !key.starts_with("minijob_") && value.len() <= SERVICE_META_BYTES
     }
 }
 
 impl Check {
-    /// 10 s.
     pub const INTERVAL: Duration = Duration::from_secs(10);
-    /// 2 s.
     pub const TIMEOUT: Duration = Duration::from_secs(2);
-    /// A good answer is believed at once.
+    /// By default, a single success makes a check pass.
     pub const SUCCESS: u32 = 1;
-    /// A slow answer, or a lost one, is no failure yet.
+    /// By default, a check tolerates two slow or lost responses in a row.
     pub const FAILURES: u32 = 3;
-    /// More often than every second costs the node more than it tells.
-    pub const INTERVAL_LEAST: Duration = Duration::from_secs(1);
-    /// No program answers surely in less.
-    pub const TIMEOUT_LEAST: Duration = Duration::from_millis(10);
-    /// The most answers in a row that can be waited for.
-    pub const IN_A_ROW_MOST: u32 = 1000;
+    /// More frequent checks would load the node for little benefit.
+    pub const MIN_INTERVAL: Duration = Duration::from_secs(1);
+    /// No program responds reliably in less time.
+    pub const MIN_TIMEOUT: Duration = Duration::from_millis(10);
+    /// Upper limit for thresholds of consecutive results.
+    pub const MAX_THRESHOLD: u32 = 1000;
 
-    /// Returns a check with all defaults. What a container says of itself is believed at once: its engine has counted already; so is a task that is silent for as long as it may be.
+    /// Returns a check with default settings. Docker and TTL checks fail after a single failure, because
+    /// Docker applies its own retries and a TTL is already a grace period.
     #[must_use]
     pub fn new(probe: Probe) -> Self {
-        let counts_itself = matches!(probe, Probe::Docker | Probe::Ttl(_));
-        let failures = if counts_itself { 1 } else { Self::FAILURES };
+        let has_own_threshold = matches!(probe, Probe::Docker | Probe::Ttl(_));
+        let failures = if has_own_threshold { 1 } else { Self::FAILURES };
         Self {
             probe,
             interval: Self::INTERVAL,
@@ -258,7 +255,7 @@ impl Check {
 }
 
 impl HttpProbe {
-    /// Returns a plain `GET` of a path.
+    /// Returns a plain `GET` request for `path`.
     #[must_use]
     pub fn get(path: impl Into<String>) -> Self {
         let (headers, body) = (BTreeMap::new(), String::new());
@@ -267,12 +264,11 @@ impl HttpProbe {
 }
 
 impl Initial {
-    /// The words of a job file.
+    /// All values with their names in job files.
     pub const WORDS: [(&'static str, Self); 2] = [("critical", Self::Critical), ("passing", Self::Passing)];
 
-    /// Returns its word.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Critical => "critical",
             Self::Passing => "passing",
@@ -281,9 +277,7 @@ impl Initial {
 }
 
 impl CheckRestart {
-    /// Three bad answers in a row.
     pub const LIMIT: u32 = 3;
-    /// 10 s.
     pub const GRACE: Duration = Duration::from_secs(10);
 }
 
@@ -294,22 +288,24 @@ impl Default for CheckRestart {
 }
 
 impl fmt::Display for Probe {
-    /// `GET /health`, as in "GET /health: 503 Service Unavailable".
+    /// Formats the probe as a message prefix, such as `GET /health` in "GET /health: 503 Service
+    /// Unavailable".
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Http(http) => write!(out, "{} {}", http.method, http.path),
             Self::Tcp => out.write_str("tcp"),
             Self::Grpc(service) if service.is_empty() => out.write_str("grpc"),
             Self::Grpc(service) => write!(out, "grpc {service}"),
-            Self::Script(words) => write!(out, "script {}", words.first().map_or("", String::as_str)),
+            Self::Script(argv) => write!(out, "script {}", argv.first().map_or("", String::as_str)),
             Self::Docker => out.write_str("the container's health check"),
-            Self::Ttl(within) => write!(out, "ttl {}", show_duration(*within)),
+            Self::Ttl(ttl) => write!(out, "ttl {}", show_duration(*ttl)),
         }
     }
 }
 
 impl Group {
-    /// Returns what others call a service: its own name, else that of its job, with that of its port where the group has several services.
+    /// Returns the name under which a service is registered. It defaults to the job name, or to `JOB-PORT` if
+    /// the group has several services.
     #[must_use]
     pub fn service_name(&self, job: &str, service: &Service) -> String {
         match (&service.name, &service.port) {
@@ -319,83 +315,95 @@ impl Group {
         }
     }
 
-    /// Returns the task that offers what is reached at a port, or nowhere, where the file does not name it: who listens there, else the
-    /// only main task. None: nobody knows.
+    /// Returns the default task for a service: the task that listens on `port`, or else the only main task.
+    /// Returns `None` if that is ambiguous.
     #[must_use]
-    pub fn offered_by(&self, port: Option<&str>) -> Option<&str> {
+    pub fn default_service_task(&self, port: Option<&str>) -> Option<&str> {
         let listener = port.and_then(|port| self.listener(port));
         let mut main = self.tasks.iter().filter(|(_, task)| task.lifecycle == Lifecycle::Main);
         let only = || main.next().filter(|_| main.next().is_none()).map(|(name, _)| name.as_str());
         listener.or_else(only)
     }
 
-    /// Returns the checks of a service that says none: whether its port takes connections, where it has one that could.
+    /// Returns the checks of a service that specifies none: a TCP check if the service has a TCP port.
     #[must_use]
-    pub fn usual_checks(&self, port: Option<&str>) -> Vec<Check> {
+    pub fn default_checks(&self, port: Option<&str>) -> Vec<Check> {
         let port = port.and_then(|port| self.ports.get(port));
-        let takes = port.is_some_and(|port| port.protocol != Protocol::Udp);
-        if takes { vec![Check::new(Probe::Tcp)] } else { Vec::new() }
+        let is_tcp = port.is_some_and(|port| port.protocol != Protocol::Udp);
+        if is_tcp { vec![Check::new(Probe::Tcp)] } else { Vec::new() }
     }
 
-    /// Returns the tasks that others reach at a port and nobody asks anything, because their file says `checks: none`. Containers are
-    /// left out: their image may have a health check.
+    /// Returns the tasks that serve a TCP port but have no health checks because of `checks: none`.
+    /// Containers are excluded, because their image may define a health check.
     #[must_use]
-    pub fn unasked(&self) -> BTreeSet<&str> {
-        let asked = |task: &str| self.services.iter().any(|it| it.task == task && !it.checks.is_empty());
+    pub fn unchecked_tasks(&self) -> BTreeSet<&str> {
+        let has_checks = |task: &str| self.services.iter().any(|it| it.task == task && !it.checks.is_empty());
         let is_process = |task: &str| self.tasks.get(task).is_some_and(|task| task.container().is_none());
-        let reached = self.services.iter().filter(|it| !self.usual_checks(it.port.as_deref()).is_empty());
-        reached.map(|it| it.task.as_str()).filter(|task| is_process(task) && !asked(task)).collect()
+        let tcp_services =
+            self.services.iter().filter(|it| !self.default_checks(it.port.as_deref()).is_empty());
+        tcp_services.map(|it| it.task.as_str()).filter(|task| is_process(task) && !has_checks(task)).collect()
     }
 }
 
-/// Returns what is wrong with the services of a group: which of them, and a sentence with what would be right.
+/// Validates the services of a group. Returns the service's index, a message and a hint for each error.
 #[must_use]
-pub fn faults(group: &Group) -> Vec<(usize, String, &'static str)> {
-    let mut found = Vec::new();
+pub fn validate(group: &Group) -> Vec<(usize, String, &'static str)> {
+    let mut errors = Vec::new();
     for (at, service) in group.services.iter().enumerate() {
-        let mut unless = |fits: bool, text: &dyn Fn() -> String, hint| {
-            if !fits {
-                found.push((at, text(), hint));
+        let mut require = |is_valid: bool, text: &dyn Fn() -> String, hint| {
+            if !is_valid {
+                errors.push((at, text(), hint));
             }
         };
         let port = service.port.as_ref().map(|name| (name, group.ports.get(name)));
         if let Some((name, None)) = port {
-            unless(false, &|| format!("the group has no port `{name}`"), "`port` names one of its `ports`");
+            require(
+                false,
+                &|| format!("the group has no port `{name}`"),
+                "`port` must name one of the group's `ports`",
+            );
         }
         let task = group.tasks.get(&service.task);
-        let lives = task.is_some_and(|task| task.lifecycle == Lifecycle::Main || task.lifecycle.is_sidecar());
-        let hint = "a service is offered by a main task or a sidecar of the group";
-        unless(lives, &|| format!("task `{}` offers no service", service.task), hint);
+        let is_long_running =
+            task.is_some_and(|task| task.lifecycle == Lifecycle::Main || task.lifecycle.is_sidecar());
+        let hint = "a service must belong to a main task or a sidecar of the group";
+        require(is_long_running, &|| format!("task `{}` cannot provide a service", service.task), hint);
         let has = |probe: fn(&Probe) -> bool| service.checks.iter().any(|check| probe(&check.probe));
-        let hint = "name it: `port: http`, or `checks: none`";
-        let asks_port = has(|probe| matches!(probe, Probe::Tcp | Probe::Http(_) | Probe::Grpc(_)));
-        unless(
-            !asks_port || port.is_some(),
-            &|| "a check asks a port, and the service has none".into(),
+        let hint = "set a port, such as `port: http`, or use `checks: none`";
+        let needs_port = has(|probe| matches!(probe, Probe::Tcp | Probe::Http(_) | Probe::Grpc(_)));
+        require(
+            !needs_port || port.is_some(),
+            &|| "a check needs a port, but the service has none".into(),
             hint,
         );
         let is_udp = matches!(port, Some((_, Some(port))) if port.protocol == Protocol::Udp);
-        let hint = "ask otherwise: `checks: [{script: [..]}]`, or `checks: none`";
-        unless(!asks_port || !is_udp, &|| "a check asks for TCP, and the port is one for UDP".into(), hint);
-        let same = |other: &&Service| (&other.name, &other.port) == (&service.name, &service.port);
-        let hint = "put their checks into one, or give one a `name`";
-        let is_second = group.services[..at].iter().any(|other| same(&other));
-        unless(!is_second, &|| "two services have the same name and the same port".into(), hint);
-        let is_process = task.is_some_and(|task| task.container().is_none());
-        let hint = "a process is reached at its node: leave `address` out";
-        unless(
-            !is_process || service.address != Address::Container,
-            &|| format!("`address: container`, and task `{}` is a process", service.task),
+        let hint = "use `checks: [{script: [..]}]` or `checks: none` instead";
+        require(
+            !needs_port || !is_udp,
+            &|| "a check needs a TCP port, but the port is UDP only".into(),
             hint,
         );
-        let hint = "ask otherwise: `checks: [{script: [..]}]`";
-        unless(
+        let same = |other: &&Service| (&other.name, &other.port) == (&service.name, &service.port);
+        let hint = "merge them into one service, or give one of them a different `name`";
+        let is_second = group.services[..at].iter().any(|other| same(&other));
+        require(!is_second, &|| "two services have the same name and the same port".into(), hint);
+        let is_process = task.is_some_and(|task| task.container().is_none());
+        let hint = "remove `address`: a process uses the address of its node";
+        require(
+            !is_process || service.address != Address::Container,
+            &|| {
+                format!("`address: container` requires a container, but task `{}` is a process", service.task)
+            },
+            hint,
+        );
+        let hint = "use `checks: [{script: [..]}]` instead";
+        require(
             !is_process || !has(|probe| matches!(probe, Probe::Docker)),
-            &|| format!("`docker` asks a container, and task `{}` is a process", service.task),
+            &|| format!("a `docker` check requires a container, but task `{}` is a process", service.task),
             hint,
         );
     }
-    found
+    errors
 }
 
 #[cfg(test)]
@@ -411,26 +419,27 @@ mod tests {
     }
 
     #[test]
-    fn who_offers_a_service_is_known_where_one_task_can_be_meant() {
+    fn service_task_is_inferred_when_unambiguous() {
         let (one, two) = (Task::new("/a"), Task::new("/b"));
-        assert_eq!(group(&[("a", one.clone())]).offered_by(None), Some("a"));
-        assert_eq!(group(&[("a", one), ("b", two)]).offered_by(Some("http")), None);
+        assert_eq!(group(&[("a", one.clone())]).default_service_task(None), Some("a"));
+        assert_eq!(group(&[("a", one), ("b", two)]).default_service_task(Some("http")), None);
         let listens = Container { ports: vec!["http".into()], ..Container::new("nginx") };
-        let tasks = [("db", Task::of_container(Container::new("db"))), ("web", Task::of_container(listens))];
-        assert_eq!(group(&tasks).offered_by(Some("http")), Some("web"));
+        let tasks =
+            [("db", Task::from_container(Container::new("db"))), ("web", Task::from_container(listens))];
+        assert_eq!(group(&tasks).default_service_task(Some("http")), Some("web"));
     }
 
     #[test]
-    fn a_port_is_asked_for_a_connection_unless_it_takes_none() {
+    fn default_check_is_tcp_only_for_tcp_ports() {
         let group = group(&[("a", Task::new("/a"))]);
-        assert_eq!(group.usual_checks(Some("http")), [Check::new(Probe::Tcp)]);
-        assert!(group.usual_checks(Some("dns")).is_empty() && group.usual_checks(None).is_empty());
+        assert_eq!(group.default_checks(Some("http")), [Check::new(Probe::Tcp)]);
+        assert!(group.default_checks(Some("dns")).is_empty() && group.default_checks(None).is_empty());
     }
 
     #[test]
-    fn a_service_has_the_name_of_its_job_and_of_several_each_its_own() {
+    fn service_name_defaults_to_job_and_port() {
         let mut group = group(&[("a", Task::new("/a"))]);
-        let web = Service { port: Some("http".into()), ..Service::of("a") };
+        let web = Service { port: Some("http".into()), ..Service::new("a") };
         group.services = vec![web.clone()];
         assert_eq!(group.service_name("shop", &web), "shop");
         let named = Service { name: Some("api".into()), ..web.clone() };
@@ -440,31 +449,37 @@ mod tests {
     }
 
     #[test]
-    fn a_task_whose_hang_goes_unnoticed_is_known() {
+    fn finds_tasks_without_checks() {
         let mut group = group(&[("a", Task::new("/a"))]);
-        let at = |port: &str, checks| Service { port: Some(port.into()), checks, ..Service::of("a") };
+        let at = |port: &str, checks| Service { port: Some(port.into()), checks, ..Service::new("a") };
         group.services = vec![at("dns", vec![])];
-        assert!(group.unasked().is_empty(), "nobody could ask it by default");
+        assert!(group.unchecked_tasks().is_empty(), "a UDP port has no default check");
         group.services.push(at("http", vec![]));
-        assert_eq!(group.unasked(), BTreeSet::from(["a"]));
+        assert_eq!(group.unchecked_tasks(), BTreeSet::from(["a"]));
         group.services.push(at("http", vec![Check::new(Probe::Tcp)]));
-        assert!(group.unasked().is_empty(), "one check is enough");
+        assert!(group.unchecked_tasks().is_empty(), "one check is enough");
     }
 
     #[test]
-    fn what_can_never_be_asked_is_told() {
+    fn invalid_services_are_rejected() {
         let mut group = group(&[("a", Task::new("/a"))]);
-        let mut told = |service: Service| {
+        let mut errors = |service: Service| {
             group.services = vec![service];
-            faults(&group).into_iter().map(|(_, text, _)| text).collect::<Vec<_>>()
+            validate(&group).into_iter().map(|(_, text, _)| text).collect::<Vec<_>>()
         };
-        let with = |probe| Service { checks: vec![Check::new(probe)], ..Service::of("a") };
+        let with = |probe| Service { checks: vec![Check::new(probe)], ..Service::new("a") };
         let at = |port: &str, service| Service { port: Some(port.into()), ..service };
-        assert!(told(at("http", with(Probe::Tcp))).is_empty());
-        assert_eq!(told(with(Probe::Tcp)), ["a check asks a port, and the service has none"]);
-        assert_eq!(told(at("dns", with(Probe::Tcp))), ["a check asks for TCP, and the port is one for UDP"]);
-        assert_eq!(told(at("x", Service::of("a"))), ["the group has no port `x`"]);
-        assert_eq!(told(Service::of("b")), ["task `b` offers no service"]);
-        assert_eq!(told(with(Probe::Docker)), ["`docker` asks a container, and task `a` is a process"]);
+        assert!(errors(at("http", with(Probe::Tcp))).is_empty());
+        assert_eq!(errors(with(Probe::Tcp)), ["a check needs a port, but the service has none"]);
+        assert_eq!(
+            errors(at("dns", with(Probe::Tcp))),
+            ["a check needs a TCP port, but the port is UDP only"]
+        );
+        assert_eq!(errors(at("x", Service::new("a"))), ["the group has no port `x`"]);
+        assert_eq!(errors(Service::new("b")), ["task `b` cannot provide a service"]);
+        assert_eq!(
+            errors(with(Probe::Docker)),
+            ["a `docker` check requires a container, but task `a` is a process"]
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! One program or container of a group, and all that it is given.
+//! The specification of a task: one process or container of a group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,94 +11,91 @@ use super::{
     Template,
 };
 
-/// One program or container.
+/// A process or container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// What runs.
     pub program: Program,
-    /// Its arguments, without the program's name. For a container without any they are those of the image.
+    /// The arguments, excluding the program name. If empty, a container uses those of its image.
     #[serde(default, skip_serializing_if = "is_default")]
     pub args: Vec<String>,
-    /// The user it runs as, `USER` or `USER:GROUP`, names or numbers; none: the agent's default user, or that of the image.
+    /// `USER` or `USER:GROUP`, as names or numbers. Defaults to the agent's default user, or to the image's
+    /// user for a container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub user: Option<String>,
-    /// Where it starts; none: the task's own directory, or that of the image.
+    /// Defaults to the task directory, or to the image's working directory for a container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub workdir: Option<String>,
-    /// Its environment, before the node's own facts are added.
+    /// Environment variables, not including those that the agent adds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
-    /// What it takes from the node.
+    /// The resources reserved on the node.
     pub resources: Resources,
-    /// Sent first when it must stop; its number. 0, for containers only: as the image says.
+    /// The number of the signal that stops the task. For a container, 0 means the image's stop signal.
     pub stop_signal: i32,
-    /// After that SIGKILL for the whole tree.
+    /// Time between the stop signal and SIGKILL for the whole process tree.
     #[serde(with = "millis")]
     pub stop_timeout: Duration,
-    /// What is kept of its output.
     pub logs: LogPolicy,
-    /// When it runs, beside its siblings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lifecycle: Lifecycle,
-    /// When it has ended for good its siblings are stopped, and the allocation ends as it did.
+    /// If set, the other tasks are stopped when this task exits for the last time, and its result becomes the
+    /// allocation's result.
     #[serde(default, skip_serializing_if = "is_default")]
     pub critical: bool,
-    /// What the node does after an end of this one; none: as its group has it.
+    /// Overrides the group's restart policy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restart: Option<Restart>,
-    /// Main tasks of its group that must have come so far before it starts.
+    /// Main tasks of the group that must reach a condition before this task starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub after: Vec<After>,
-    /// What the kernel enforces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Limits,
-    /// Files that travel with the job and are written before each start.
+    /// Files that are embedded in the job and written before each start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<TaskFile>,
-    /// Files that its node makes of what is known there.
+    /// Files that the agent renders from templates.
     #[serde(default, skip_serializing_if = "is_default")]
     pub templates: Vec<Template>,
-    /// Environment files of the node, read before each start; `env` wins over them, a later one over an earlier.
+    /// Environment files that are read from the node before each start. Later files override earlier ones,
+    /// and `env` overrides all of them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env_files: Vec<NodeEnvFile>,
-    /// Volumes of its group that it sees.
+    /// The group's volumes that this task mounts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mounts: Vec<Mount>,
-    /// What it may do to the machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub confinement: Confinement,
 }
 
-/// What a task runs.
+/// The program that a task runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Program {
-    /// A program of the node: an absolute path, or a name looked up in PATH.
+    /// An executable on the node: an absolute path, or a name to look up in PATH.
     Command(String),
-    /// A container.
     Container(Box<Container>),
 }
 
-/// How much output is kept, per stream, and where else it goes.
+/// Log retention per stream, and additional log destinations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPolicy {
-    /// Files, 1 to 1000.
+    /// Number of files to keep, from 1 to 1000.
     pub max_files: u32,
-    /// Bytes of one file, at least 4 KiB.
+    /// Maximum size of each file, at least 4 KiB.
     pub max_file_bytes: u64,
-    /// How long they are kept after the end of the allocation, unless the disk needs the room.
+    /// How long logs are kept after the allocation ends. They are deleted earlier if disk space is low.
     #[serde(with = "millis")]
     pub retain: Duration,
-    /// Both streams are also appended to this file of the node.
+    /// A file on the node to which both streams are also appended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub file: Option<String>,
-    /// Both streams also go to the node's journal.
+    /// Whether both streams are also sent to the node's journal.
     #[serde(default, skip_serializing_if = "is_default")]
     pub journald: bool,
 }
 
 impl Task {
-    /// Returns a task that runs a program with all defaults.
+    /// Returns a process task with default settings.
     pub fn new(command: impl Into<String>) -> Self {
         Self {
             program: Program::Command(command.into()),
@@ -123,14 +120,14 @@ impl Task {
         }
     }
 
-    /// Returns a task that is this container, with all defaults.
+    /// Returns a container task with default settings.
     #[must_use]
-    pub fn of_container(container: Container) -> Self {
+    pub fn from_container(container: Container) -> Self {
         let program = Program::Container(Box::new(container));
         Self { program, stop_signal: Self::STOP_SIGNAL_OF_IMAGE, ..Self::new("") }
     }
 
-    /// Returns the program of the node that runs; none: it is a container.
+    /// Returns the executable, or `None` for a container task.
     #[must_use]
     pub fn command(&self) -> Option<&str> {
         match &self.program {
@@ -139,7 +136,7 @@ impl Task {
         }
     }
 
-    /// Returns the container that runs; none: it is a process.
+    /// Returns the container settings, or `None` for a process task.
     #[must_use]
     pub fn container(&self) -> Option<&Container> {
         match &self.program {
@@ -148,67 +145,62 @@ impl Task {
         }
     }
 
-    /// Returns whether its failure is the end of nothing but itself: it has a policy of its own, which says so.
+    /// Returns whether the task can fail without failing its allocation. This requires a task-level restart
+    /// policy with `on_exhausted: fail`.
     #[must_use]
     pub fn fails_alone(&self) -> bool {
         self.restart.is_some_and(|restart| restart.on_exhausted == OnExhausted::Fail)
     }
 
-    /// Returns the signal that it is stopped with where nothing else is written.
+    /// Returns the stop signal that applies if the job file does not set one.
     #[must_use]
-    pub const fn usual_stop_signal(&self) -> i32 {
+    pub const fn default_stop_signal(&self) -> i32 {
         match self.program {
             Program::Command(_) => Self::DEFAULT_STOP_SIGNAL,
             Program::Container(_) => Self::STOP_SIGNAL_OF_IMAGE,
         }
     }
 
-    /// What a task reserves whose file says nothing: 50m and 32 MiB.
+    /// The default reservation of a task: 50 millicores and 32 MiB.
     pub const DEFAULT_RESOURCES: Resources = Resources { cpu_millis: 50, memory_bytes: 32 << 20 };
     /// SIGTERM.
     pub const DEFAULT_STOP_SIGNAL: i32 = 15;
-    /// What its image says, for a container.
+    /// Tells Docker to use the image's stop signal.
     pub const STOP_SIGNAL_OF_IMAGE: i32 = 0;
-    /// 5 s.
     pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 }
 
 impl LogPolicy {
-    /// How long output is kept after the end when the file says nothing: 24 h.
+    /// The default time for which logs are kept after the allocation ends.
     pub const DEFAULT_RETAIN: Duration = Duration::from_secs(24 * 3600);
 }
 
 impl Default for LogPolicy {
-    /// Ten files of 10 MiB for 24 h, and nowhere else.
+    /// Keeps ten files of 10 MiB for 24 hours, with no additional destinations.
     fn default() -> Self {
         let retain = Self::DEFAULT_RETAIN;
         Self { max_files: 10, max_file_bytes: 10 << 20, retain, file: None, journald: false }
     }
 }
 
-/// When a task runs, beside its siblings.
+/// When a task runs relative to the other tasks of its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Lifecycle {
-    /// With the other main tasks; they decide how the allocation ends.
+    /// A main task. The main tasks determine the allocation's result.
     #[default]
     Main,
-    /// Before the main tasks: it must succeed before they start. A sidecar only has to have started, and lives alongside.
-    Prestart {
-        /// Whether it lives alongside.
-        sidecar: bool,
-    },
-    /// After the main tasks have started; a sidecar lives alongside.
-    Poststart {
-        /// Whether it lives alongside.
-        sidecar: bool,
-    },
-    /// After the main tasks have ended, also when they failed or were stopped.
+    /// Runs before the main tasks and must succeed before they start. A sidecar only has to start, and keeps
+    /// running alongside them.
+    Prestart { sidecar: bool },
+    /// Runs after the main tasks have started. A sidecar keeps running alongside them.
+    Poststart { sidecar: bool },
+    /// Runs after the main tasks have exited, even if they failed or were stopped.
     Poststop,
 }
 
 impl Lifecycle {
-    /// Returns whether it lives as long as the main tasks do and is stopped after them.
+    /// Returns whether the task runs alongside the main tasks and is stopped after them.
     #[must_use]
     pub const fn is_sidecar(self) -> bool {
         matches!(self, Self::Prestart { sidecar: true } | Self::Poststart { sidecar: true })

@@ -1,4 +1,4 @@
-//! Files that are made on the node of what is known there.
+//! Templates: files that the agent renders on the node.
 
 use std::time::Duration;
 
@@ -6,47 +6,47 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::millis;
 
-/// One such file. It is made before each start of its task, and again when what it says has changed.
+/// A file that is rendered before each start of its task, and again whenever its content would change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// Where, relative to the task's directory.
+    /// The destination, relative to the task directory.
     pub to: String,
-    /// What it is made of, see `jobspec::template`.
+    /// The template text. See `jobspec::template`.
     pub source: String,
     /// Permission bits, at most 0o777.
     pub mode: u32,
-    /// What follows for the running task when it would read otherwise.
+    /// The action to take for a running task when the rendered content changes.
     pub on_change: OnChange,
-    /// Changes within this time are one.
+    /// Changes within this time are combined into one.
     #[serde(with = "millis")]
-    pub quiet: Duration,
-    /// Up to this much later, each allocation at a moment of its own.
+    pub debounce: Duration,
+    /// Maximum additional delay, which differs per allocation so that allocations do not all react at once.
     #[serde(with = "millis")]
     pub splay: Duration,
 }
 
-/// What follows when a file would read otherwise than it does.
+/// The action to take when the rendered content of a template changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnChange {
-    /// The allocation is replaced, one of its group after another, each when the others are healthy. It keeps its old file until then.
+    /// Replace the group's allocations one at a time, each when the others are healthy. An allocation keeps
+    /// its old file until it is replaced.
     #[default]
     Restart,
-    /// The file changes, and the task gets this signal.
+    /// Update the file and send this signal to the task.
     Signal(i32),
-    /// The file changes, and this program runs beside the task, in its container if it is one.
+    /// Update the file and run this command in the task's environment or container.
     Reload(Vec<String>),
-    /// The file changes.
+    /// Only update the file.
     Nothing,
 }
 
 impl Template {
-    /// 1 s.
-    pub const DEFAULT_QUIET: Duration = Duration::from_secs(1);
+    pub const DEFAULT_DEBOUNCE: Duration = Duration::from_secs(1);
 }
 
 impl std::fmt::Debug for Template {
-    /// Leaves out the source: it is long.
+    /// Omits the source, which may be long.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "Template({}, {} bytes, {:?})", self.to, self.source.len(), self.on_change)
     }

@@ -1,4 +1,4 @@
-//! What goes wrong, and who is told.
+//! Views of alerts and notification channels.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,56 +8,55 @@ use crate::ids::Revision;
 use crate::model::{Alert, Mute};
 use crate::time::Timestamp;
 
-/// Chats that somebody has lately written to a bot in.
+/// Telegram chats in which a bot recently received messages.
 pub type ChatList = List<ChatView>;
 
-/// What lasts and what is over, with who is told of it.
+/// Active and resolved alerts, and the alert configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AlertList {
-    /// What lasts, the worst first; then what is over, the newest first.
+    /// Active alerts, most serious first, followed by resolved alerts, newest first.
     pub items: Vec<Alert>,
-    /// The ways to people, by name.
+    /// Notification channels, sorted by name.
     pub channels: Vec<ChannelView>,
-    /// Of what nobody is told for a time.
+    /// Active mutes.
     pub mutes: Vec<Mute>,
-    /// The text of the file that says who is told what.
+    /// The content of the alert configuration file.
     pub file: String,
-    /// Grows when that is changed; 0: it was never said.
+    /// Increases with every change of the configuration. Zero if it was never set.
     pub version: u64,
-    /// The revision of the state that this shows.
+    /// The state revision that this document reflects.
     pub revision: Revision,
-    /// What somebody should know before anything else: that nobody would be told.
+    /// Warnings about the configuration, such as a missing channel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// A way to people.
+/// A notification channel and its delivery status.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelView {
-    /// Its name.
     pub name: String,
     /// `telegram`, `email`, `webhook`, `alertmanager`, `slack` or `command`.
     pub kind: String,
-    /// Messages that it has not taken yet.
+    /// Number of queued notifications.
     pub waiting: u32,
-    /// Messages that were dropped since it took one last.
+    /// Number of notifications dropped since the last successful delivery.
     pub dropped: u64,
-    /// When it took one last.
+    /// The time of the last successful delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub taken_at: Option<Timestamp>,
-    /// Since when it takes none.
+    pub delivered_at: Option<Timestamp>,
+    /// When deliveries started failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<Timestamp>,
-    /// Why, or empty.
+    /// The delivery error. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub why: String,
+    pub message: String,
 }
 
-/// A chat of Telegram.
+/// A Telegram chat.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChatView {
-    /// Its number.
+    /// The chat ID.
     pub id: i64,
-    /// Its title, or who is there.
+    /// The chat's title, or the user's name for a private chat.
     pub name: String,
 }

@@ -1,4 +1,4 @@
-//! What would become of everything if nodes were lost.
+//! The result of simulating the loss of nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,55 +8,52 @@ use serde::{Deserialize, Serialize};
 use super::Waiting;
 use crate::ids::Revision;
 
-/// What would become of everything if nodes were lost. Nothing is written.
+/// The predicted effect of losing some nodes. The simulation changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LossView {
-    /// The nodes, by name.
+    /// The names of the lost nodes.
     pub nodes: Vec<String>,
-    /// Whether everything would have a place that has one now.
+    /// Whether all currently placed allocations could still be placed.
     pub fits: bool,
-    /// Allocations that would move.
+    /// Number of allocations that would be rescheduled.
     pub moves: u32,
-    /// The jobs that they belong to.
+    /// Number of jobs with allocations that would be rescheduled.
     pub jobs_moved: u32,
-    /// Allocations that would have no place; what waits for one already is not counted.
-    pub without_place: u32,
-    /// The jobs that they belong to.
-    pub jobs_without_place: u32,
-    /// The jobs of which something would move or have no place. Those that the token may not see are only counted above.
+    /// Number of allocations that could not be placed, excluding those that are already unplaced.
+    pub unplaced: u32,
+    /// Number of jobs with allocations that could not be placed.
+    pub jobs_unplaced: u32,
+    /// The affected jobs. Jobs that the token may not see are omitted here but included in the counts.
     pub jobs: Vec<JobLoss>,
-    /// The revision of the state that this was decided on.
+    /// The state revision that the simulation is based on.
     pub revision: Revision,
 }
 
-/// What would become of one job.
+/// The predicted effect on one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobLoss {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its groups of which something would move or have no place.
+    /// The affected groups by name.
     pub groups: BTreeMap<String, GroupLossView>,
 }
 
-/// What would become of one group.
+/// The predicted effect on one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupLossView {
-    /// What would move.
+    /// Allocations that would be rescheduled.
     pub moves: Vec<Move>,
-    /// What would have no place.
+    /// Allocations that could not be placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
 }
 
-/// Allocations that would be placed anew.
+/// Allocations that would be rescheduled from one node to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Move {
-    /// The name of the node that they run on.
+    /// The name of the current node.
     pub from: String,
-    /// The name of the node that they would run on.
+    /// The name of the new node.
     pub to: String,
-    /// How many.
     pub count: u32,
 }

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, who was thrown out, and by which key they know each other.
+//! Views of cluster members, revocations and cluster keys.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,42 +7,42 @@ use super::List;
 use crate::ids::ServerId;
 use crate::time::Timestamp;
 
-/// All members, servers first, and those that were thrown out.
+/// All members, with servers first, including revoked members.
 pub type MemberList = List<MemberView>;
 
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberView {
-    /// Its id: a server's, or a node's.
+    /// The server ID or node ID.
     pub id: ServerId,
-    /// `server` or `agent`; `unknown` for who was thrown out by an id that nobody had.
+    /// `server` or `agent`, or `unknown` for a revoked ID that matches no member.
     pub role: String,
-    /// Its name.
     pub name: String,
-    /// Whether it was thrown out.
-    pub denied: bool,
-    /// When it is forgotten that it was thrown out, because every certificate of its has expired.
+    /// Whether the member is revoked.
+    pub revoked: bool,
+    /// When the revocation entry is removed, because all of the member's certificates will have expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub denied_until: Option<Timestamp>,
+    pub revoked_until: Option<Timestamp>,
 }
 
-/// By which keys the servers know each other. A key is told by its mark, which says nothing about it.
+/// The cluster keys that the servers have. Keys are identified by fingerprints, which reveal nothing about
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyStatus {
-    /// The mark of the key that the cluster's CA is sealed with; none: not with one that the server has which leads.
+    /// The fingerprint of the key that encrypts the cluster's CA. Absent if the leader does not have that
+    /// key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_with: Option<String>,
-    /// The servers, by name.
+    /// Sorted by name.
     pub servers: Vec<KeyHolder>,
 }
 
-/// What keys a server has.
+/// The cluster keys of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyHolder {
-    /// Its name.
     pub name: String,
-    /// The marks of its keys, the newest first; none: it did not answer, or is older than marks.
+    /// Key fingerprints, newest first. Empty if the server did not respond or is too old to report them.
     pub keys: Vec<String>,
-    /// Whether it answered at this moment.
+    /// Whether the server responded while this request was handled.
     pub reachable: bool,
 }

@@ -1,57 +1,58 @@
-//! What people and scripts read: the JSON documents of `--json`, HTTP and the control API, defined once.
+//! The JSON documents shared by `--json` output, the HTTP API and the gRPC control API.
 //!
-//! Rules (docs/api.md): snake_case; ids are strings; times RFC 3339 UTC with milliseconds; durations and sizes whole numbers with
-//! the unit in the name; enums lower case; lists are `{items, next, revision}`. Within v1 fields are only ever added.
+//! Conventions (docs/api.md): keys are snake_case, IDs are strings, and times are RFC 3339 in UTC with
+//! milliseconds. Durations and sizes are integers with the unit in the key. Enum values are lower case. Lists
+//! have the form `{items, next, revision}`. Within v1, fields are only ever added.
 
 mod alerts;
+mod explanation;
 mod loss;
-mod machines;
 mod members;
-mod reach;
+mod nodes;
 mod settings;
-mod story;
+mod tasks;
 mod uptime;
 mod versions;
 
 use std::collections::BTreeMap;
 
 pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
+pub use explanation::{Explanation, ExplanationLine};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
-pub use machines::{
-    DrainView, NeighbourList, NeighbourView, NodeStatus, ScrapeGroup, ServerList, ServerView, SlotView,
+pub use members::{KeyHolder, KeyStatus, MemberList, MemberView};
+pub use nodes::{
+    DrainView, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView, SlotView,
     VolumeList, VolumeView,
 };
-pub use members::{KeyHolder, KeyStatus, MemberList, MemberView};
-pub use reach::{ImagePull, ServiceView, Signalled, TaskUsage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use settings::{SettingList, SettingView};
-pub use story::{Sentence, Story};
+pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use uptime::{UptimeList, UptimeView};
 pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
 
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
-use crate::model::{AllocState, Checked, Eligibility, Event, JobType, Liveness, Resources, TaskEnd};
+use crate::model::{AllocState, CheckResult, Eligibility, Event, JobType, Liveness, Resources, TaskExit};
 use crate::time::Timestamp;
 
-/// A list: its items, where to go on (none: that is all), and the revision it shows.
+/// One page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct List<T> {
-    /// The items, in the order that the reading command documents.
+    /// The items, in the order documented for the request.
     pub items: Vec<T>,
-    /// What to ask for next.
+    /// The cursor of the next page. Null on the last page.
     pub next: Option<String>,
-    /// The revision of the state that this shows.
+    /// The state revision that this document reflects.
     pub revision: Revision,
-    /// What somebody should know before anything else, such as a brake that holds work back.
+    /// Cluster-wide warnings, such as an active reschedule pause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// All jobs, the unhealthy first.
+/// All jobs, with unhealthy jobs first.
 pub type JobList = List<JobSummary>;
-/// All nodes, by name.
+/// All nodes, sorted by name.
 pub type NodeList = List<NodeView>;
 /// Events, oldest first.
 pub type EventList = List<Event>;
@@ -59,189 +60,184 @@ pub type EventList = List<Event>;
 /// One line of `minijob status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobSummary {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// `service` or `batch`.
+    /// The job type.
     #[serde(rename = "type")]
     pub kind: JobType,
-    /// The present version.
+    /// The current version.
     pub version: JobVersion,
-    /// How it is.
     pub health: Health,
-    /// Allocations wanted.
-    pub wanted: u32,
-    /// Allocations that run.
+    /// Number of desired allocations.
+    pub desired: u32,
+    /// Number of running allocations.
     pub running: u32,
-    /// Allocations that are healthy.
+    /// Number of healthy allocations.
     pub healthy: u32,
-    /// Since when it is not as it should be.
+    /// When the job became unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub down_since: Option<Timestamp>,
-    /// The cause in one line, or empty.
-    pub why: String,
-    /// The folder of files that it came from, as `run DIR` names it.
+    /// One-line explanation of the job's health. May be empty.
+    pub message: String,
+    /// The directory that the job was submitted from with `run DIR`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
 }
 
-/// Everything about one job.
+/// The detailed status of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobStatus {
-    /// The line of the list.
     #[serde(flatten)]
     pub summary: JobSummary,
     /// When it was first submitted.
     pub created_at: Timestamp,
-    /// When the present version was submitted.
+    /// When the current version was submitted.
     pub submitted_at: Timestamp,
-    /// The revision of the state that this shows.
+    /// The state revision that this document reflects.
     pub revision: Revision,
-    /// The images of its present version, as its file names them, each with the digest that runs wherever the job does; null: what the name means
-    /// on each node.
+    /// The images of the current version, as named in the job file, and their pinned digests. Null means that
+    /// each node resolves the name itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, Option<String>>,
-    /// Its groups by name.
+    /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
-    /// Its allocations: live ones first, then by group, index and age.
+    /// Live allocations first, then sorted by group, index and age.
     pub allocs: Vec<AllocView>,
 }
 
-/// One group of a job.
+/// The status of one group of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupStatus {
-    /// Allocations wanted.
-    pub wanted: u32,
-    /// Allocations that run.
+    /// Number of desired allocations.
+    pub desired: u32,
+    /// Number of running allocations.
     pub running: u32,
-    /// Allocations that are healthy.
+    /// Number of healthy allocations.
     pub healthy: u32,
-    /// Allocations that completed (batch).
+    /// Number of completed batch allocations.
     pub complete: u32,
-    /// Why something of it waits, or none.
+    /// Allocations that cannot be placed yet, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
-    /// When servers place something anew after a failure, or none: also where no node could take it.
+    /// When the next failed allocation will be rescheduled. Absent if none is due, or if no node could run
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_at: Option<Timestamp>,
 }
 
-/// Work that has no place.
+/// Allocations that cannot be placed, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Waiting {
-    /// How many allocations.
+    /// Number of unplaced allocations.
     pub count: u32,
-    /// Why, per cause with counts of nodes: "2 of 3 nodes lack memory (512MiB asked)". The same as long as the causes are.
-    pub why: String,
-    /// What would help now, with a command to type, or empty.
+    /// The causes and the number of nodes that each one excludes. The text only changes when the causes
+    /// change.
+    pub message: String,
+    /// A suggested fix, including a command to run. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
 }
 
 impl Waiting {
-    /// Returns the cause and what would help, as one sentence.
+    /// Joins the message and the advice into one sentence.
     #[must_use]
-    pub fn told(&self) -> String {
-        if self.advice.is_empty() { self.why.clone() } else { format!("{}; {}", self.why, self.advice) }
+    pub fn message(&self) -> String {
+        if self.advice.is_empty() {
+            self.message.clone()
+        } else {
+            format!("{}; {}", self.message, self.advice)
+        }
     }
 
-    /// Returns whether another says the same, whatever would help now.
+    /// Returns whether the count and message are equal, ignoring the advice.
     #[must_use]
-    pub fn is_as(&self, other: &Self) -> bool {
-        (self.count, &self.why) == (other.count, &other.why)
+    pub fn eq_ignoring_advice(&self, other: &Self) -> bool {
+        (self.count, &self.message) == (other.count, &other.message)
     }
 }
 
 /// One allocation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AllocView {
-    /// Its id.
     pub id: AllocId,
     /// `job.group.index`.
     pub name: String,
-    /// Its job's namespace.
     pub namespace: String,
-    /// Its job.
     pub job: String,
-    /// The version it runs.
+    /// The job version that the allocation runs.
     pub version: JobVersion,
-    /// Its group.
     pub group: String,
-    /// Its slot.
+    /// The slot index within the group.
     pub index: u32,
-    /// Its node.
     pub node: NodeId,
-    /// Its node's name.
     pub node_name: String,
     /// `run` or `stop`.
     pub desired: String,
-    /// Why servers want it to end, or empty.
+    /// Why the servers are stopping the allocation. May be empty.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub stop_reason: String,
-    /// What its agent saw.
+    /// The state reported by the agent.
     pub state: AllocState,
-    /// Whether servers believe it healthy.
+    /// Whether the servers consider the allocation healthy.
     pub healthy: bool,
-    /// Whether its node is lost.
+    /// Whether the allocation's node is lost.
     pub lost: bool,
-    /// Whether its node is being drained: it moves, may finish or goes last.
+    /// Whether the allocation's node is draining.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// When it was placed.
+    /// When the allocation was placed.
     pub created_at: Timestamp,
-    /// When it ended.
+    /// When the allocation became terminal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
     /// Host ports by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub ports: BTreeMap<String, u16>,
-    /// The allocation it replaces.
+    /// The allocation that this one replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<AllocId>,
-    /// How often its slot was replaced after failures.
+    /// Number of times the slot has been rescheduled after failures.
     pub replacements: u32,
-    /// What comes after it failed, in words, or empty: also where it did not fail, or something has taken its place.
+    /// Describes what happens next for a failed allocation. Empty if it has not failed or has been replaced.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub next: String,
-    /// Its tasks, by name.
+    /// Sorted by name.
     pub tasks: Vec<TaskView>,
 }
 
 /// One task of an allocation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskView {
-    /// Its name.
     pub name: String,
-    /// Where it is: waiting, starting, running, backoff, stopping, ended.
+    /// One of `waiting`, `starting`, `running`, `backoff`, `stopping` and `ended`.
     pub phase: String,
-    /// Starts so far.
+    /// Number of starts so far.
     pub attempt: u32,
-    /// The try of this window.
-    pub window_try: u32,
-    /// How many tries the window allows; none: for ever.
-    pub window_tries: Option<u32>,
-    /// Its process, while it runs.
+    /// The attempt number within the current restart interval.
+    pub restart_attempt: u32,
+    /// Number of attempts allowed per restart interval. Null means unlimited.
+    pub max_attempts: Option<u32>,
+    /// The process ID while the task is running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
-    /// When the present or last try started.
+    /// When the current or most recent attempt started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// When it starts again.
+    /// When the task will restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_start_at: Option<Timestamp>,
-    /// How the last try ended.
+    /// The result of the most recent finished attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_end: Option<TaskEnd>,
-    /// The same in words, or empty.
-    pub last_end_text: String,
-    /// What its checks say of it, while it runs and has some.
+    pub last_exit: Option<TaskExit>,
+    /// Human-readable form of `last_exit`. May be empty.
+    pub last_exit_text: String,
+    /// The health check result, if the task is running and has checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checked: Option<Checked>,
-    /// What it uses now; only of one allocation that is asked for, and only while its node answers.
+    pub health: Option<CheckResult>,
+    /// Current resource usage. Only present when a single allocation is requested and its node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<TaskUsage>,
-    /// How far its image is, while its node fetches it and answers.
+    /// Progress of the image pull. Only present during the pull, if the node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<ImagePull>,
 }
@@ -249,87 +245,82 @@ pub struct TaskView {
 /// One node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {
-    /// Its id.
     pub id: NodeId,
-    /// Its name.
     pub name: String,
-    /// Its address.
     pub address: String,
-    /// Whether it answers.
+    /// Whether the node is up.
     pub liveness: Liveness,
-    /// Whether it takes new work.
+    /// Whether the node accepts new allocations.
     pub eligibility: Eligibility,
-    /// Its agent's version.
+    /// The agent's version.
     pub version: String,
-    /// What tasks may take in all.
+    /// The total resources available to tasks.
     pub capacity: Resources,
-    /// What they take.
+    /// The resources reserved by tasks.
     pub used: Resources,
-    /// Allocations that have not ended.
+    /// Number of non-terminal allocations.
     pub allocs: u32,
-    /// Since when its liveness is what it is.
+    /// When `liveness` last changed.
     pub since: Timestamp,
-    /// Its attributes.
     pub attributes: BTreeMap<String, String>,
-    /// What it fails together with, or none: with nothing but itself.
+    /// If absent, the node is its own failure domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_domain: Option<String>,
-    /// It is being emptied, or was; none: its work stays.
+    /// Present if the node is draining or has been drained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainView>,
 }
 
-/// The answer to a write of a job: where it was placed, or why not.
+/// The placement result after a job was written.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Placement {
-    /// By group.
     pub groups: BTreeMap<String, GroupPlacement>,
 }
 
-/// What became of one group.
+/// The placement result for one group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupPlacement {
-    /// Allocations wanted.
-    pub wanted: u32,
-    /// Allocations placed, by node name; those that stay included.
+    /// Number of desired allocations.
+    pub desired: u32,
+    /// Number of allocations by node name, including unchanged ones.
     pub placed: BTreeMap<String, u32>,
-    /// How many of those were there before the write.
+    /// Number of placed allocations that existed before the write.
     #[serde(default)]
-    pub stays: u32,
-    /// Allocations that the write has stopped.
+    pub unchanged: u32,
+    /// Number of allocations that the write stopped.
     #[serde(default)]
-    pub stops: u32,
-    /// What has no place yet.
+    pub stopped: u32,
+    /// Allocations that cannot be placed yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
 }
 
-/// The answer to a write.
+/// The result of a write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Written {
-    /// Whether anything changed; the same file twice changes nothing.
+pub struct WriteResult {
+    /// Whether the write changed anything. Submitting the same job twice does not.
     pub changed: bool,
-    /// The job's version afterwards; 0 where it was about no job.
+    /// The job's version after the write, or 0 if the write does not concern a job.
     pub version: JobVersion,
-    /// The revision that holds it.
+    /// The state revision that contains the write.
     pub revision: Revision,
-    /// With `run`: where it was placed.
+    /// The placement result, for `run`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
-    /// With `run`: images that run by their tags, each with why nobody can say which ones these mean now.
+    /// For `run`: images that could not be pinned to a digest and run by tag instead, each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub by_tag: BTreeMap<String, String>,
+    pub unpinned_images: BTreeMap<String, String>,
 }
 
-/// `minijob version`.
+/// The output of `minijob version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
-    /// The program's.
+    /// The program version.
     pub version: String,
-    /// The newest wire version it speaks.
+    /// The newest supported wire protocol version.
     pub wire: u32,
-    /// The newest state version it applies.
+    /// The newest supported state version.
     pub state: u32,
-    /// The newest disk format it writes.
+    /// The newest supported disk format.
     pub disk: u32,
 }

@@ -5,23 +5,22 @@ use serde::{Deserialize, Serialize};
 
 use super::List;
 
-/// All settings, in the order of the documentation.
+/// All settings, in the order in which they are documented.
 pub type SettingList = List<SettingView>;
 
 /// One setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SettingView {
-    /// Its name.
     pub name: String,
-    /// What it is, as it can be set: `4s`, `200`, `true`.
+    /// The current value, in the syntax used to set it: `4s`, `200`, `true`.
     pub value: String,
-    /// The same, where it is a time.
+    /// The value in milliseconds, if it is a duration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_ms: Option<u64>,
-    /// What it is unless somebody changes it.
+    /// The default value.
     pub default: String,
-    /// What it may be.
+    /// Describes the allowed values.
     pub allowed: String,
-    /// What it is for.
+    /// Describes the setting's purpose.
     pub about: String,
 }

@@ -1,4 +1,4 @@
-//! For how long jobs were healthy.
+//! Views of job uptime.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,31 @@ use super::List;
 use crate::model::{Health, HealthInterval};
 use crate::time::Timestamp;
 
-/// Jobs with for how long they were healthy, the unhealthy first.
+/// The uptime of all jobs, with unhealthy jobs first.
 pub type UptimeList = List<UptimeView>;
 
 impl UptimeView {
-    /// Leaves out the history.
+    /// Drops all intervals except the current one.
     #[must_use]
-    pub fn in_short(mut self) -> Self {
+    pub fn without_history(mut self) -> Self {
         self.intervals.truncate(1);
         self
     }
 }
 
-/// For how long a job was healthy.
+/// The uptime and health history of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UptimeView {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// How it is.
     pub health: Health,
-    /// Since when.
+    /// When the current health began.
     pub since: Timestamp,
-    /// How many percent of the last hour (`1h`), day, week and 90 days it was healthy, of the time in which it was wanted, with two digits, never
-    /// rounded up. A time in which it was not wanted is left out, and one of which no more is known than of the
-    /// shorter one.
+    /// The percentage of time that the job was healthy in the last hour (`1h`), day, week and 90 days,
+    /// rounded down to two decimals. Only time during which the job was supposed to run counts. A period is
+    /// omitted if the job was not supposed to run in it, or if it covers no more history than the next
+    /// shorter period.
     pub healthy_percent: BTreeMap<String, f64>,
-    /// How it was, the newest first; in a list of all jobs the present one alone.
+    /// The health history, newest first. A list of all jobs contains only the current interval.
     pub intervals: Vec<HealthInterval>,
 }

@@ -1,4 +1,4 @@
-//! Versions of a job: those that are kept, one as a file, and one that might be.
+//! Views of job versions: history, export and plan.
 
 use std::collections::BTreeMap;
 
@@ -9,135 +9,136 @@ use super::{List, Waiting};
 use crate::ids::{JobVersion, Revision};
 use crate::time::Timestamp;
 
-/// The versions of a job that are kept, the newest first.
+/// The retained versions of a job, newest first.
 pub type History = List<VersionView>;
 
 /// One version of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionView {
-    /// Its number.
     pub version: JobVersion,
-    /// Whether it is the present one.
+    /// Whether this is the current version.
     pub current: bool,
-    /// When it was made.
+    /// When the version was submitted.
     pub at: Timestamp,
-    /// By whom.
+    /// The user who submitted the version.
     pub actor: String,
-    /// What they said about it, or empty.
+    /// The submitter's comment. May be empty.
     pub message: String,
-    /// The keys of the job file that differ from the version before, `groups.web.count`; none of the oldest one that is kept.
+    /// The job file keys that changed from the previous version, such as `groups.web.count`. Empty for the
+    /// oldest retained version.
     pub changes: Vec<String>,
-    /// Keys beyond those.
-    pub changes_left_out: u32,
+    /// Number of changed keys that are not listed.
+    pub changes_omitted: u32,
 }
 
-/// A version as a job file.
+/// A job version exported as a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Export {
     /// The job's namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// The version.
     pub version: JobVersion,
-    /// The full form: a job file.
+    /// The job file, in its full form.
     pub job_file: String,
 }
 
-/// One key of the job file that differs.
+/// A changed key of a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Change {
-    /// Which: `groups.web.tasks.web.env.COLOR`; a whole group or task that only one side has is one key.
+    /// The key's path, such as `groups.web.tasks.web.env.COLOR`. An added or removed group or task counts as
+    /// one key.
     pub key: String,
-    /// What it was; none: there was none.
+    /// The old value. Absent if the key is added.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<String>,
-    /// What it becomes; none: it goes.
+    /// The new value. Absent if the key is removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
 }
 
-/// What submitting a job would change, and where its work would go. Nothing is written.
+/// The result of a dry run: how submitting a job would change it, and where its allocations would be placed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     /// The job's namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// The version that it has; none: it is new.
+    /// The current version. Absent for a new job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub present: Option<JobVersion>,
-    /// The version that it would have.
+    /// The version that the job would have.
     pub version: JobVersion,
     /// Whether anything would change.
     pub changed: bool,
-    /// Whether it is stopped and would start again.
+    /// Whether the job is stopped and would be started.
     pub starts: bool,
-    /// What differs from the present version.
+    /// The differences from the current version.
     pub changes: Vec<Change>,
-    /// Keys beyond those.
-    pub changes_left_out: u32,
-    /// What would become of each group, those that go included.
+    /// Number of changed keys that are not listed.
+    pub changes_omitted: u32,
+    /// The plan for each group, including removed groups.
     pub groups: BTreeMap<String, GroupPlan>,
-    /// Allocations of other jobs that would give way to it, by job as `namespace/name`.
+    /// Number of allocations of other jobs that would be preempted, by `namespace/name`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted: BTreeMap<String, u32>,
-    /// The revision of the state that this was decided on.
+    /// The state revision that the plan is based on.
     pub revision: Revision,
 }
 
-/// What would become of one group.
+/// The planned changes to one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupPlan {
-    /// Allocations that would be wanted.
-    pub wanted: u32,
-    /// Allocations that run on and notice nothing.
+    /// Number of desired allocations.
+    pub desired: u32,
+    /// Number of allocations that are unaffected.
     pub unchanged: u32,
-    /// Allocations that run on under the new version.
+    /// Number of allocations that are updated in place, without a restart.
     pub in_place: u32,
-    /// Allocations that are replaced.
+    /// Number of allocations that are replaced.
     pub replaced: u32,
-    /// Allocations that are stopped and not replaced.
+    /// Number of allocations that are stopped and not replaced.
     pub stopped: u32,
-    /// New allocations, replacements included, by node name.
+    /// Number of new allocations, including replacements, by node name.
     pub placed: BTreeMap<String, u32>,
-    /// What would have no place.
+    /// Allocations that could not be placed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
-    /// Why the first new allocations would go where they would, each with its best three nodes.
+    /// The node rankings for the first few new allocations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<Choice>,
 }
 
-/// Why one allocation would go where it would.
+/// The node ranking for one allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Choice {
     /// `job.group.index`.
     pub name: String,
-    /// Nodes that could take it.
+    /// Number of nodes that could run the allocation.
     pub feasible: u32,
-    /// The best of them, at most three; the first is the one.
+    /// The three best nodes at most. The first is the selected node.
     pub candidates: Vec<Candidate>,
 }
 
-/// A node that could take an allocation, and how good it is: compared in the order of these numbers.
+/// A feasible node and its scores. Nodes are compared by the scores in the order listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Candidate {
     /// The node's name.
     pub node: String,
-    /// The weights of the affinities that hold there: more is better.
-    pub liking: i64,
-    /// What one more there costs its spreads, in thousandths of their weights: less is better.
+    /// The sum of the weights of matching affinities. Higher is better.
+    pub affinity: i64,
+    /// The spread penalty for placing the allocation here, in thousandths of the spread weights. Lower is
+    /// better.
     pub spread_cost: i64,
-    /// Allocations of the group in the node's failure domain; on the node where it names none.
+    /// Number of the group's allocations in the node's failure domain, or on the node if it has no failure
+    /// domain.
     pub in_domain: u32,
-    /// Allocations of the group on the node.
-    pub copies: u32,
-    /// How full the node would be with it, in percent: fuller and more balanced is better.
+    /// Number of the group's allocations on the node.
+    pub anti_affinity: u32,
+    /// The node's CPU reservation after the placement, in percent. Fuller and more evenly used nodes are
+    /// preferred.
     pub cpu_percent: u32,
-    /// See `cpu_percent`.
+    /// The node's memory reservation after the placement, in percent.
     pub memory_percent: u32,
-    /// Why it is not the one, or empty.
+    /// Why the node ranks below the selected one. Empty for the selected node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub behind: String,
 }

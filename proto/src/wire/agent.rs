@@ -1,13 +1,12 @@
-//! `agent.proto` to and from the model.
+//! Conversions between `agent.proto` and the model.
 
 use std::time::Duration;
 
-use super::{BadMessage, job, need, v1};
+use super::{BadMessage, job, required, v1};
 use crate::ids::NodeId;
 use crate::model::NodeIdentity;
 use crate::time::millis;
 
-/// Writes a node's identity.
 #[must_use]
 pub fn identity_to_wire(identity: &NodeIdentity) -> v1::Identity {
     v1::Identity {
@@ -24,19 +23,19 @@ pub fn identity_to_wire(identity: &NodeIdentity) -> v1::Identity {
     }
 }
 
-/// Reads a node's identity.
+/// Decodes a node's identity.
 ///
 /// # Errors
-/// [`BadMessage`] when it has no id, no name or no capacity.
+/// [`BadMessage`] if the ID, name or capacity is missing.
 pub fn identity_from_wire(identity: v1::Identity) -> Result<NodeIdentity, BadMessage> {
     Ok(NodeIdentity {
-        id: need(Some(NodeId(identity.node_id)).filter(|id| id.0 != 0), "node_id")?,
-        name: need(Some(identity.name).filter(|name| !name.is_empty()), "name")?,
+        id: required(Some(NodeId(identity.node_id)).filter(|id| id.0 != 0), "node_id")?,
+        name: required(Some(identity.name).filter(|name| !name.is_empty()), "name")?,
         machine_id: identity.machine_id,
         boot_id: identity.boot_id,
         address: identity.address,
         version: identity.version,
-        capacity: job::resources_from_wire(need(identity.capacity, "capacity")?),
+        capacity: job::resources_from_wire(required(identity.capacity, "capacity")?),
         attributes: identity.attributes,
         failure_domain: Some(identity.failure_domain).filter(|domain| !domain.is_empty()),
         leaving: identity.leaving_ms.map(Duration::from_millis),

@@ -59,13 +59,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], field: &'static str) -> Result<T, B
     T::deserialize(&mut decoder).map_err(|_| BadMessage { field })
 }
 
-/// Writes an amount of resources.
 #[must_use]
 pub fn resources_to_wire(resources: Resources) -> v1::Resources {
     v1::Resources { cpu_millis: resources.cpu_millis, memory_bytes: resources.memory_bytes }
 }
 
-/// Reads an amount of resources.
 #[must_use]
 pub fn resources_from_wire(resources: v1::Resources) -> Resources {
     Resources { cpu_millis: resources.cpu_millis, memory_bytes: resources.memory_bytes }

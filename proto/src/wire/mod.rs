@@ -1,10 +1,11 @@
-//! The wire contract: generated types, and conversions to and from the model, one file per `.proto`.
+//! The wire protocol: generated protobuf types, and conversions to and from the model.
 //!
-//! Decoding never trusts: what a model type cannot hold is a [`BadMessage`] that names the field.
+//! Decoding treats all input as untrusted. A value that the model cannot represent results in a
+//! [`BadMessage`] that names the field.
 
 pub mod agent;
 pub mod job;
-pub mod neighbour;
+pub mod monitored;
 pub mod status;
 
 /// Maximum size of a gRPC message of the control API.
@@ -16,7 +17,7 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/minijob.v1.rs"));
 }
 
-/// How any server of gRPC says whether it is well.
+/// The generated types of the standard gRPC health checking protocol.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::too_many_lines)]
 pub mod health {
     include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
@@ -25,15 +26,14 @@ pub mod health {
 /// The version of the agent protocol that this binary speaks.
 pub const WIRE_VERSION: u32 = 1;
 
-/// A message that decodes as protobuf and yet makes no sense.
+/// A protobuf message that has a missing or invalid field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("field `{field}` of a message is missing or makes no sense")]
+#[error("field `{field}` of a message is missing or invalid")]
 pub struct BadMessage {
-    /// Which field.
     pub field: &'static str,
 }
 
-/// Returns the value, or says which field lacks one.
-fn need<T>(value: Option<T>, field: &'static str) -> Result<T, BadMessage> {
+/// Unwraps a required field, or returns an error that names it.
+fn required<T>(value: Option<T>, field: &'static str) -> Result<T, BadMessage> {
     value.ok_or(BadMessage { field })
 }

@@ -1,18 +1,19 @@
-//! `status.proto` to and from [`crate::model::AllocStatus`].
+//! Conversions between `status.proto` and [`crate::model::AllocStatus`].
 
 use std::time::Duration;
 
-use super::{BadMessage, need, v1};
+use super::{BadMessage, required, v1};
 use crate::ids::AllocId;
-use crate::model::{AllocState, AllocStatus, Checked, EndReason, TaskEnd, TaskPhase, TaskStatus, Verdict};
+use crate::model::{
+    AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, TaskExit, TaskPhase, TaskStatus,
+};
 use crate::time::Timestamp;
 
 /// Maximum size of the output that is replicated with a failed exit.
 const TAIL_BYTES: usize = 4096;
 /// Maximum size in bytes of a failure message, which is stored in events.
-pub const MESSAGE_CHARS: usize = 1024;
+pub const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Writes what an agent saw.
 #[must_use]
 pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
     v1::AllocStatus {
@@ -23,10 +24,10 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
     }
 }
 
-/// Reads what an agent saw.
+/// Decodes an allocation status, truncating oversized strings.
 ///
 /// # Errors
-/// [`BadMessage`] names the first field that makes no sense.
+/// [`BadMessage`] for the first invalid field.
 pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
     Ok(AllocStatus {
         id: AllocId(status.id),
@@ -77,12 +78,12 @@ fn task_to_wire(task: &TaskStatus) -> v1::TaskStatus {
         phase: phase.into(),
         backoff_until_ms: until,
         attempt: task.attempt,
-        window_try: task.window_try,
-        window_tries: task.window_tries,
+        restart_attempt: task.restart_attempt,
+        max_attempts: task.max_attempts,
         pid: task.pid,
         started_at_ms: task.started_at.map(|at| at.0),
-        last_end: task.last_end.as_ref().map(end_to_wire),
-        checked: task.checked.as_ref().map(checked_to_wire),
+        last_exit: task.last_exit.as_ref().map(exit_to_wire),
+        health: task.health.as_ref().map(check_result_to_wire),
     }
 }
 
@@ -100,106 +101,105 @@ fn task_from_wire(task: v1::TaskStatus) -> Result<TaskStatus, BadMessage> {
         name: task.name,
         phase,
         attempt: task.attempt,
-        window_try: task.window_try,
-        window_tries: task.window_tries,
+        restart_attempt: task.restart_attempt,
+        max_attempts: task.max_attempts,
         pid: task.pid,
         started_at: task.started_at_ms.map(Timestamp),
-        last_end: task.last_end.map(end_from_wire).transpose()?,
-        checked: task.checked.map(checked_from_wire).transpose()?,
+        last_exit: task.last_exit.map(exit_from_wire).transpose()?,
+        health: task.health.map(check_result_from_wire).transpose()?,
     })
 }
 
-fn checked_to_wire(checked: &Checked) -> v1::Checked {
-    let verdict = match checked.verdict {
-        Verdict::Unknown => v1::checked::Verdict::Unknown,
-        Verdict::Starting => v1::checked::Verdict::Starting,
-        Verdict::Passing => v1::checked::Verdict::Passing,
-        Verdict::Failing => v1::checked::Verdict::Failing,
+fn check_result_to_wire(result: &CheckResult) -> v1::CheckResult {
+    let outcome = match result.status {
+        CheckStatus::Unknown => v1::check_result::Status::Unknown,
+        CheckStatus::Starting => v1::check_result::Status::Starting,
+        CheckStatus::Passing => v1::check_result::Status::Passing,
+        CheckStatus::Failing => v1::check_result::Status::Failing,
     };
-    v1::Checked { verdict: verdict.into(), since_ms: checked.since.0, why: checked.why.clone() }
+    v1::CheckResult { status: outcome.into(), since_ms: result.since.0, message: result.message.clone() }
 }
 
-fn checked_from_wire(checked: v1::Checked) -> Result<Checked, BadMessage> {
-    let verdict = match v1::checked::Verdict::try_from(checked.verdict) {
-        Ok(v1::checked::Verdict::Unknown) => Verdict::Unknown,
-        Ok(v1::checked::Verdict::Starting) => Verdict::Starting,
-        Ok(v1::checked::Verdict::Passing) => Verdict::Passing,
-        Ok(v1::checked::Verdict::Failing) => Verdict::Failing,
-        Err(_) => return Err(BadMessage { field: "verdict" }),
+fn check_result_from_wire(result: v1::CheckResult) -> Result<CheckResult, BadMessage> {
+    let status = match v1::check_result::Status::try_from(result.status) {
+        Ok(v1::check_result::Status::Unknown) => CheckStatus::Unknown,
+        Ok(v1::check_result::Status::Starting) => CheckStatus::Starting,
+        Ok(v1::check_result::Status::Passing) => CheckStatus::Passing,
+        Ok(v1::check_result::Status::Failing) => CheckStatus::Failing,
+        Err(_) => return Err(BadMessage { field: "status" }),
     };
-    let why = shortened(checked.why, MESSAGE_CHARS);
-    Ok(Checked { verdict, since: Timestamp(checked.since_ms), why })
+    let message = truncated(result.message, MAX_MESSAGE_BYTES);
+    Ok(CheckResult { status, since: Timestamp(result.since_ms), message })
 }
 
-fn end_to_wire(end: &TaskEnd) -> v1::TaskEnd {
-    v1::TaskEnd {
-        reason: Some(reason_to_wire(&end.reason)),
-        at_ms: end.at.0,
-        ran_ms: crate::time::millis(end.ran),
-        tail: end.tail.clone(),
+fn exit_to_wire(exit: &TaskExit) -> v1::TaskExit {
+    v1::TaskExit {
+        reason: Some(reason_to_wire(&exit.reason)),
+        at_ms: exit.at.0,
+        ran_ms: crate::time::millis(exit.ran),
+        tail: exit.tail.clone(),
     }
 }
 
-fn end_from_wire(end: v1::TaskEnd) -> Result<TaskEnd, BadMessage> {
-    Ok(TaskEnd {
-        reason: reason_from_wire(need(end.reason, "reason")?)?,
-        at: Timestamp(end.at_ms),
-        ran: Duration::from_millis(end.ran_ms),
-        tail: shortened(end.tail, TAIL_BYTES),
+fn exit_from_wire(exit: v1::TaskExit) -> Result<TaskExit, BadMessage> {
+    Ok(TaskExit {
+        reason: reason_from_wire(required(exit.reason, "reason")?)?,
+        at: Timestamp(exit.at_ms),
+        ran: Duration::from_millis(exit.ran_ms),
+        tail: truncated(exit.tail, TAIL_BYTES),
     })
 }
 
-/// Writes why a try ended.
 #[must_use]
-pub fn reason_to_wire(reason: &EndReason) -> v1::EndReason {
-    use v1::end_reason::{CheckFailed, Kind, Nothing, StartFailed};
+pub fn reason_to_wire(reason: &ExitReason) -> v1::ExitReason {
+    use v1::exit_reason::{CheckFailed, Empty, Kind, StartFailed};
     let kind = match reason {
-        EndReason::Exit(code) => Kind::Exit(*code),
-        EndReason::Signal(number) => Kind::Signal(*number),
-        EndReason::Oom => Kind::Oom(Nothing {}),
-        EndReason::Stopped => Kind::Stopped(Nothing {}),
-        EndReason::Timeout => Kind::Timeout(Nothing {}),
-        EndReason::StartFailed { step, errno, message } => {
+        ExitReason::Exit(code) => Kind::Exit(*code),
+        ExitReason::Signal(number) => Kind::Signal(*number),
+        ExitReason::Oom => Kind::Oom(Empty {}),
+        ExitReason::Stopped => Kind::Stopped(Empty {}),
+        ExitReason::Timeout => Kind::Timeout(Empty {}),
+        ExitReason::StartFailed { step, errno, message } => {
             Kind::StartFailed(StartFailed { step: step.clone(), errno: *errno, message: message.clone() })
         }
-        EndReason::CheckFailed { message } => Kind::CheckFailed(CheckFailed { message: message.clone() }),
-        EndReason::Lease => Kind::Lease(Nothing {}),
-        EndReason::EngineGone => Kind::EngineGone(Nothing {}),
-        EndReason::Removed => Kind::Removed(Nothing {}),
+        ExitReason::CheckFailed { message } => Kind::CheckFailed(CheckFailed { message: message.clone() }),
+        ExitReason::Lease => Kind::Lease(Empty {}),
+        ExitReason::DockerUnavailable => Kind::DockerUnavailable(Empty {}),
+        ExitReason::Removed => Kind::Removed(Empty {}),
     };
-    v1::EndReason { kind: Some(kind) }
+    v1::ExitReason { kind: Some(kind) }
 }
 
-/// Reads why a try ended.
+/// Decodes an exit reason.
 ///
 /// # Errors
-/// [`BadMessage`] when there is no reason that this version knows.
-pub fn reason_from_wire(reason: v1::EndReason) -> Result<EndReason, BadMessage> {
-    use v1::end_reason::Kind;
-    Ok(match need(reason.kind, "reason")? {
-        Kind::Exit(code) => EndReason::Exit(code),
-        Kind::Signal(number) => EndReason::Signal(number),
-        Kind::Oom(_) => EndReason::Oom,
-        Kind::Stopped(_) => EndReason::Stopped,
-        Kind::Timeout(_) => EndReason::Timeout,
-        Kind::StartFailed(failed) => EndReason::StartFailed {
-            step: shortened(failed.step, MESSAGE_CHARS),
+/// [`BadMessage`] if the reason is missing or unknown to this version.
+pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage> {
+    use v1::exit_reason::Kind;
+    Ok(match required(reason.kind, "reason")? {
+        Kind::Exit(code) => ExitReason::Exit(code),
+        Kind::Signal(number) => ExitReason::Signal(number),
+        Kind::Oom(_) => ExitReason::Oom,
+        Kind::Stopped(_) => ExitReason::Stopped,
+        Kind::Timeout(_) => ExitReason::Timeout,
+        Kind::StartFailed(failed) => ExitReason::StartFailed {
+            step: truncated(failed.step, MAX_MESSAGE_BYTES),
             errno: failed.errno,
-            message: shortened(failed.message, MESSAGE_CHARS),
+            message: truncated(failed.message, MAX_MESSAGE_BYTES),
         },
         Kind::CheckFailed(failed) => {
-            EndReason::CheckFailed { message: shortened(failed.message, MESSAGE_CHARS) }
+            ExitReason::CheckFailed { message: truncated(failed.message, MAX_MESSAGE_BYTES) }
         }
-        Kind::Lease(_) => EndReason::Lease,
-        Kind::EngineGone(_) => EndReason::EngineGone,
-        Kind::Removed(_) => EndReason::Removed,
+        Kind::Lease(_) => ExitReason::Lease,
+        Kind::DockerUnavailable(_) => ExitReason::DockerUnavailable,
+        Kind::Removed(_) => ExitReason::Removed,
     })
 }
 
-/// Cuts a text that is longer than any well-behaved agent sends: what is read here is replicated and kept.
-fn shortened(mut text: String, most: usize) -> String {
-    if text.len() > most {
-        let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+/// Truncates a string from an agent to `max_bytes`, because it will be replicated and stored.
+fn truncated(mut text: String, max_bytes: usize) -> String {
+    if text.len() > max_bytes {
+        let end = (0..=max_bytes).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);
     }
     text
@@ -210,12 +210,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_says_is_bounded() {
-        let reason = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "é".repeat(4000) };
-        let end = TaskEnd { reason, at: Timestamp(1), ran: Duration::ZERO, tail: "x".repeat(100_000) };
-        let read = end_from_wire(end_to_wire(&end)).expect("reads");
+    fn oversized_strings_from_agents_are_truncated() {
+        let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "é".repeat(4000) };
+        let end = TaskExit { reason, at: Timestamp(1), ran: Duration::ZERO, tail: "x".repeat(100_000) };
+        let read = exit_from_wire(exit_to_wire(&end)).expect("reads");
         assert_eq!(read.tail.len(), TAIL_BYTES);
-        let EndReason::StartFailed { message, .. } = read.reason else { panic!("{:?}", read.reason) };
-        assert!(message.len() <= MESSAGE_CHARS && message.ends_with('é'));
+        let ExitReason::StartFailed { message, .. } = read.reason else { panic!("{:?}", read.reason) };
+        assert!(message.len() <= MAX_MESSAGE_BYTES && message.ends_with('é'));
     }
 }

@@ -23,7 +23,7 @@ fn checksum(number: u64, block: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Writes blocks. What was written is whole only after [`Writer::finish`].
+/// Splits a byte stream into checksummed blocks. The output is complete only after [`Writer::finish`].
 pub struct Writer<W> {
     out: W,
     block: Vec<u8>,
@@ -32,20 +32,19 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins with block 0.
     pub fn new(out: W) -> Self {
         Self { out, block: Vec::with_capacity(SNAPSHOT_BLOCK_BYTES), number: 0, length: 0 }
     }
 
-    /// Writes what is left and the end; returns where it was written, and the bytes of content.
+    /// Writes the last block and the end marker. Returns the inner writer and the content length in bytes.
     ///
     /// # Errors
-    /// Those of where it is written.
+    /// Returns any error from the inner writer.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         if !self.block.is_empty() {
             self.end_block()?;
         }
-        // A block of no bytes is the end.
+        // An empty block marks the end.
         self.end_block()?;
         Ok((self.out, self.length))
     }
@@ -72,13 +71,15 @@ impl<W: Write> Write for Writer<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Only a finished stream is of any use.
+        // Nothing to flush: the stream is unusable until it is finished.
         Ok(())
     }
 }
 
-/// Reads blocks, each checked before any of its bytes is given out. Damage is [`io::ErrorKind::InvalidData`] with what is wrong and
-/// where. Nothing may follow the last block.
+/// Reads checksummed blocks, and verifies each block before returning any of its bytes.
+///
+/// Corruption, truncation and data after the end marker produce an [`io::ErrorKind::InvalidData`] error that
+/// names the block.
 #[derive(Debug)]
 pub struct Reader<R> {
     from: R,
@@ -90,38 +91,38 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Begins with block 0.
     pub fn new(from: R) -> Self {
         Self { from, block: Vec::new(), block_read: 0, number: 0, read: 0, ended: false }
     }
 
-    /// Returns the bytes of content in the blocks that were read.
+    /// Returns the number of content bytes in the blocks read so far.
     pub const fn content_bytes(&self) -> u64 {
         self.read
     }
 
     fn next_block(&mut self) -> io::Result<()> {
         let number = self.number;
-        let damaged =
-            |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{what}, at block {number}"));
+        let corrupt = |problem: &str| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("{problem} at block {number}"))
+        };
         let mut header = [0; HEADER_BYTES];
-        read_exact(&mut self.from, &mut header)?.ok_or_else(|| damaged("it ends early"))?;
+        read_exact(&mut self.from, &mut header)?.ok_or_else(|| corrupt("unexpected end of file"))?;
         let len = le_u32(&header, 0) as usize;
         if len > SNAPSHOT_BLOCK_BYTES {
-            return Err(damaged("a block has an impossible length"));
+            return Err(corrupt("invalid block length"));
         }
         self.block.resize(len, 0);
         self.block_read = 0;
-        read_exact(&mut self.from, &mut self.block)?.ok_or_else(|| damaged("it ends early"))?;
+        read_exact(&mut self.from, &mut self.block)?.ok_or_else(|| corrupt("unexpected end of file"))?;
         if checksum(self.number, &self.block) != le_u32(&header, 4) {
             self.block.clear();
-            return Err(damaged("a checksum does not match"));
+            return Err(corrupt("checksum mismatch"));
         }
         self.number += 1;
         self.read += len as u64;
         self.ended = len == 0;
         if self.ended && read_exact(&mut self.from, &mut [0])?.is_some() {
-            return Err(damaged("something follows its end"));
+            return Err(corrupt("unexpected data after the end marker"));
         }
         Ok(())
     }
@@ -139,10 +140,10 @@ impl<R: Read> Read for Reader<R> {
     }
 }
 
-/// Fills the buffer; `None` when what is read ends before it is full.
+/// Fills `buffer`. Returns `None` if the input ends first.
 ///
 /// # Errors
-/// Those of where it is read from.
+/// Returns any other error from the reader.
 pub fn read_exact(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<Option<()>> {
     match from.read_exact(buffer) {
         Ok(()) => Ok(Some(())),
@@ -151,7 +152,7 @@ pub fn read_exact(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<Option<
     }
 }
 
-/// Reads a little-endian number from the middle of a header, which is longer than that.
+/// Reads a little-endian `u32` at offset `at`. Panics if `bytes` is too short.
 #[must_use]
 pub fn le_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])

@@ -9,35 +9,37 @@ use std::time::Duration;
 use proto::ids::NodeId;
 use proto::time::BootTime;
 
-/// What a wait is longer than its fence, beside the share for the rates of two clocks: until a kill has been carried out.
+/// The time added to a fence for the agent to finish killing the tasks.
 const MARGIN: Duration = Duration::from_secs(1);
-/// Two clocks differ by less than one part in so many.
-const RATE: u32 = 50;
+/// The clock rates of two hosts are assumed to differ by less than one part in this number.
+const DRIFT_DIVISOR: u32 = 50;
 
-/// Returns how long after a heartbeat that was acknowledged nothing of the allocation runs any more.
+/// Returns the time after the last acknowledged heartbeat by which a fenced allocation has certainly stopped.
 #[must_use]
-pub fn wait_out(fence: Duration) -> Duration {
-    fence.saturating_add(fence / RATE).saturating_add(MARGIN)
+pub fn fence_wait(fence: Duration) -> Duration {
+    fence.saturating_add(fence / DRIFT_DIVISOR).saturating_add(MARGIN)
 }
 
-/// What a leader knows of the heartbeats that it has acknowledged for fences. The default knows that all fences have run out.
+/// The leader's record of acknowledged heartbeats, from which fence expiry is computed. With the default
+/// value, all fences have expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fences {
-    /// When the reign began: leaders before have acknowledged nothing that arrived later.
-    pub begun: BootTime,
-    /// When the last heartbeat arrived of each node that this reign has acknowledged.
-    pub heard: BTreeMap<NodeId, BootTime>,
-    /// None: all fences have run out.
+    /// The start of the leader epoch. Earlier leaders cannot have acknowledged a later heartbeat.
+    pub epoch_start: BootTime,
+    /// The arrival time of each node's last acknowledged heartbeat in this leader epoch.
+    pub last_heartbeat: BTreeMap<NodeId, BootTime>,
+    /// The current time. `None` treats all fences as expired.
     pub now: Option<BootTime>,
 }
 
 impl Fences {
-    /// Returns how long what a lost node has may still run under its fence; none: it does not any more.
+    /// Returns how much longer a fenced allocation on `node` may be running, or `None` if its fence has
+    /// expired.
     #[must_use]
-    pub fn left(&self, node: NodeId, fence: Duration) -> Option<Duration> {
-        let heard = self.heard.get(&node).copied().unwrap_or(self.begun);
-        let over = heard.max(self.begun).plus(wait_out(fence));
-        Some(over.since(self.now?)).filter(|left| !left.is_zero())
+    pub fn remaining(&self, node: NodeId, fence: Duration) -> Option<Duration> {
+        let last_heartbeat = self.last_heartbeat.get(&node).copied().unwrap_or(self.epoch_start);
+        let expires_at = last_heartbeat.max(self.epoch_start).plus(fence_wait(fence));
+        Some(expires_at.since(self.now?)).filter(|remaining| !remaining.is_zero())
     }
 }
 
@@ -48,29 +50,29 @@ mod tests {
     const FENCE: Duration = Duration::from_secs(10);
     const NODE: NodeId = NodeId(7);
 
-    fn at(seconds_ms: u64, heard: &[(NodeId, u64)]) -> Fences {
-        let heard = heard.iter().map(|(node, at)| (*node, BootTime(*at))).collect();
-        Fences { begun: BootTime(1_000), heard, now: Some(BootTime(seconds_ms)) }
+    fn at(now_ms: u64, heartbeats: &[(NodeId, u64)]) -> Fences {
+        let heartbeats = heartbeats.iter().map(|(node, at)| (*node, BootTime(*at))).collect();
+        Fences { epoch_start: BootTime(1_000), last_heartbeat: heartbeats, now: Some(BootTime(now_ms)) }
     }
 
     #[test]
-    fn a_replacement_waits_from_the_last_heartbeat_that_was_acknowledged() {
+    fn wait_starts_at_last_acknowledged_heartbeat() {
         let due = 20_000 + 10_200 + 1_000;
-        let left = |now| at(now, &[(NODE, 20_000)]).left(NODE, FENCE);
-        assert_eq!(left(20_000), Some(Duration::from_millis(11_200)));
-        assert_eq!(left(due - 1), Some(Duration::from_millis(1)));
-        assert_eq!(left(due), None);
+        let remaining = |now| at(now, &[(NODE, 20_000)]).remaining(NODE, FENCE);
+        assert_eq!(remaining(20_000), Some(Duration::from_millis(11_200)));
+        assert_eq!(remaining(due - 1), Some(Duration::from_millis(1)));
+        assert_eq!(remaining(due), None);
     }
 
     #[test]
-    fn a_new_leader_waits_from_the_beginning_of_its_reign() {
+    fn new_leader_waits_from_start_of_its_epoch() {
         let fences = at(2_000, &[(NodeId(8), 1_900)]);
-        assert_eq!(fences.left(NODE, FENCE), Some(Duration::from_millis(10_200)));
-        assert_eq!(at(12_200, &[]).left(NODE, FENCE), None);
+        assert_eq!(fences.remaining(NODE, FENCE), Some(Duration::from_millis(10_200)));
+        assert_eq!(at(12_200, &[]).remaining(NODE, FENCE), None);
     }
 
     #[test]
-    fn who_knows_nothing_of_fences_waits_for_none() {
-        assert_eq!(Fences::default().left(NODE, FENCE), None);
+    fn default_treats_all_fences_as_expired() {
+        assert_eq!(Fences::default().remaining(NODE, FENCE), None);
     }
 }

@@ -7,12 +7,13 @@ use proto::ids::NodeId;
 
 use crate::state::{DecidingScore, State};
 
-/// Characters of a cause in a list: it has to fit in a line or two of a terminal.
+/// The maximum length of a cause in a list, so that it fits in one or two terminal lines.
 const LINE_CHARS: usize = 240;
 
-/// Says how long something took, rounded to two figures or so: `25ms`, `0.3s`, `2.3s`, `42s`, `1m 5s`, `2h 5m`, `3d 4h`.
+/// Formats a duration with about two significant figures: `25ms`, `0.3s`, `2.3s`, `42s`, `1m 5s`, `2h 5m`,
+/// `3d 4h`.
 #[must_use]
-pub fn rough(duration: Duration) -> String {
+pub fn approx_duration(duration: Duration) -> String {
     let millis = duration.as_millis();
     let (tenths, seconds) = ((millis + 50) / 100, (millis + 500) / 1000);
     let (minutes, hours) = (seconds / 60, seconds / 3600);
@@ -26,7 +27,8 @@ pub fn rough(duration: Duration) -> String {
     }
 }
 
-/// Makes one line of a text: control characters become spaces, and what is too long is cut with an ellipsis.
+/// Converts a string to a single line. Control characters become spaces, and long strings are truncated with
+/// an ellipsis.
 #[must_use]
 pub fn one_line(text: &str) -> String {
     let mut chars = text.trim().chars().map(|c| if c.is_control() { ' ' } else { c });
@@ -37,16 +39,16 @@ pub fn one_line(text: &str) -> String {
     line
 }
 
-/// Says in what a node is behind the one that was chosen.
+/// Describes why a node ranked below the chosen one.
 #[must_use]
-pub const fn behind(edge: DecidingScore) -> &'static str {
-    match edge {
-        DecidingScore::Affinity => "the job likes it less",
-        DecidingScore::Spread => "its share of the spread is used up more",
-        DecidingScore::Domain => "more of the group are in its failure domain",
-        DecidingScore::AntiAffinity => "more of the group are on it",
-        DecidingScore::BinPack => "it would be filled less well",
-        DecidingScore::Id => "as good, with a higher id",
+pub const fn runner_up_reason(score: DecidingScore) -> &'static str {
+    match score {
+        DecidingScore::Affinity => "lower affinity score",
+        DecidingScore::Spread => "worse spread score",
+        DecidingScore::Domain => "more allocations of the group in its failure domain",
+        DecidingScore::AntiAffinity => "more allocations of the group on the node",
+        DecidingScore::BinPack => "worse bin-packing score",
+        DecidingScore::Id => "equal score, higher node id",
     }
 }
 
@@ -67,13 +69,13 @@ mod tests {
     fn durations_are_rounded_to_two_figures() {
         let shown: Vec<String> = [0, 25, 250, 1_960, 2345, 3_990, 41_600, 65_000, 7_500_000, 273_600_000]
             .map(Duration::from_millis)
-            .map(rough)
+            .map(approx_duration)
             .into();
         assert_eq!(shown, ["0ms", "25ms", "0.3s", "2s", "2.3s", "4s", "42s", "1m 5s", "2h 5m", "3d 4h"]);
     }
 
     #[test]
-    fn a_cause_stays_in_its_line() {
+    fn one_line_replaces_control_characters_and_truncates() {
         assert_eq!(one_line("no such file\n\tor directory\u{1b}[2J "), "no such file  or directory [2J");
         assert_eq!(one_line(&"x".repeat(1000)).chars().count(), LINE_CHARS + 1);
     }

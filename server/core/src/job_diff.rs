@@ -5,30 +5,30 @@
 use jobspec::jobfile::key_values;
 use proto::model::Job;
 
-use crate::state::passwords::{hidden, hidden_beside};
+use crate::state::passwords::{redact, redact_for_diff};
 
 /// Number of changed keys that the job history lists per version.
 pub const CHANGES_IN_HISTORY: usize = 20;
 
-/// One key that differs.
+/// A key whose value differs between two job versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Which: `groups.web.count`. A whole group or task that only one side has is one key.
+    /// The dotted path, such as `groups.web.count`. An added or removed group or task is reported as one key.
     pub key: String,
-    /// Its value on the one side, as YAML; none: it is not there.
+    /// The old value as YAML, or `None` if the key was added.
     pub before: Option<String>,
-    /// Its value on the other.
+    /// The new value as YAML, or `None` if the key was removed.
     pub after: Option<String>,
 }
 
-/// Compares two descriptions; in the order of the keys. Equal descriptions differ in nothing, others in something.
+/// Returns the differences between two jobs in key order. The result is empty only if the jobs are equal.
 #[must_use]
 pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
     if before == after {
         return Vec::new();
     }
-    // The values are for people.
-    let (old, new) = (key_values(&hidden(before)), key_values(&hidden_beside(after, Some(before))));
+    // The values are shown to users, so passwords are redacted.
+    let (old, new) = (key_values(&redact(before)), key_values(&redact_for_diff(after, Some(before))));
     let mut found: Vec<Difference> = Vec::new();
     let keys: std::collections::BTreeSet<&Vec<String>> = old.keys().chain(new.keys()).collect();
     let mut covered: Option<&Vec<String>> = None;
@@ -59,15 +59,15 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
     found
 }
 
-/// Names the keys that differ, some of them where they are many.
+/// Returns the changed keys as a comma-separated list, truncated to `CHANGES_IN_HISTORY` keys.
 #[must_use]
 pub fn changed_keys(before: &Job, after: &Job) -> String {
     let mut keys: Vec<String> =
         differences(before, after).into_iter().map(|difference| difference.key).collect();
-    let left_out = keys.len().saturating_sub(CHANGES_IN_HISTORY);
+    let omitted = keys.len().saturating_sub(CHANGES_IN_HISTORY);
     keys.truncate(CHANGES_IN_HISTORY);
-    if left_out > 0 {
-        keys.push(format!("and {left_out} more"));
+    if omitted > 0 {
+        keys.push(format!("and {omitted} more"));
     }
     keys.join(", ")
 }
@@ -79,18 +79,18 @@ mod tests {
     use super::*;
     use crate::testing::job;
 
-    fn told(before: &Job, after: &Job) -> Vec<String> {
-        let words = |one: Difference| {
+    fn diff_lines(before: &Job, after: &Job) -> Vec<String> {
+        let format_line = |one: Difference| {
             let side = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
             format!("{} {} > {}", one.key, side(one.before), side(one.after))
         };
-        differences(before, after).into_iter().map(words).collect()
+        differences(before, after).into_iter().map(format_line).collect()
     }
 
     fn changed(change: impl FnOnce(&mut Job)) -> Vec<String> {
         let mut after = job("web", 2);
         change(&mut after);
-        told(&job("web", 2), &after)
+        diff_lines(&job("web", 2), &after)
     }
 
     fn task(job: &mut Job) -> &mut proto::model::Task {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_value_is_named_by_its_key_with_both_values() {
+    fn changed_value_reports_key_and_both_values() {
         assert_eq!(changed(|_| {}), Vec::<String>::new());
         let count = |job: &mut Job| job.groups.values_mut().for_each(|group| group.count = 3);
         assert_eq!(changed(count), ["groups.web.count 2 > 3"]);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_and_a_text_of_several_lines_are_one_value() {
+    fn lists_and_multiline_strings_are_single_values() {
         let args = |job: &mut Job| task(job).args = vec!["-c".into(), "while true\ndo\n  date\ndone".into()];
         assert_eq!(
             changed(args),
@@ -119,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_only_one_side_has_is_one_key() {
+    fn added_group_is_reported_as_one_key() {
         let more = |job: &mut Job| drop(job.groups.insert("api".into(), job.groups["web"].clone()));
         assert_eq!(changed(more), ["groups.api - > "]);
     }
 
     #[test]
-    fn another_image_of_the_same_name_is_a_difference_of_the_image() {
+    fn digest_change_is_reported_on_the_image_key() {
         let of = |digest: &str| {
             let container = proto::model::Container {
                 digest: Some(digest.into()),
@@ -135,18 +135,18 @@ mod tests {
             task(&mut job).program = proto::model::Program::Container(Box::new(container));
             job
         };
-        let said = "groups.web.tasks.web.image web:1 # sha256:0a > web:1 # sha256:0b";
-        assert_eq!(told(&of("sha256:0a"), &of("sha256:0b")), [said]);
+        let text = "groups.web.tasks.web.image web:1 # sha256:0a > web:1 # sha256:0b";
+        assert_eq!(diff_lines(&of("sha256:0a"), &of("sha256:0b")), [text]);
     }
 
     #[test]
-    fn what_no_key_shows_is_a_difference_all_the_same() {
+    fn origin_change_is_reported() {
         let origin = |job: &mut Job| job.origin = Some("host:/srv/jobs".into());
         assert_eq!(changed(origin), ["origin - > host:/srv/jobs"]);
     }
 
     #[test]
-    fn a_changed_password_is_named_and_not_shown() {
+    fn changed_password_is_reported_but_redacted() {
         let with = |password: &str| {
             let auth = format!("docker: {{auth: {{username: ci, password: {password}}}}}");
             jobspec::jobfile::parse("", &format!("name: web\nimage: hub.local/web\n{auth}\n"))
@@ -155,14 +155,14 @@ mod tests {
         };
         let key = "groups.web.tasks.web.docker.auth.password";
         assert_eq!(
-            told(&with("old"), &with("new")),
-            [format!("{key} \"(hidden)\" > \"(hidden, another one)\"")]
+            diff_lines(&with("old"), &with("new")),
+            [format!("{key} \"(hidden)\" > \"(hidden, changed)\"")]
         );
     }
 
     proptest! {
         #[test]
-        fn any_text_in_a_value_is_seen_and_nothing_else(text in "\\PC{0,20}|[a-z \n:|\"#-]{0,20}") {
+        fn arbitrary_values_change_only_their_own_keys(text in "\\PC{0,20}|[a-z \n:|\"#-]{0,20}") {
             let mut after = job("web", 2);
             task(&mut after).env.insert("A".into(), text.clone());
             task(&mut after).args = vec![text];

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::ids::{AllocId, Incarnation, JobKey, NodeId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, JobKey, NodeId, ServerId};
 use proto::model::{
     AllocState, AllocStatus, Group, Job, JobType, Liveness, NodeIdentity, Reschedule, Resources, Restart,
     Task, TaskPhase, TaskStatus,
@@ -14,9 +14,10 @@ use crate::controllers::{AllocHealthController, Controller, DrainController};
 use crate::scheduler::schedule;
 use crate::state::{Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, State};
 
-pub const INCARNATION: Incarnation = Incarnation(5);
+pub const CLUSTER_EPOCH: ClusterEpoch = ClusterEpoch(5);
 
-/// A service of one group and one task, all of that name: 100 millicores and 64 MiB each.
+/// Returns a service whose job, group and task are all called `name`. Each allocation requests 100 millicores
+/// and 64 MiB.
 pub fn job(name: &str, count: u32) -> Job {
     let resources = Resources { cpu_millis: 100, memory_bytes: 64 << 20 };
     let task = Task { resources, ..Task::new("/bin/true") };
@@ -35,7 +36,7 @@ pub fn batch(name: &str, count: u32) -> Job {
     job
 }
 
-/// A job like [`job`] that runs once per node.
+/// Returns a job like [`job`] that runs once per node.
 pub fn system(name: &str, kind: JobType) -> Job {
     let mut job = job(name, 1);
     job.kind = kind;
@@ -43,7 +44,7 @@ pub fn system(name: &str, kind: JobType) -> Job {
     job
 }
 
-/// The machine with that number: 4 cores, 8 GiB.
+/// Returns the identity of test node `number`, which has 4 cores and 8 GiB.
 pub fn node_identity(number: u64) -> NodeIdentity {
     NodeIdentity {
         id: NodeId(100 + number),
@@ -59,7 +60,7 @@ pub fn node_identity(number: u64) -> NodeIdentity {
     }
 }
 
-/// A state in its first reign, with nodes.
+/// A test cluster: a state with an established leader and registered nodes.
 pub struct World {
     pub state: State,
     seq: u64,
@@ -69,39 +70,47 @@ pub struct World {
 impl World {
     pub fn new(nodes: u64) -> Self {
         let mut world = Self { state: State::default(), seq: 0, reports: 1000 };
-        world.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION });
+        world.apply(Kind::EstablishLeadership {
+            server: ServerId(1),
+            boot_nonce: 1,
+            cluster_epoch: CLUSTER_EPOCH,
+        });
         for number in 0..nodes {
-            world.apply(Kind::RegisterNode { identity: node_identity(number), held: vec![], seen: None });
+            world.apply(Kind::RegisterNode { identity: node_identity(number), reported: vec![], seen: None });
         }
         world
     }
 
     pub fn apply(&mut self, kind: Kind) -> Applied {
-        self.state.apply(Command::own(self.state.now, kind))
+        self.state.apply(Command::internal(self.state.now, kind))
     }
 
     pub fn put(&mut self, job: Job) -> Outcome {
         self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() }).outcome
     }
 
-    /// Decides on every job.
+    /// Runs the scheduler on all jobs and returns the plan.
     pub fn decide(&mut self) -> Plan {
         let jobs: Vec<JobKey> = self.state.jobs.iter().map(|(key, _)| key.clone()).collect();
         let plan = schedule(&self.state, &jobs, self.state.now).plan;
-        self.number(plan)
+        self.stamp(plan)
     }
 
-    fn number(&mut self, plan: Plan) -> Plan {
+    fn stamp(&mut self, plan: Plan) -> Plan {
         self.seq = self.seq.max(self.state.last_plan_seq) + 1;
-        Plan { reign: self.state.reign.expect("reigns").reign, seq: self.seq, ..plan }
+        Plan {
+            leader_epoch: self.state.leader_epoch.expect("a leader is established").epoch,
+            seq: self.seq,
+            ..plan
+        }
     }
 
     pub fn plan(&mut self, plan: Plan) -> Applied {
-        let plan = self.number(plan);
+        let plan = self.stamp(plan);
         self.apply(Kind::ApplyPlan(plan))
     }
 
-    /// Decides and applies until there is nothing to do.
+    /// Schedules and applies plans until a plan is empty.
     pub fn settle(&mut self) {
         for _ in 0..100 {
             let plan = self.decide();
@@ -110,10 +119,11 @@ impl World {
             }
             self.apply(Kind::ApplyPlan(plan));
         }
-        panic!("deciding again on the same facts proposes something");
+        panic!("the scheduler did not converge");
     }
 
-    /// Settles; agents do what they are told; two seconds pass.
+    /// Settles, reports every allocation in its desired state, advances time by two seconds, runs the health
+    /// and drain controllers, and settles again.
     pub fn settle_healthy(&mut self) {
         self.settle();
         let live: Vec<Alloc> = self
@@ -121,7 +131,7 @@ impl World {
             .allocs
             .iter()
             .map(|(_, alloc)| alloc.clone())
-            .filter(|alloc| !alloc.has_ended())
+            .filter(|alloc| !alloc.is_terminal())
             .collect();
         for alloc in live {
             let (state, phase) = match alloc.desired {
@@ -133,26 +143,26 @@ impl World {
                 name: alloc.group.to_string(),
                 phase,
                 attempt: 1,
-                window_try: 1,
-                window_tries: Some(4),
+                restart_attempt: 1,
+                max_attempts: Some(4),
                 pid: 1,
                 started_at: None,
-                last_end: None,
-                checked: None,
+                last_exit: None,
+                health: None,
             };
             let status = AllocStatus { id: alloc.id, seq: self.reports - 1000, state, tasks: vec![task] };
             self.report_on(alloc.node, status);
         }
-        self.pass(2000);
-        for rule in [&AllocHealthController as &dyn Controller, &DrainController] {
-            for kind in rule.decide(&self.state, self.state.now).proposals {
+        self.advance(2000);
+        for controller in [&AllocHealthController as &dyn Controller, &DrainController] {
+            for kind in controller.decide(&self.state, self.state.now).proposals {
                 self.apply(kind);
             }
         }
         self.settle();
     }
 
-    /// Begins to drain the node of that number.
+    /// Starts draining node `number`.
     pub fn drain(&mut self, number: u64, deadline: Option<Duration>) -> Outcome {
         let step = DrainStep::Begin { deadline, message: String::new() };
         self.apply(Kind::DrainNode { node: self.node(number), step }).outcome
@@ -162,17 +172,17 @@ impl World {
         self.apply(Kind::DrainNode { node: self.node(number), step: DrainStep::Cancel }).outcome
     }
 
-    /// Returns for a node's live allocations their slots, and which of them are wanted.
-    pub fn on(&self, number: u64) -> Vec<(String, bool)> {
+    /// Returns the names of a node's live allocations, each with whether it should be running.
+    pub fn allocs_on(&self, number: u64) -> Vec<(String, bool)> {
         let node = self.node(number);
-        let here = self.state.allocs.iter().filter(|(_, alloc)| alloc.node == node && !alloc.has_ended());
+        let here = self.state.allocs.iter().filter(|(_, alloc)| alloc.node == node && !alloc.is_terminal());
         let mut here: Vec<(String, bool)> =
             here.map(|(_, alloc)| (alloc.name(), alloc.desired == proto::model::Desired::Run)).collect();
         here.sort();
         here
     }
 
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance(&mut self, ms: u64) {
         self.state.now = Timestamp(self.state.now.0 + ms);
     }
 
@@ -185,12 +195,12 @@ impl World {
         self.apply(Kind::AllocStatus { node, generation, statuses: vec![status] });
     }
 
-    pub fn register(&mut self, number: u64, held: Vec<(Incarnation, AllocStatus)>) {
-        let held = held
+    pub fn register(&mut self, number: u64, reported: Vec<(ClusterEpoch, AllocStatus)>) {
+        let reported = reported
             .into_iter()
-            .map(|(incarnation, status)| (incarnation, status, Resources::default()))
+            .map(|(cluster_epoch, status)| (cluster_epoch, status, Resources::default()))
             .collect();
-        self.apply(Kind::RegisterNode { identity: node_identity(number), held, seen: None });
+        self.apply(Kind::RegisterNode { identity: node_identity(number), reported, seen: None });
     }
 
     pub fn lose(&mut self, node: NodeId) {
@@ -215,8 +225,10 @@ impl World {
         self.state.allocs.get(id).expect("allocation")
     }
 
+    /// Checks the state's invariants.
+    ///
     /// # Panics
-    /// When an invariant does not hold.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         let found = self.state.check();
         assert!(found.is_empty(), "{found:#?}");

@@ -1,4 +1,4 @@
-//! Alert conditions of nodes, external services, notification channels and scheduled backups.
+//! The alert condition for scheduled backups.
 
 use std::sync::atomic::Ordering;
 
@@ -7,16 +7,21 @@ use proto::time::Timestamp;
 use proto::units::show_duration;
 use server_core::alerts::conditions::{Condition, new_alert};
 
-use crate::backup::scheduled::Scheduled;
+use crate::backup::scheduled::ScheduledBackups;
 
-/// Returns whether the snapshots come that this server is to write while it leads.
-pub(super) fn of_snapshots(name: &str, snapshots: Option<&Scheduled>, now: Timestamp) -> Option<Condition> {
+/// Returns a condition if scheduled backups have failed and none has succeeded for two intervals.
+pub(super) fn snapshot_overdue(
+    name: &str,
+    snapshots: Option<&ScheduledBackups>,
+    now: Timestamp,
+) -> Option<Condition> {
     let scheduled = snapshots.filter(|scheduled| {
         let last = Timestamp(scheduled.counts.last_ms.load(Ordering::Relaxed));
         scheduled.counts.failed.load(Ordering::Relaxed) > 0 && now.since(last) > scheduled.schedule.every * 2
     })?;
     let (to, time) = (scheduled.to.display(), show_duration(scheduled.schedule.every * 2));
-    let summary =
-        format!("server {name} has written no snapshot to {to} for more than {time}: its log says why");
+    let summary = format!(
+        "server {name} has not written a snapshot to {to} for more than {time}; see the server log for the cause"
+    );
     Some(new_alert(AlertKind::SnapshotOverdue, format!("snapshots {name}"), now, summary).into())
 }

@@ -19,205 +19,210 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Alerting, ConfigCache, cluster_checks, cluster_epoch, no_channel_warning};
-use crate::backup::scheduled::Scheduled;
-use crate::fsm::Facts;
+use crate::backup::scheduled::ScheduledBackups;
+use crate::fsm::EventBatch;
 
 /// Jobs that are evaluated before the loop yields.
 const JOBS_PER_BATCH: usize = 200;
 
-/// What fails together is told together: so long after a failure nothing else fails any more, mostly.
-const TOGETHER: Duration = Duration::from_millis(40);
-/// But nobody waits longer for the first of many.
-const TOGETHER_MOST: Duration = Duration::from_millis(500);
-/// Between two looks at what is wrong, while something is.
-const AGAIN: Duration = Duration::from_secs(1);
-/// How many times as long as a look at all of that the pause behind it is at least.
-const REST: u32 = 20;
-/// Between two looks while nobody is to be told of anything.
-const IDLE: Duration = Duration::from_millis(250);
+/// Evaluation waits until no failure has arrived for this long, so that related failures share a
+/// notification.
+const DEBOUNCE: Duration = Duration::from_millis(40);
+/// Maximum delay from the first failure of a burst to its evaluation.
+const MAX_DEBOUNCE: Duration = Duration::from_millis(500);
+/// Interval between evaluations when no event triggers one.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a full recheck is at least this many times as long as the recheck took.
+const PAUSE_FACTOR: u32 = 20;
+/// Minimum interval between configuration checks while no channel is configured.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
     alerting: Alerting,
     servers: watch::Receiver<Vec<Finding>>,
-    snapshots: Option<Scheduled>,
+    snapshots: Option<ScheduledBackups>,
 ) {
-    let mut watch = Evaluator {
+    let mut evaluator = Evaluator {
         alerting,
         servers,
         snapshots,
-        said: ConfigCache::default(),
-        seen: Observed::default(),
+        config: ConfigCache::default(),
+        observed: Observed::default(),
         due: BTreeSet::new(),
-        tick: Instant::now(),
+        next_recheck: Instant::now(),
     };
     loop {
-        watch.until_somebody_listens().await;
-        let mut facts = watch.alerting.cluster.facts();
-        watch.due = all(&watch.alerting.cluster.snapshot());
-        while let Some(wake) = watch.look().await {
-            if !watch.wait(&mut facts, wake).await {
-                watch.due = all(&watch.alerting.cluster.snapshot());
+        evaluator.wait_for_channel().await;
+        let mut events = evaluator.alerting.cluster.events();
+        evaluator.due = all_jobs(&evaluator.alerting.cluster.snapshot());
+        while let Some(wake) = evaluator.evaluate().await {
+            if !evaluator.wait(&mut events, wake).await {
+                evaluator.due = all_jobs(&evaluator.alerting.cluster.snapshot());
             }
         }
     }
 }
 
-fn all(state: &State) -> BTreeSet<JobKey> {
+fn all_jobs(state: &State) -> BTreeSet<JobKey> {
     state.jobs.iter().map(|(key, _)| key.clone()).collect()
 }
 
 struct Evaluator {
     alerting: Alerting,
     servers: watch::Receiver<Vec<Finding>>,
-    snapshots: Option<Scheduled>,
-    said: ConfigCache,
-    seen: Observed,
-    /// Jobs to look at.
+    snapshots: Option<ScheduledBackups>,
+    config: ConfigCache,
+    observed: Observed,
+    /// Jobs to evaluate in the next pass.
     due: BTreeSet<JobKey>,
-    /// When to look again at all that is not as it should be.
-    tick: Instant,
+    /// When to recheck all jobs that have a problem or an open alert.
+    next_recheck: Instant,
 }
 
 impl Evaluator {
-    async fn until_somebody_listens(&mut self) {
+    async fn wait_for_channel(&mut self) {
         let mut revisions = self.alerting.cluster.revisions();
-        self.seen = Observed::default();
+        self.observed = Observed::default();
         let mut warned = false;
         loop {
             let state = self.alerting.cluster.snapshot();
-            if !self.said.of(&self.alerting, &state).channels.is_empty() {
+            if !self.config.get(&self.alerting, &state).channels.is_empty() {
                 return;
             }
             if let Some(warning) = no_channel_warning(&state).filter(|_| !warned) {
                 tracing::warn!("{warning}");
                 warned = true;
             }
-            sleep(IDLE).await;
-            // Who is dropped with its reign sees no end of this.
+            sleep(IDLE_INTERVAL).await;
+            // The state is gone. Wait until this task is canceled with its leader epoch.
             if revisions.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Looks at what is due, and has people told. Returns when to look again; none: nobody listens any more.
-    async fn look(&mut self) -> Option<Instant> {
-        let began = Instant::now();
-        if began >= self.tick {
-            self.due.extend(self.seen.jobs_to_recheck());
+    /// Evaluates the jobs that are due and proposes notifications. Returns the time of the next evaluation,
+    /// or `None` if no channel is configured.
+    async fn evaluate(&mut self) -> Option<Instant> {
+        let started = Instant::now();
+        if started >= self.next_recheck {
+            self.due.extend(self.observed.jobs_to_recheck());
         }
         while !self.due.is_empty() {
             let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
             for _ in 0..JOBS_PER_BATCH {
                 let Some(key) = self.due.pop_first() else { break };
-                self.seen.update_job(&state, &key, now);
+                self.observed.update_job(&state, &key, now);
             }
             tokio::task::yield_now().await;
         }
         let wake = self.decide().await?;
-        if began >= self.tick {
-            // Thousands of jobs that fail shall not keep the leader busy.
-            self.tick = Instant::now() + AGAIN.max(began.elapsed() * REST);
+        if started >= self.next_recheck {
+            // Scale the pause so that thousands of failing jobs do not keep the leader busy.
+            self.next_recheck = Instant::now() + RECHECK_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
         }
-        Some(wake.min(self.tick))
+        Some(wake.min(self.next_recheck))
     }
 
-    /// Has people told until there is nothing to say; returns when there may be. None: nobody listens any more.
+    /// Proposes notifications until none is due. Returns the time of the next evaluation, or `None` if no
+    /// channel is configured.
     async fn decide(&mut self) -> Option<Instant> {
         loop {
             let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
-            let file = self.said.of(&self.alerting, &state);
+            let file = self.config.get(&self.alerting, &state);
             if file.channels.is_empty() {
                 return None;
             }
             self.cluster_checks(&state, now);
-            let decision = decide(&file, &state.alerts, &self.seen, &cluster_epoch(&state), now);
-            self.seen.moments.clear();
+            let decision = decide(&file, &state.alerts, &self.observed, &cluster_epoch(&state), now);
+            self.observed.one_shots.clear();
             let Some(change) = decision.change else {
-                let left = decision.wake_at.map_or(AGAIN, |at| at.since(now).clamp(TOGETHER, AGAIN));
-                return Some(Instant::now() + left);
+                let delay = decision
+                    .wake_at
+                    .map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(DEBOUNCE, RECHECK_INTERVAL));
+                return Some(Instant::now() + delay);
             };
             match self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(change))).await {
-                Ok(_) => self.alerting.posted(),
+                Ok(_) => self.alerting.wake_outbox(),
                 Err(error) => {
                     if error.kind == ErrorKind::TooLarge {
-                        tracing::error!(%error, "people cannot be told of what goes wrong");
+                        tracing::error!(%error, "cannot queue alert notifications");
                     }
-                    tracing::debug!(%error, "what people are told is not decided; the next look tries again");
-                    return Some(Instant::now() + AGAIN);
+                    tracing::debug!(%error, "cannot commit alert notifications; retrying");
+                    return Some(Instant::now() + RECHECK_INTERVAL);
                 }
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Looks at what is no job, all of it: there is little, and most of it is well.
+    /// Evaluates all subjects other than jobs. There are few of them, so this runs on every pass.
     fn cluster_checks(&mut self, state: &State, now: Timestamp) {
         let mut found = self.servers.borrow().clone();
-        let snapshots = cluster_checks::of_snapshots(&self.alerting.name, self.snapshots.as_ref(), now);
+        let snapshots = cluster_checks::snapshot_overdue(&self.alerting.name, self.snapshots.as_ref(), now);
         found.extend(snapshots.map(Finding::from));
-        self.seen.update_cluster(state, found, now);
+        self.observed.update_cluster(state, found, now);
     }
 
-    /// Waits until something fails, or it is time. Returns false when facts were missed.
-    async fn wait(&mut self, facts: &mut broadcast::Receiver<Facts>, wake: Instant) -> bool {
+    /// Waits for a failure event or until `wake`. Returns false if events were missed.
+    async fn wait(&mut self, events: &mut broadcast::Receiver<EventBatch>, wake: Instant) -> bool {
         let mut until = wake;
         let mut first: Option<Instant> = None;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let batch = match timeout(left, facts.recv()).await {
+            let batch = match timeout(left, events.recv()).await {
                 Err(_) => return true,
                 Ok(Ok(batch)) => batch,
                 Ok(Err(RecvError::Lagged(_))) => return false,
                 Ok(Err(RecvError::Closed)) => return std::future::pending().await,
             };
-            let file = self.said.file.clone();
-            if batch.iter().filter(|event| self.take(&file, event)).count() > 0 {
+            let file = self.config.file.clone();
+            if batch.iter().filter(|event| self.handle_event(&file, event)).count() > 0 {
                 let first = *first.get_or_insert_with(Instant::now);
-                until = (Instant::now() + TOGETHER).min(first + TOGETHER_MOST);
+                until = (Instant::now() + DEBOUNCE).min(first + MAX_DEBOUNCE);
             }
         }
     }
 
-    /// Notes what an event is about; returns whether it is worth a look.
-    fn take(&mut self, file: &File, event: &Arc<Event>) -> bool {
-        let is_moment = file.wants_moments() && self.take_moment(event);
-        let fails = match event.kind {
-            EventKind::TaskEnded => event.reason != "stopped",
+    /// Marks the jobs that an event affects as due. Returns whether the event requires an evaluation.
+    fn handle_event(&mut self, file: &File, event: &Arc<Event>) -> bool {
+        let is_one_shot = file.wants_one_off_alerts() && self.queue_one_shot(event);
+        let is_failure = match event.kind {
+            EventKind::TaskExited => event.reason != "stopped",
             EventKind::AllocFailed | EventKind::TaskUnhealthy | EventKind::Unplaceable => true,
             EventKind::NodeLost | EventKind::MassLoss => true,
-            EventKind::NeighbourDown | EventKind::ChannelDown => true,
-            // Its container engine may be away, or be back.
+            EventKind::MonitoredDown | EventKind::ChannelDown => true,
+            // The node's Docker daemon may have become unavailable or available again.
             EventKind::NodeReturned => {
                 let state = self.alerting.cluster.snapshot();
                 let node = event.subject.node.and_then(|node| state.nodes.get(&node));
-                let here = node.iter().flat_map(|node| &node.allocs).filter_map(|id| state.allocs.get(*id));
-                self.due.extend(here.map(|alloc| alloc.job.as_ref().clone()));
+                let allocs = node.iter().flat_map(|node| &node.allocs).filter_map(|id| state.allocs.get(*id));
+                self.due.extend(allocs.map(|alloc| alloc.job.as_ref().clone()));
                 true
             }
             _ => false,
         };
-        if fails {
+        if is_failure {
             self.due.extend(event.subject.job_key());
         }
-        fails || is_moment
+        is_failure || is_one_shot
     }
 
-    fn take_moment(&mut self, event: &Event) -> bool {
-        let Some(alert) = moment(event) else { return false };
+    fn queue_one_shot(&mut self, event: &Event) -> bool {
+        let Some(alert) = one_shot_alert(event) else { return false };
         let state = self.alerting.cluster.snapshot();
         let record = event.subject.job_key().and_then(|key| state.jobs.get(&key));
-        let own = record.map(|record| record.current().job.alerts.clone()).unwrap_or_default();
-        self.seen.moments.push(Condition { own, ..alert.into() });
+        let job_alerts = record.map(|record| record.current().job.alerts.clone()).unwrap_or_default();
+        self.observed.one_shots.push(Condition { job_alerts, ..alert.into() });
         true
     }
 }
 
-/// What a plain supervisor tells: that a program runs, and that it does not.
-fn moment(event: &Event) -> Option<Alert> {
+/// Returns the one-time `started` or `stopped` alert for a task event.
+fn one_shot_alert(event: &Event) -> Option<Alert> {
     let kind = match event.kind {
         EventKind::TaskStarted => AlertKind::Started,
-        EventKind::TaskEnded => AlertKind::Stopped,
+        EventKind::TaskExited => AlertKind::Stopped,
         _ => return None,
     };
     let key = event.subject.job_key()?;

@@ -7,27 +7,26 @@ use tokio::time::sleep;
 use super::{Alerting, ConfigCache};
 use crate::alerts::receivers::call;
 
-/// How long it may take.
-const WITHIN: Duration = Duration::from_secs(10);
-/// How often it is looked whether there is an address.
-const IDLE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between configuration checks while no heartbeat is configured.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(alerting: Alerting) {
-    let mut said = ConfigCache::default();
+    let mut config = ConfigCache::default();
     loop {
         let state = alerting.cluster.snapshot();
-        let file = said.of(&alerting, &state);
+        let file = config.get(&alerting, &state);
         let Some(heartbeat) = &file.heartbeat else {
-            sleep(IDLE).await;
+            sleep(IDLE_INTERVAL).await;
             continue;
         };
-        let works = state.alerts.channels.values().all(|outbox| outbox.failing.is_none());
-        // A leader that nobody follows must not say that all is well.
-        if works
-            && alerting.cluster.confirm_lead().await.is_ok()
-            && let Err(refused) = call(&heartbeat.url, &said.secrets, WITHIN).await
+        let channels_ok = state.alerts.channels.values().all(|outbox| outbox.failing.is_none());
+        // A leader that has lost its quorum must not send heartbeats.
+        if channels_ok
+            && alerting.cluster.confirm_leadership().await.is_ok()
+            && let Err(error) = call(&heartbeat.url, &config.secrets, REQUEST_TIMEOUT).await
         {
-            tracing::warn!(why = refused.why, "the heartbeat's address does not answer");
+            tracing::warn!(error = error.error, "heartbeat request failed");
         }
         sleep(heartbeat.every).await;
     }

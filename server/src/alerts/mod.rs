@@ -20,49 +20,51 @@ use tokio::sync::watch as channel;
 use tokio::task::JoinSet;
 
 use crate::alerts::secrets::{SecretStore, Secrets};
-use crate::backup::scheduled::Scheduled;
+use crate::backup::scheduled::ScheduledBackups;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 
 pub use leaderless::run as notify_when_leaderless;
 
-/// What is needed for it. Clones are the same.
+/// Shared dependencies of the alerting loops. Cheap to clone.
 #[derive(Clone)]
 pub struct Alerting {
-    /// The state.
     pub cluster: Cluster,
-    /// What opens secrets of channels.
-    pub vault: SecretStore,
-    /// The other servers; none: there are none.
-    pub forming: Option<Membership>,
-    /// What people call this server.
+    /// Decrypts channel secrets.
+    pub secret_store: SecretStore,
+    /// Access to the other servers. `None` on a standalone server.
+    pub membership: Option<Membership>,
+    /// The name of this server.
     pub name: Arc<str>,
-    /// Counts up when there are messages to hand over.
-    posted: channel::Sender<u64>,
+    /// Incremented whenever notifications are queued, to wake the outbox.
+    queued: channel::Sender<u64>,
 }
 
 impl Alerting {
-    /// Brings it together.
     #[must_use]
-    pub fn new(cluster: Cluster, vault: SecretStore, forming: Option<Membership>, name: &str) -> Self {
-        Self { cluster, vault, forming, name: name.into(), posted: channel::Sender::new(0) }
+    pub fn new(
+        cluster: Cluster,
+        secret_store: SecretStore,
+        membership: Option<Membership>,
+        name: &str,
+    ) -> Self {
+        Self { cluster, secret_store, membership, name: name.into(), queued: channel::Sender::new(0) }
     }
 
-    /// One for a server without others and without a key.
+    /// Creates an instance for a standalone server without a cluster key.
     #[cfg(test)]
-    pub(crate) fn alone(cluster: Cluster) -> Self {
+    pub(crate) fn standalone(cluster: Cluster) -> Self {
         Self::new(cluster, SecretStore::new(None, "token"), None, "s1")
     }
 
-    /// Says that there are messages to hand over.
-    fn posted(&self) {
-        self.posted.send_modify(|count| *count += 1);
+    fn wake_outbox(&self) {
+        self.queued.send_modify(|count| *count += 1);
     }
 }
 
-/// Begins all that a leader does for it.
-pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting, snapshots: Option<&Scheduled>) {
-    let servers = channel::Sender::new(server_checks::not_asked_yet(&alerting.cluster.snapshot()));
+/// Spawns the alerting loops that run on the leader.
+pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting, snapshots: Option<&ScheduledBackups>) {
+    let servers = channel::Sender::new(server_checks::initial_findings(&alerting.cluster.snapshot()));
     loops.spawn(evaluator::run(alerting.clone(), servers.subscribe(), snapshots.cloned()));
     loops.spawn(outbox::run(alerting.clone()));
     loops.spawn(heartbeat::run(alerting.clone()));
@@ -70,34 +72,35 @@ pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting, snapshots: Opt
     loops.spawn(server_checks::run(alerting.clone(), servers));
 }
 
-/// What people have said, read once for each time that they said it.
+/// The parsed alert configuration and its decrypted secrets, cached per revision.
 #[derive(Default)]
 struct ConfigCache {
-    put: Option<Revision>,
+    revision: Option<Revision>,
     file: Arc<File>,
     secrets: Arc<Secrets>,
 }
 
 impl ConfigCache {
-    /// Returns it as it is in a state.
-    fn of(&mut self, alerting: &Alerting, state: &State) -> Arc<File> {
-        if self.put != Some(state.alerts.put) {
+    /// Returns the alert configuration of a state, parsing it again only if it has changed.
+    fn get(&mut self, alerting: &Alerting, state: &State) -> Arc<File> {
+        if self.revision != Some(state.alerts.config_revision) {
             let read = alertfile::read("alerts.yml", &state.alerts.text);
-            // It was read before it was put; only an older version can stumble over it.
+            // The configuration was validated when it was applied, so only an older minijob version can fail
+            // to parse it.
             self.file = Arc::new(read.unwrap_or_else(|faults| {
-                tracing::error!(%faults, "this server cannot read who is told what: update it");
+                tracing::error!(%faults, "cannot parse the alert configuration; upgrade this server");
                 File::default()
             }));
-            self.secrets = Arc::new(alerting.vault.open_all(state));
-            self.put = Some(state.alerts.put);
+            self.secrets = Arc::new(alerting.secret_store.open_all(state));
+            self.revision = Some(state.alerts.config_revision);
         }
         self.file.clone()
     }
 }
 
-/// Returns what the messages of a cluster's life are named after.
+/// Returns the cluster epoch as a string, for use as the prefix of message ids.
 fn cluster_epoch(state: &State) -> String {
-    state.incarnation.map(|id| id.to_string()).unwrap_or_default()
+    state.cluster_epoch.map(|id| id.to_string()).unwrap_or_default()
 }
 
 /// Returns a warning if no channel could deliver a notification now.
@@ -108,7 +111,7 @@ pub fn no_channel_warning(state: &State) -> Option<String> {
         return None;
     }
     Some(match channels.is_empty() {
-        true => "NOBODY WILL BE TOLD WHEN SOMETHING FAILS: `minijob alert add` names a channel".to_owned(),
-        false => "NOBODY WILL BE TOLD WHEN SOMETHING FAILS: no channel takes messages; `minijob alert list` says why".to_owned(),
+        true => "no alert channel is configured; add one with `minijob alert add`".to_owned(),
+        false => "alerts cannot be delivered because every channel is failing; see `minijob alert list` for the cause".to_owned(),
     })
 }

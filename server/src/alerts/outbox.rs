@@ -16,20 +16,21 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Alerting, ConfigCache};
 use crate::alerts::receivers::{Delivery, DeliveryError, deliver};
 
-/// How often it is looked whether there are other channels, or messages of which nobody has said so.
-const LOOK: Duration = Duration::from_secs(1);
-/// The pauses after a failure.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The pause after a refusal that only people can change.
-const AGAIN_WHEN_FINAL: Duration = Duration::from_secs(600);
-/// So long a channel fails before people are told of that: receivers are restarted, too.
+/// Interval between checks for new channels and for messages that were queued without a wake-up.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Initial and maximum delay after a transient failure.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Delay before a permanently rejected message is tried again.
+const PERMANENT_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// How long deliveries must fail before the channel is marked as failing. Tolerates a restart of the
+/// receiver.
 const FAILING_AFTER: Duration = Duration::from_secs(10);
 
-/// Has a task for each channel, until it is dropped.
+/// Runs one sender task per channel until canceled.
 pub(super) async fn run(alerting: Alerting) {
     let mut senders = BTreeMap::new();
     let mut tasks = JoinSet::new();
-    let mut posted = alerting.posted.subscribe();
+    let mut queued = alerting.queued.subscribe();
     loop {
         let state = alerting.cluster.snapshot();
         senders.retain(|_, sender: &mut tokio::task::AbortHandle| !sender.is_finished());
@@ -45,87 +46,89 @@ pub(super) async fn run(alerting: Alerting) {
             senders.insert(name, sender);
         }
         while tasks.try_join_next().is_some() {}
-        let _ = timeout(LOOK, posted.changed()).await;
+        let _ = timeout(POLL_INTERVAL, queued.changed()).await;
     }
 }
 
 struct Sender {
     alerting: Alerting,
     name: String,
-    said: ConfigCache,
-    /// By whom the present message was taken already.
+    config: ConfigCache,
+    /// Recipients that have already accepted the current message.
     done: BTreeSet<String>,
-    present: String,
-    /// Messages that were refused for good: those behind them are tried before them.
-    refused: BTreeSet<String>,
-    refused_at: Instant,
-    /// By which file.
-    put: Option<Revision>,
+    current_id: String,
+    /// Ids of permanently rejected messages. They are skipped so that they do not block the queue.
+    rejected: BTreeSet<String>,
+    rejected_at: Instant,
+    /// The configuration revision at the last delivery attempt.
+    config_revision: Option<Revision>,
     failing_since: Option<Instant>,
-    tries: u32,
+    attempts: u32,
 }
 
 impl Sender {
     fn new(alerting: Alerting, name: String) -> Self {
-        let (done, present) = (BTreeSet::new(), String::new());
+        let (done, current_id) = (BTreeSet::new(), String::new());
         Self {
             alerting,
             name,
-            said: ConfigCache::default(),
+            config: ConfigCache::default(),
             done,
-            present,
-            refused: BTreeSet::new(),
-            refused_at: Instant::now(),
-            put: None,
+            current_id,
+            rejected: BTreeSet::new(),
+            rejected_at: Instant::now(),
+            config_revision: None,
             failing_since: None,
-            tries: 0,
+            attempts: 0,
         }
     }
 
-    /// Sends until the channel is gone.
+    /// Delivers messages until the channel is removed.
     async fn run(mut self) {
-        let mut posted = self.alerting.posted.subscribe();
+        let mut queued = self.alerting.queued.subscribe();
         loop {
-            posted.mark_unchanged();
+            queued.mark_unchanged();
             let state = self.alerting.cluster.snapshot();
             let Some(outbox) = state.alerts.channels.get(&self.name) else { return };
-            let is_open = |message: &&Arc<Message>| !self.refused.contains(&message.id);
+            let is_open = |message: &&Arc<Message>| !self.rejected.contains(&message.id);
             let Some(message) = outbox.queue.iter().find(is_open) else {
-                if !outbox.queue.is_empty() && self.refused_long_ago() {
-                    self.refused.clear();
+                if !outbox.queue.is_empty() && self.should_retry_rejected() {
+                    self.rejected.clear();
                 }
-                let _ = timeout(LOOK, posted.changed()).await;
+                let _ = timeout(POLL_INTERVAL, queued.changed()).await;
                 continue;
             };
-            if self.present != message.id {
-                (self.present, self.done) = (message.id.clone(), BTreeSet::new());
+            if self.current_id != message.id {
+                (self.current_id, self.done) = (message.id.clone(), BTreeSet::new());
             }
             match self.send(&state, message, outbox.dropped).await {
-                Ok(reference) => self.taken(&message.id, reference).await,
-                Err(refused) if refused.is_permanent => {
-                    self.refused.insert(message.id.clone());
-                    self.refused_at = Instant::now();
-                    // One that is refused may be at fault itself; all of them are not.
-                    if outbox.queue.iter().all(|message| self.refused.contains(&message.id)) {
-                        self.fails(&refused).await;
+                Ok(reference) => self.commit_delivery(&message.id, reference).await,
+                Err(error) if error.is_permanent => {
+                    self.rejected.insert(message.id.clone());
+                    self.rejected_at = Instant::now();
+                    // A single rejection may be caused by the message. The channel counts as failing only if
+                    // it rejects all queued messages.
+                    if outbox.queue.iter().all(|message| self.rejected.contains(&message.id)) {
+                        self.record_failure(&error).await;
                     }
                 }
-                Err(refused) => {
-                    let pause = self.fails(&refused).await;
-                    self.rest(state.alerts.put, pause).await;
+                Err(error) => {
+                    let pause = self.record_failure(&error).await;
+                    self.wait_before_retry(state.alerts.config_revision, pause).await;
                 }
             }
-            if self.put != Some(state.alerts.put) {
-                // It may be taken as it is sent now.
-                self.refused.clear();
-                self.put = Some(state.alerts.put);
+            if self.config_revision != Some(state.alerts.config_revision) {
+                // Rejected messages may be accepted under the new configuration.
+                self.rejected.clear();
+                self.config_revision = Some(state.alerts.config_revision);
             }
         }
     }
 
-    fn refused_long_ago(&self) -> bool {
-        let is_as_it_was = self.put == Some(self.alerting.cluster.snapshot().alerts.put);
-        !is_as_it_was || self.refused_at.elapsed() >= AGAIN_WHEN_FINAL
+    fn should_retry_rejected(&self) -> bool {
+        let is_config_unchanged =
+            self.config_revision == Some(self.alerting.cluster.snapshot().alerts.config_revision);
+        !is_config_unchanged || self.rejected_at.elapsed() >= PERMANENT_RETRY_INTERVAL
     }
 
     async fn send(
@@ -134,23 +137,23 @@ impl Sender {
         message: &Arc<Message>,
         dropped: u64,
     ) -> Result<String, DeliveryError> {
-        let file = self.said.of(&self.alerting, state);
+        let file = self.config.get(&self.alerting, state);
         let Some(channel) = file.channels.get(&self.name) else {
-            return Err(DeliveryError::permanent("the channel is not in the file any more"));
+            return Err(DeliveryError::permanent("the channel is no longer in the alert configuration"));
         };
         let first = message.alerts.first().map_or(0, |alert| alert.id);
-        let of = |alert: &Arc<proto::model::Alert>| alert.channels.get(&self.name).cloned();
-        let known = state
+        let reference_of = |alert: &Arc<proto::model::Alert>| alert.channels.get(&self.name).cloned();
+        let stored = state
             .alerts
             .open
             .get(&first)
-            .or_else(|| state.alerts.ended.iter().find(|ended| ended.id == first));
-        let reference = known.and_then(of).unwrap_or_default();
+            .or_else(|| state.alerts.resolved.iter().find(|ended| ended.id == first));
+        let reference = stored.and_then(reference_of).unwrap_or_default();
         let message = Message { dropped, ..message.as_ref().clone() };
         let delivery = Delivery {
             file: &file,
             channel,
-            secrets: &self.said.secrets,
+            secrets: &self.config.secrets,
             message: &message,
             reference: &reference,
             done: &mut self.done,
@@ -158,47 +161,48 @@ impl Sender {
         deliver(delivery).await
     }
 
-    /// Has the state know that a message was taken; without that it would come again. What was refused before it will never be.
-    async fn taken(&mut self, message: &str, reference: String) {
-        (self.failing_since, self.tries) = (None, 0);
+    /// Commits the delivery of a message so that it is not sent again. Also discards the earlier rejected
+    /// messages, since the channel evidently works.
+    async fn commit_delivery(&mut self, message: &str, reference: String) {
+        (self.failing_since, self.attempts) = (None, 0);
         let channel = || self.name.clone();
-        let taken = AlertChange::Taken { channel: channel(), message: message.to_owned(), reference };
-        let refused = std::mem::take(&mut self.refused).into_iter();
-        let refused = refused.map(|message| AlertChange::Refused { channel: channel(), message });
-        for change in std::iter::once(taken).chain(refused) {
+        let delivered = AlertChange::Delivered { channel: channel(), message: message.to_owned(), reference };
+        let rejected = std::mem::take(&mut self.rejected).into_iter();
+        let rejected = rejected.map(|message| AlertChange::Rejected { channel: channel(), message });
+        for change in std::iter::once(delivered).chain(rejected) {
             while let Err(error) =
                 self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(change.clone()))).await
             {
-                tracing::debug!(%error, "it is not known yet what became of a message");
-                sleep(LOOK).await;
+                tracing::debug!(%error, "cannot commit the delivery state of a notification; retrying");
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 
-    /// Notes that the channel fails, and returns how long to wait.
-    async fn fails(&mut self, refused: &DeliveryError) -> Duration {
+    /// Records a failed delivery, marks the channel as failing if necessary, and returns the retry delay.
+    async fn record_failure(&mut self, error: &DeliveryError) -> Duration {
         let since = *self.failing_since.get_or_insert_with(Instant::now);
-        self.tries += 1;
-        let why = &refused.why;
-        tracing::warn!(channel = self.name, why, "a message to people was not taken; it is tried again");
+        self.attempts += 1;
+        let cause = &error.error;
+        tracing::warn!(channel = self.name, error = cause, "cannot deliver a notification; retrying");
         let state = self.alerting.cluster.snapshot();
         let outbox = state.alerts.channels.get(&self.name);
-        let is_known = outbox.is_some_and(|outbox| outbox.failing.is_some());
-        if !is_known && (refused.is_permanent || since.elapsed() >= FAILING_AFTER) {
-            let failing = AlertChange::Failing { channel: self.name.clone(), why: why.clone() };
+        let is_marked = outbox.is_some_and(|outbox| outbox.failing.is_some());
+        if !is_marked && (error.is_permanent || since.elapsed() >= FAILING_AFTER) {
+            let failing = AlertChange::Failing { channel: self.name.clone(), message: cause.clone() };
             if let Err(error) = self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(failing))).await {
-                tracing::debug!(%error, "it is not known yet that a channel fails");
+                tracing::debug!(%error, "cannot mark the channel as failing");
             }
         }
-        let usual = (AGAIN.0 * 2u32.pow(self.tries.min(10) - 1)).min(AGAIN.1);
-        refused.retry_after.unwrap_or(usual)
+        let backoff = (RETRY_BACKOFF.0 * 2u32.pow(self.attempts.min(10) - 1)).min(RETRY_BACKOFF.1);
+        error.retry_after.unwrap_or(backoff)
     }
 
-    /// Waits, but not longer than until people have changed something.
-    async fn rest(&self, put: Revision, pause: Duration) {
+    /// Sleeps for `pause`, or until the alert configuration changes.
+    async fn wait_before_retry(&self, revision: Revision, pause: Duration) {
         let until = Instant::now() + pause;
-        while Instant::now() < until && self.alerting.cluster.snapshot().alerts.put == put {
-            sleep(LOOK.min(until.saturating_duration_since(Instant::now()))).await;
+        while Instant::now() < until && self.alerting.cluster.snapshot().alerts.config_revision == revision {
+            sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
         }
     }
 }

@@ -10,35 +10,36 @@ use server_core::state::State;
 
 use crate::membership::certificates::Certificates;
 
-/// What secrets of channels are sealed for.
+/// The key derivation context for channel secrets.
 const PURPOSE: &str = "minijob alert secrets";
 
-/// Opened secrets, by name.
+/// Decrypted secrets, by name.
 pub type Secrets = BTreeMap<String, String>;
 
-/// Seals and opens. Clones are the same.
+/// Encrypts and decrypts channel secrets. Cheap to clone.
 #[derive(Clone)]
 pub struct SecretStore {
-    enrolment: Option<Certificates>,
-    /// Of what only this server has: a cluster without a key has no other.
-    alone: Secret,
+    certificates: Option<Certificates>,
+    /// A key derived from this server's token, for clusters without a cluster key.
+    local_key: Secret,
 }
 
 impl SecretStore {
-    /// Makes one for this server, of its own token and of the secret that a cluster with a key shares.
+    /// Creates a store that encrypts with the shared cluster secret, or with a key derived from `token` if
+    /// there is no cluster key.
     #[must_use]
-    pub fn new(enrolment: Option<Certificates>, token: &str) -> Self {
-        Self { enrolment, alone: mac(token.as_bytes(), PURPOSE.as_bytes()) }
+    pub fn new(certificates: Option<Certificates>, token: &str) -> Self {
+        Self { certificates, local_key: mac(token.as_bytes(), PURPOSE.as_bytes()) }
     }
 
-    /// Seals texts, each for its name alone, and writes them in base64.
+    /// Encrypts each secret, bound to its name, and encodes it in base64.
     ///
     /// # Errors
-    /// Why the cluster's secret cannot be had.
+    /// Fails if the cluster secret is unavailable or encryption fails.
     pub fn seal(&self, state: &State, texts: &Secrets) -> Result<BTreeMap<String, String>, String> {
-        let secret = match &self.enrolment {
-            Some(enrolment) => enrolment.secret(state, PURPOSE).map_err(|error| error.to_string())?,
-            None => self.alone,
+        let secret = match &self.certificates {
+            Some(certificates) => certificates.secret(state, PURPOSE).map_err(|error| error.to_string())?,
+            None => self.local_key,
         };
         let sealed = texts.iter().map(|(name, text)| {
             let sealed = seal::seal(&secret, name, text.as_bytes()).map_err(|error| error.to_string())?;
@@ -47,30 +48,31 @@ impl SecretStore {
         sealed.collect()
     }
 
-    /// Opens all that this server can.
+    /// Decrypts all channel secrets. Logs and skips those that cannot be decrypted.
     #[must_use]
     pub fn open_all(&self, state: &State) -> Secrets {
         let opened = |(name, sealed): (&String, &String)| match self.open(state, name, sealed) {
             Ok(text) => Some((name.clone(), text)),
-            Err(why) => {
-                tracing::warn!(why, "a channel lacks what it needs to know");
+            Err(error) => {
+                tracing::warn!(error = error, "cannot decrypt the secret of an alert channel");
                 None
             }
         };
         state.alerts.secrets.iter().filter_map(opened).collect()
     }
 
-    /// Opens one.
+    /// Decrypts one secret.
     ///
     /// # Errors
-    /// When this server cannot, in words for people.
+    /// Returns a human-readable message if none of this server's keys decrypts it.
     pub fn open(&self, state: &State, name: &str, sealed: &str) -> Result<String, String> {
-        let shared = self.enrolment.as_ref().and_then(|enrolment| enrolment.secret(state, PURPOSE).ok());
-        let secrets: Vec<Secret> = shared.into_iter().chain([self.alone]).collect();
+        let shared =
+            self.certificates.as_ref().and_then(|certificates| certificates.secret(state, PURPOSE).ok());
+        let secrets: Vec<Secret> = shared.into_iter().chain([self.local_key]).collect();
         let sealed = STANDARD.decode(sealed).unwrap_or_default();
         let opened = seal::open(&secrets, name, &sealed).ok().and_then(|text| String::from_utf8(text).ok());
         opened.ok_or_else(|| {
-            format!("this server cannot read the secret `{name}`: say it again with `minijob alert apply`")
+            format!("this server cannot decrypt the secret `{name}`; set it again with `minijob alert apply`")
         })
     }
 }

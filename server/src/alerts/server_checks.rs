@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pki::ca::CERTIFICATE_LEAST;
+use pki::ca::EXPIRY_WARNING_THRESHOLD;
 use proto::model::AlertKind;
 use proto::time::Timestamp;
 use proto::units::show_size;
@@ -15,72 +15,74 @@ use tokio::sync::watch;
 use super::Alerting;
 use crate::status;
 
-/// Between two looks.
-const EVERY: Duration = Duration::from_secs(5);
-/// Fewer servers bear no loss anyway, and who has so few knows that.
-const SERVERS_LEAST: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum number of voters for the quorum alert. A smaller cluster never tolerates a server failure.
+const MIN_VOTERS: usize = 3;
 
-/// Returns what an earlier leader has told of servers: nobody has asked yet whether it is still so.
-pub(super) fn not_asked_yet(state: &State) -> Vec<Finding> {
+/// Marks the server alerts that an earlier leader opened as unknown, so that they do not resolve before the
+/// first poll.
+pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
     let is_of_server = |kind| {
-        matches!(kind, AlertKind::QuorumInDanger | AlertKind::DiskPressure | AlertKind::CertificateOverdue)
+        matches!(kind, AlertKind::QuorumAtRisk | AlertKind::DiskPressure | AlertKind::CertificateExpiring)
     };
     let open = state.alerts.open.values().filter(|alert| is_of_server(alert.kind));
     open.map(|alert| (alert.subject.clone(), SubjectStatus::Unknown)).collect()
 }
 
-pub(super) async fn run(alerting: Alerting, said: watch::Sender<Vec<Finding>>) {
-    let (cluster, forming) = (&alerting.cluster, alerting.forming.as_ref());
+pub(super) async fn run(alerting: Alerting, findings: watch::Sender<Vec<Finding>>) {
+    let (cluster, membership) = (&alerting.cluster, alerting.membership.as_ref());
     loop {
-        tokio::time::sleep(EVERY).await;
-        // While nobody is told nobody need ask.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // Skip polling while no channel is configured.
         if cluster.snapshot().alerts.channels.is_empty() {
-            said.send_replace(Vec::new());
+            findings.send_replace(Vec::new());
             continue;
         }
-        let list = status::servers(cluster, forming, &alerting.name, "").await;
+        let list = status::servers(cluster, membership, &alerting.name, "").await;
         let now = cluster.now();
-        let each = list.items.iter().flat_map(|server| of_one(server, now));
-        said.send_replace(quorum(&list.items, now).into_iter().map(Finding::from).chain(each).collect());
+        let each = list.items.iter().flat_map(|server| check_server(server, now));
+        findings.send_replace(
+            quorum_at_risk(&list.items, now).into_iter().map(Finding::from).chain(each).collect(),
+        );
     }
 }
 
-fn quorum(servers: &[ServerView], now: Timestamp) -> Option<Condition> {
+fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Condition> {
     let voters: Vec<_> = servers.iter().filter(|server| server.voter).collect();
-    let away: Vec<&str> =
+    let unreachable: Vec<&str> =
         voters.iter().filter(|server| !server.reachable).map(|server| server.name.as_str()).collect();
     let majority = voters.len() / 2 + 1;
-    if voters.len() < SERVERS_LEAST || away.is_empty() || voters.len() - away.len() > majority {
+    if voters.len() < MIN_VOTERS || unreachable.is_empty() || voters.len() - unreachable.len() > majority {
         return None;
     }
     let summary = format!(
-        "server {} does not answer: one more lost of {}, and nothing can be changed or moved any more",
-        away.join(", "),
+        "cannot reach server {}: the cluster of {} servers still has a quorum, but cannot survive another server failure",
+        unreachable.join(", "),
         voters.len()
     );
-    let mut alert = new_alert(AlertKind::QuorumInDanger, "cluster quorum".to_owned(), now, summary);
+    let mut alert = new_alert(AlertKind::QuorumAtRisk, "cluster quorum".to_owned(), now, summary);
     alert.next = "minijob server members".to_owned();
     Some(alert.into())
 }
 
-fn of_one(server: &ServerView, now: Timestamp) -> Vec<Finding> {
+fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
     let name = &server.name;
     let (disk, certificate) = (format!("disk {name}"), format!("certificate {name}"));
     if !server.reachable {
         return vec![(disk, SubjectStatus::Unknown), (certificate, SubjectStatus::Unknown)];
     }
     let full = server.free_disk.filter(|free| *free < FREE_DISK_BYTES * 2).map(|free| {
-        let (free, least) = (show_size(free >> 20 << 20), show_size(FREE_DISK_BYTES));
+        let (free, minimum) = (show_size(free >> 20 << 20), show_size(FREE_DISK_BYTES));
         let summary =
-            format!("server {name} has {free} of disk left; with less than {least} it takes no changes");
+            format!("server {name} has only {free} of free disk space; it rejects writes below {minimum}");
         new_alert(AlertKind::DiskPressure, disk, now, summary)
     });
-    let overdue = server.certificate_ends.filter(|ends| ends.since(now) < CERTIFICATE_LEAST).map(|ends| {
+    let expiring = server.certificate_expires_at.filter(|expires_at| expires_at.since(now) < EXPIRY_WARNING_THRESHOLD).map(|expires_at| {
         let summary =
-            format!("the certificate of server {name} ends at {ends} and is not renewed: its log says why");
-        new_alert(AlertKind::CertificateOverdue, certificate, now, summary)
+            format!("the certificate of server {name} expires at {expires_at} and has not been renewed; see the server log for the cause");
+        new_alert(AlertKind::CertificateExpiring, certificate, now, summary)
     });
-    full.into_iter().chain(overdue).map(|alert| Condition::from(alert).into()).collect()
+    full.into_iter().chain(expiring).map(|alert| Condition::from(alert).into()).collect()
 }
 
 #[cfg(test)]
@@ -102,42 +104,53 @@ mod tests {
             lag: None,
             version: None,
             free_disk: Some(1 << 40),
-            certificate_ends: Some(NOW.plus(CERTIFICATE_LEAST * 2)),
+            certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
         }
     }
 
     #[test]
-    fn a_server_without_disk_or_certificate_is_told_whoever_leads() {
-        assert_eq!(of_one(&server(2), NOW), []);
-        let ends = Some(NOW.plus(CERTIFICATE_LEAST / 2));
-        let bad = ServerView { free_disk: Some(FREE_DISK_BYTES), certificate_ends: ends, ..server(2) };
-        let told: Vec<_> = of_one(&bad, NOW)
+    fn low_disk_and_expiring_certificate_fire_for_followers() {
+        assert_eq!(check_server(&server(2), NOW), []);
+        let ends = Some(NOW.plus(EXPIRY_WARNING_THRESHOLD / 2));
+        let bad = ServerView { free_disk: Some(FREE_DISK_BYTES), certificate_expires_at: ends, ..server(2) };
+        let alerts: Vec<_> = check_server(&bad, NOW)
             .into_iter()
-            .map(|(_, standing)| match standing {
-                SubjectStatus::Firing(trouble) => (trouble.alert.kind, trouble.alert.summary),
+            .map(|(_, status)| match status {
+                SubjectStatus::Firing(condition) => (condition.alert.kind, condition.alert.summary),
                 other => panic!("{other:?}"),
             })
             .collect();
-        let kinds: Vec<AlertKind> = told.iter().map(|(kind, _)| *kind).collect();
-        assert_eq!(kinds, [AlertKind::DiskPressure, AlertKind::CertificateOverdue]);
-        assert!(told.iter().all(|(_, summary)| summary.contains("server s2")), "{told:?}");
+        let kinds: Vec<AlertKind> = alerts.iter().map(|(kind, _)| *kind).collect();
+        assert_eq!(kinds, [AlertKind::DiskPressure, AlertKind::CertificateExpiring]);
+        assert!(alerts.iter().all(|(_, summary)| summary.contains("server s2")), "{alerts:?}");
     }
 
     #[test]
-    fn a_server_that_does_not_answer_is_not_called_well() {
-        let away = ServerView { reachable: false, free_disk: None, certificate_ends: None, ..server(2) };
-        let of = |what: &str| (format!("{what} s2"), SubjectStatus::Unknown);
-        assert_eq!(of_one(&away, NOW), [of("disk"), of("certificate")]);
+    fn unreachable_server_has_unknown_status() {
+        let unreachable =
+            ServerView { reachable: false, free_disk: None, certificate_expires_at: None, ..server(2) };
+        let unknown = |resource: &str| (format!("{resource} s2"), SubjectStatus::Unknown);
+        assert_eq!(check_server(&unreachable, NOW), [unknown("disk"), unknown("certificate")]);
     }
 
     #[test]
-    fn quorum_is_in_danger_when_the_next_loss_ends_it() {
-        let away = |id| ServerView { reachable: false, ..server(id) };
-        assert!(quorum(&[server(1), server(2), server(3)], NOW).is_none());
-        assert!(quorum(&[server(1), away(2)], NOW).is_none(), "two bear no loss anyway");
-        let told = quorum(&[server(1), server(2), away(3)], NOW).expect("one more ends it");
-        assert!(told.alert.summary.starts_with("server s3 does not answer"), "{told:?}");
-        let five = [server(1), server(2), server(3), server(4), away(5)];
-        assert!(quorum(&five, NOW).is_none(), "five bear two");
+    fn quorum_is_at_risk_when_no_further_failure_is_tolerated() {
+        let unreachable = |id| ServerView { reachable: false, ..server(id) };
+        assert!(quorum_at_risk(&[server(1), server(2), server(3)], NOW).is_none());
+        assert!(
+            quorum_at_risk(&[server(1), unreachable(2)], NOW).is_none(),
+            "two servers never tolerate a failure"
+        );
+        let condition =
+            quorum_at_risk(&[server(1), server(2), unreachable(3)], NOW).expect("the quorum is at risk");
+        assert!(
+            condition
+                .alert
+                .summary
+                .starts_with("cannot reach server s3: the cluster of 3 servers still has a quorum"),
+            "{condition:?}"
+        );
+        let five = [server(1), server(2), server(3), server(4), unreachable(5)];
+        assert!(quorum_at_risk(&five, NOW).is_none(), "five servers tolerate two failures");
     }
 }

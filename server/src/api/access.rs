@@ -14,7 +14,7 @@ use proto::token;
 use server_core::state::OperatorToken;
 use subtle::ConstantTimeEq;
 
-use super::http::Failure;
+use super::http::HttpError;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::{Context, forward};
@@ -64,7 +64,7 @@ pub(super) fn error_response(grpc: bool, error: Error) -> Response {
     if grpc {
         tonic::Status::from(error).into_http::<axum::body::Body>()
     } else {
-        Failure(error).into_response()
+        HttpError(error).into_response()
     }
 }
 
@@ -72,11 +72,11 @@ pub(super) fn error_response(grpc: bool, error: Error) -> Response {
 fn authorize(context: &Context, access: Access, request: &Request) -> Result<Option<Caller>, Error> {
     let (headers, peer) = (request.headers(), request.extensions().get::<Peer>());
     let member = peer.and_then(|peer| peer.identity.as_ref()).map(|identity| &identity.member);
-    let knows_key = peer.is_some_and(|peer| peer.knows_key);
+    let knows_key = peer.is_some_and(|peer| peer.has_cluster_key);
     if let Some(member) = member {
-        still_a_member(context, member)?;
+        check_not_revoked(context, member)?;
     }
-    if headers.contains_key(forward::CALLER) && !peer.is_some_and(|peer| peer.is(Role::Server)) {
+    if headers.contains_key(forward::CALLER) && !peer.is_some_and(|peer| peer.has_role(Role::Server)) {
         let message = format!("only a server may send the header `{}`", forward::CALLER);
         return Err(Error::new(Kind::Forbidden, message));
     }
@@ -101,24 +101,26 @@ fn authorize(context: &Context, access: Access, request: &Request) -> Result<Opt
     check_browser()?;
     let caller = match member {
         Some(member) => by_certificate(member, capability, headers)?,
-        None if peer.is_some() && capability == Capability::Node => return Err(no_member()),
+        None if peer.is_some() && capability == Capability::Node => return Err(certificate_required()),
         None => identify(context, headers)?,
     };
-    caller.need(capability)?;
+    caller.require(capability)?;
     Ok(Some(caller))
 }
 
-/// Refuses who was thrown out on a connection that it still has.
-fn still_a_member(context: &Context, member: &Member) -> Result<(), Error> {
-    if context.members.as_ref().is_some_and(|members| members.denies(member.id)) {
-        let error = Error::new(Kind::Forbidden, format!("{member} was thrown out of the cluster"));
-        return Err(error.hint("`minijob operator member allow`, with its name or its id, takes that back"));
+/// Rejects requests from a revoked member whose connection is still open.
+fn check_not_revoked(context: &Context, member: &Member) -> Result<(), Error> {
+    if context.members.as_ref().is_some_and(|members| members.is_revoked(member.id)) {
+        let error = Error::new(Kind::Forbidden, format!("{member} has been revoked"));
+        return Err(
+            error.hint("to undo this, run `minijob operator member reinstate` with the member's name or id")
+        );
     }
     Ok(())
 }
 
 fn by_cluster_key(peer: Option<&Peer>) -> Result<Caller, Error> {
-    if peer.ok_or_else(no_key)?.knows_key {
+    if peer.ok_or_else(no_key)?.has_cluster_key {
         return Ok(Caller::peer());
     }
     let error = Error::new(Kind::Forbidden, "the caller does not have the key of this server's cluster");
@@ -126,30 +128,32 @@ fn by_cluster_key(peer: Option<&Peer>) -> Result<Caller, Error> {
 }
 
 fn by_server_certificate(peer: Option<&Peer>) -> Result<Caller, Error> {
-    let member = &peer.ok_or_else(no_key)?.identity.as_ref().ok_or_else(no_member)?.member;
+    let member = &peer.ok_or_else(no_key)?.identity.as_ref().ok_or_else(certificate_required)?.member;
     if member.role == Role::Server {
         return Ok(Caller::peer());
     }
-    let error = Error::new(Kind::Forbidden, format!("only a server may ask this, not {member}"));
-    Err(error.hint("only servers of this cluster may ask this"))
+    let error = Error::new(Kind::Forbidden, format!("only a server may make this request, not {member}"));
+    Err(error.hint("use the certificate of a server of this cluster"))
 }
 
 fn no_key() -> Error {
-    let error = Error::new(Kind::Forbidden, "this server has no key, so no other server may call it");
+    let error = Error::new(
+        Kind::Forbidden,
+        "this server has no cluster key, so it does not accept calls from other servers",
+    );
     error.hint("start it with --key-file and the key file of the other servers")
 }
 
-/// Returns what follows `Bearer`.
+/// Returns the bearer token from the `Authorization` header.
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let bytes = headers.get(header::AUTHORIZATION)?.as_bytes();
     let scheme = bytes.get(..7).filter(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
     scheme.map(|_| bytes[7..].trim_ascii())
 }
 
-fn no_member() -> Error {
-    let error =
-        Error::new(Kind::Forbidden, "only members of the cluster may ask this, and show their certificate");
-    error.hint("start the agent or server with the cluster's key file, so that it enrols")
+fn certificate_required() -> Error {
+    let error = Error::new(Kind::Forbidden, "this request requires the certificate of a cluster member");
+    error.hint("start the agent or server with the cluster's key file, so that it can enroll")
 }
 
 /// Identifies a caller by its certificate and ignores any token. An agent has only the `node` capability. A server has
@@ -161,48 +165,49 @@ fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> R
             Ok(Caller { actor: member.to_string(), capabilities, namespace: None })
         }
         Role::Server if needed == Capability::Node => {
-            let error = Error::new(Kind::Forbidden, format!("{member} is no agent"));
-            Err(error.hint("the agent of a server's machine has a certificate of its own"))
+            let error = Error::new(Kind::Forbidden, format!("{member} is not an agent"));
+            Err(error.hint("an agent on a server's host must use its own certificate"))
         }
         Role::Server => headers.get(forward::CALLER).map_or(Ok(Caller::peer()), forward::decode_caller),
     }
 }
 
 fn identify(context: &Context, headers: &HeaderMap) -> Result<Caller, Error> {
-    let hint = "give the token with --token or MINIJOB_TOKEN, over HTTP with the header `Authorization: Bearer TOKEN`; it is in the file `token` of a server's data directory";
+    let hint = "pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token is in the file `token` in a server's data directory";
     let forbidden = |message: &str| Error::new(Kind::Forbidden, message).hint(hint);
     if !headers.contains_key(header::AUTHORIZATION) {
         return Err(forbidden("a token is required"));
     }
     let state = context.cluster.snapshot();
     let token = state.operator_token.as_ref();
-    if bearer(headers).is_some_and(|shown| is_of_operator(context, token, shown)) {
+    if bearer(headers).is_some_and(|presented| is_operator_token(context, token, presented)) {
         return Ok(Caller::operator());
     }
-    let message = "the token is not the one of this cluster";
-    if token.is_some_and(|token| !token.first) {
-        let error =
-            Error::new(Kind::Forbidden, format!("{message}: it was changed since the cluster was made"));
-        return Err(error.hint("only who ran `minijob operator token rotate` has the new one; who has the key makes another with --key-file"));
+    let message = "the token is not valid for this cluster";
+    if token.is_some_and(|token| !token.initial) {
+        let error = Error::new(Kind::Forbidden, format!("{message}: the initial token has been rotated"));
+        return Err(error.hint("get the new token from the person who ran `minijob operator token rotate`, or run that command with --key-file to create another"));
     }
     Err(forbidden(message))
 }
 
-/// Whether that lets administrators in. Until a person has made another one it is also what this server has in its data directory, which was
-/// alone before it had a key, and what follows from the key, which may have been changed since.
-fn is_of_operator(context: &Context, token: Option<&OperatorToken>, shown: &[u8]) -> bool {
-    let hash = token::hash(shown);
+/// Returns whether `presented` is the operator token. Until the token is first rotated, two more are
+/// accepted: the token in this server's data directory, which may predate its cluster key, and the tokens
+/// derived from the current cluster keys.
+fn is_operator_token(context: &Context, token: Option<&OperatorToken>, presented: &[u8]) -> bool {
+    let hash = token::hash(presented);
     if token.is_some_and(|token| hash.ct_eq(&token.hash).into()) {
         return true;
     }
-    let follows = |keys: &Certificates| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
-    let of_this_server = || context.token.is(shown) || context.enrolment.as_ref().is_some_and(follows);
-    token.is_none_or(|token| token.first) && of_this_server()
+    let is_derived = |keys: &Certificates| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
+    let is_local_token =
+        || context.token.matches(presented) || context.enrollment.as_ref().is_some_and(is_derived);
+    token.is_none_or(|token| token.initial) && is_local_token()
 }
 
-/// Returns the host that the client believes to talk to, without its port.
+/// Returns the host that the client addressed, without the port.
 fn host(uri: &Uri, headers: &HeaderMap) -> Result<String, Error> {
-    let bad = || Error::new(Kind::Invalid, "the Host header is missing or makes no sense");
+    let bad = || Error::new(Kind::Invalid, "the Host header is missing or invalid");
     let authority = match uri.authority() {
         Some(authority) => authority.clone(),
         None => {
@@ -213,30 +218,31 @@ fn host(uri: &Uri, headers: &HeaderMap) -> Result<String, Error> {
     Ok(authority.host().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase())
 }
 
-/// A browser that a foreign page sent here under its own name (DNS rebinding) shows that name.
-fn check_host(ours: &[String], host: &str) -> Result<(), Error> {
+/// Rejects unknown host names to prevent DNS rebinding, in which a browser sends the attacker's host name.
+fn check_host(allowed: &[String], host: &str) -> Result<(), Error> {
     let known = host == "localhost"
         || host.parse::<IpAddr>().is_ok()
-        || ours.iter().any(|name| name.eq_ignore_ascii_case(host));
+        || allowed.iter().any(|name| name.eq_ignore_ascii_case(host));
     if known {
         return Ok(());
     }
     let shown: String = host.chars().take(100).collect();
-    let error = Error::new(Kind::Forbidden, format!("this server is not `{shown}`"));
-    Err(error.hint("use its address, or start the server with that name in --advertise"))
+    let error = Error::new(Kind::Forbidden, format!("`{shown}` is not a known host name of this server"));
+    Err(error.hint("use the server's IP address, or start the server with that name in --advertise"))
 }
 
-/// A page of another site shows its origin; a page of this server has this host.
+/// Rejects cross-origin requests from browsers.
 fn check_origin(host: &str, headers: &HeaderMap) -> Result<(), Error> {
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
     let uri: Option<Uri> = origin.to_str().ok().and_then(|text| text.parse().ok());
     let named = uri.as_ref().and_then(Uri::host);
     let same = named
         .is_some_and(|named| named.trim_start_matches('[').trim_end_matches(']').eq_ignore_ascii_case(host));
-    if same { Ok(()) } else { Err(Error::new(Kind::Forbidden, "requests of other sites are refused")) }
+    if same { Ok(()) } else { Err(Error::new(Kind::Forbidden, "cross-origin requests are not allowed")) }
 }
 
-/// A form of another site can post anything but JSON without asking first.
+/// Requires JSON for POST requests to prevent CSRF. A cross-site form can post other content types without a
+/// preflight request.
 fn check_body(request: &Request) -> Result<(), Error> {
     if request.method() != Method::POST || is_grpc(request.uri()) {
         return Ok(());
@@ -255,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_addresses_localhost_and_our_names() {
+    fn accepts_addresses_localhost_and_configured_names() {
         let ours = ["s1.example".to_owned()];
         for host in ["127.0.0.1", "::1", "10.1.2.3", "localhost", "s1.example"] {
             assert_eq!(check_host(&ours, host), Ok(()), "{host}");
@@ -279,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_must_be_the_host_itself() {
+    fn origin_must_match_host() {
         let check = |origin: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::ORIGIN, origin.parse().expect("a header"));

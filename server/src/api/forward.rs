@@ -28,14 +28,14 @@ const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The header that carries the original caller of a forwarded request, as JSON. Only a server may send it.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
-/// The header, and for HTTP the parameter, that asks for what this server has, be it old.
+/// The header, or HTTP query parameter, that allows a stale read from this server.
 pub(super) const STALE: &str = "minijob-stale";
 
-/// What to do about an answer that did not come.
-const AGAIN: &str =
-    "try again with the same request id: another server leads soon, if enough of them are there";
+/// The hint for a forwarded request that got no response.
+const RETRY_HINT: &str =
+    "retry with the same request id: a new leader will be elected shortly if a quorum of servers is up";
 
-/// Headers of one connection, and those that this server answers for itself: the rest goes along.
+/// Headers that are not forwarded: hop-by-hop headers, and those that this server has already checked.
 const NOT_FORWARDED: [HeaderName; 9] = [
     header::CONNECTION,
     header::HOST,
@@ -48,22 +48,22 @@ const NOT_FORWARDED: [HeaderName; 9] = [
     HeaderName::from_static("http2-settings"),
 ];
 
-/// The way to the leader. Clones share the connection.
+/// Forwards requests to the leader. Clones share the connection.
 #[derive(Clone, Debug)]
-pub struct Forward {
+pub struct Forwarder {
     dial: Arc<dyn Dial>,
-    /// To who led when it was last needed.
+    /// The address of the most recently used leader and the channel to it.
     leader: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
-impl Forward {
-    /// Makes a way that connects when it is first needed.
+impl Forwarder {
+    /// Creates a forwarder that connects on first use.
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
         Self { dial, leader: Arc::default() }
     }
 
-    fn to(&self, addr: &str) -> Result<Channel, Error> {
+    fn channel_to(&self, addr: &str) -> Result<Channel, Error> {
         let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = leader.as_ref().filter(|(known, _)| known == addr) {
             return Ok(channel.clone());
@@ -84,14 +84,14 @@ struct ForwardedCaller {
 }
 
 fn encode_caller(caller: &Caller) -> Result<HeaderValue, Error> {
-    let held = Capability::ALL.into_iter().filter(|capability| caller.capabilities.holds(*capability));
+    let held = Capability::ALL.into_iter().filter(|capability| caller.capabilities.contains(*capability));
     let forwarded = ForwardedCaller {
         actor: caller.actor.clone(),
-        capabilities: held.map(|capability| capability.word().to_owned()).collect(),
+        capabilities: held.map(|capability| capability.as_str().to_owned()).collect(),
         namespace: caller.namespace.clone(),
     };
     let value = serde_json::to_vec(&forwarded).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
-    value.ok_or_else(|| Error::new(Kind::Internal, "the caller has a name that no header can carry"))
+    value.ok_or_else(|| Error::new(Kind::Internal, "the caller's name cannot be encoded in a header"))
 }
 
 /// Decodes the [`CALLER`] header. Capabilities that this version does not know are dropped.
@@ -99,19 +99,19 @@ pub(super) fn decode_caller(value: &HeaderValue) -> Result<Caller, Error> {
     let ForwardedCaller { actor, capabilities, namespace } = serde_json::from_slice(value.as_bytes())
         .map_err(|error| Error::new(Kind::Forbidden, format!("the header `{CALLER}` is invalid: {error}")))?;
     let held =
-        Capability::ALL.into_iter().filter(|known| capabilities.iter().any(|word| word == known.word()));
+        Capability::ALL.into_iter().filter(|known| capabilities.iter().any(|word| word == known.as_str()));
     Ok(Caller { actor, capabilities: held.fold(Capabilities::default(), Capabilities::with), namespace })
 }
 
-/// Turns the parameter `stale` into the header, so that no endpoint need know it.
+/// Moves the `stale` query parameter into a header, so that endpoints need not handle it.
 pub(super) fn take_stale(request: &mut Request) {
     let uri = request.uri();
     let Some(query) = uri.query().filter(|query| query.contains("stale")) else { return };
-    let asks = |part: &&str| matches!(*part, "stale" | "stale=true");
-    if !query.split('&').any(|part| asks(&part)) {
+    let is_stale_param = |part: &&str| matches!(*part, "stale" | "stale=true");
+    if !query.split('&').any(|part| is_stale_param(&part)) {
         return;
     }
-    let rest: Vec<&str> = query.split('&').filter(|part| !asks(part)).collect();
+    let rest: Vec<&str> = query.split('&').filter(|part| !is_stale_param(part)).collect();
     let path =
         if rest.is_empty() { uri.path().to_owned() } else { format!("{}?{}", uri.path(), rest.join("&")) };
     if let Ok(uri) = Uri::try_from(path) {
@@ -120,15 +120,16 @@ pub(super) fn take_stale(request: &mut Request) {
     }
 }
 
-/// Whether a request is content with what this server has.
+/// Returns whether the request allows a stale read.
 fn is_stale(headers: &HeaderMap) -> bool {
     headers.get(STALE).is_some_and(|value| value == "true")
 }
 
-/// Returns where a request has to go; none: it is answered here.
+/// Returns the leader's address if the request must be forwarded, or `None` if this server handles it.
 ///
 /// # Errors
-/// `not_leader` when nobody leads, or the request was passed on already; `unavailable` when no majority confirms that this server leads.
+/// `not_leader` if there is no leader or the request was already forwarded. `unavailable` if a quorum does
+/// not confirm this server's leadership.
 pub(super) async fn destination(
     context: &Context,
     mode: Mode,
@@ -139,38 +140,39 @@ pub(super) async fn destination(
         Mode::LeaderRead if is_stale(headers) => return Ok(None),
         Mode::LeaderRead | Mode::LeaderWrite => {}
     }
-    let leadership = led(context.cluster.leadership()).await;
-    if leadership.leading {
-        // A write proves by itself that this server leads.
+    let leadership = wait_for_leader(context.cluster.leadership()).await;
+    if leadership.is_leader {
+        // A write needs no separate check, because committing it proves leadership.
         if mode == Mode::LeaderRead {
-            context.cluster.confirm_lead().await?;
+            context.cluster.confirm_leadership().await?;
         }
         return Ok(None);
     }
     match leadership.leader {
-        // One hop: two servers that disagree about who leads must not send a request in a circle.
+        // Forward at most once, so that servers that disagree about the leader cannot create a loop.
         Some(addr) if headers.contains_key(CALLER) => {
-            Err(Error::new(Kind::NotLeader, "another server leads by now").hint(addr))
+            Err(Error::new(Kind::NotLeader, "the leader has changed").hint(addr))
         }
         Some(addr) => Ok(Some(addr)),
         None => {
-            let why = match leadership.is_cut_off {
-                true => "this server reaches too few of the others for any of them to lead",
-                false => "no server leads at the moment",
+            let message = match leadership.is_cut_off {
+                true => "no leader: this server cannot reach a quorum",
+                false => "no leader",
             };
-            Err(Error::new(Kind::NotLeader, why).hint("`minijob server members` shows who is missing"))
+            Err(Error::new(Kind::NotLeader, message)
+                .hint("run `minijob server members` to see which servers are down"))
         }
     }
 }
 
-/// Returns who leads. An election takes a moment, and whoever waits for it need not ask again; but a server that nobody answers, or that has heard nobody for
-/// longer than one takes, knows less than any other.
-async fn led(mut leadership: watch::Receiver<Leadership>) -> Leadership {
-    let asked_at = Instant::now();
+/// Waits briefly for a leader, so that clients need not retry during an election. Returns immediately if this
+/// server is cut off from the others, or has not heard from a leader for longer than an election takes.
+async fn wait_for_leader(mut leadership: watch::Receiver<Leadership>) -> Leadership {
+    let started_at = Instant::now();
     loop {
         let now = leadership.borrow_and_update().clone();
-        let until = now.silent_since.unwrap_or(asked_at) + LEADER_TIMEOUT;
-        let is_known = now.leading || now.leader.is_some() || now.is_cut_off;
+        let until = now.silent_since.unwrap_or(started_at) + LEADER_TIMEOUT;
+        let is_known = now.is_leader || now.leader.is_some() || now.is_cut_off;
         if is_known || !matches!(timeout_at(until, leadership.changed()).await, Ok(Ok(()))) {
             return now;
         }
@@ -188,19 +190,20 @@ pub(super) async fn to_leader(
 ) -> Result<Response, Error> {
     tokio::select! {
         response = send(&context.forward, caller, addr, request) => response,
-        () = given_up(context.cluster.leadership(), addr) => {
-            let why = format!("the server that led, at {addr}, has not answered, and is not heard any more");
-            Err(Error::new(Kind::Unavailable, why).hint(AGAIN))
+        () = leader_lost(context.cluster.leadership(), addr) => {
+            let message = format!("lost contact with the leader at {addr} before it responded");
+            Err(Error::new(Kind::Unavailable, message).hint(RETRY_HINT))
         }
     }
 }
 
-/// Waits until another server leads, and what the one before has answered is here; or until nobody answers us, or nobody was heard for longer than an
-/// election takes.
-async fn given_up(mut leadership: watch::Receiver<Leadership>, addr: &str) {
+/// Returns when no response can be expected from the leader at `addr`: shortly after another server becomes
+/// the leader, when this server is cut off, or when there has been no leader for longer than an election
+/// takes.
+async fn leader_lost(mut leadership: watch::Receiver<Leadership>, addr: &str) {
     loop {
         let now = leadership.borrow_and_update().clone();
-        if now.leading || now.leader.is_some_and(|leader| leader != addr) {
+        if now.is_leader || now.leader.is_some_and(|leader| leader != addr) {
             return sleep(OLD_LEADER_GRACE).await;
         }
         if now.is_cut_off {
@@ -221,12 +224,12 @@ async fn given_up(mut leadership: watch::Receiver<Leadership>, addr: &str) {
 
 /// Sends a request to another server on behalf of `caller`.
 pub(super) async fn send(
-    forward: &Forward,
+    forward: &Forwarder,
     caller: &Caller,
     addr: &str,
     mut request: Request,
 ) -> Result<Response, Error> {
-    let mut channel = forward.to(addr)?;
+    let mut channel = forward.channel_to(addr)?;
     for name in &NOT_FORWARDED {
         request.headers_mut().remove(name);
     }
@@ -235,13 +238,14 @@ pub(super) async fn send(
     *request.uri_mut() =
         Uri::try_from(path).map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
     *request.version_mut() = http::Version::HTTP_2;
-    let unreached = |error: tonic::transport::Error| {
-        let why = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-        Error::new(Kind::Unavailable, format!("the server that leads, at {addr}, does not answer: {why}"))
-            .hint(AGAIN)
+    let unreachable = |error: tonic::transport::Error| {
+        let message =
+            std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+        Error::new(Kind::Unavailable, format!("the leader at {addr} is not responding: {message}"))
+            .hint(RETRY_HINT)
     };
-    let ready = channel.ready().await.map_err(unreached)?;
-    let response = ready.call(request.map(tonic::body::Body::new)).await.map_err(unreached)?;
+    let ready = channel.ready().await.map_err(unreachable)?;
+    let response = ready.call(request.map(tonic::body::Body::new)).await.map_err(unreachable)?;
     Ok(response.map(Body::new))
 }
 
@@ -254,7 +258,7 @@ mod tests {
 
     use super::*;
 
-    fn of(method: Method, path: &str) -> Request {
+    fn empty_request(method: Method, path: &str) -> Request {
         Request::builder().method(method).uri(path).body(Body::empty()).unwrap()
     }
 
@@ -267,30 +271,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_election_is_waited_for_from_the_last_sign_of_life_on() {
+    async fn leader_timeout_counts_from_last_leader_contact() {
         let (raft, leadership) = watch::channel(silent_for(LEADER_TIMEOUT));
-        let asked_at = Instant::now();
-        assert_eq!(led(leadership.clone()).await.leader, None);
-        assert!(asked_at.elapsed() < LEADER_TIMEOUT / 4, "one would have been elected by now");
+        let started_at = Instant::now();
+        assert_eq!(wait_for_leader(leadership.clone()).await.leader, None);
+        assert!(started_at.elapsed() < LEADER_TIMEOUT / 4, "the timeout has already elapsed");
         raft.send_replace(silent_for(LEADER_TIMEOUT / 2));
-        let waiting = tokio::spawn(led(leadership));
+        let waiting = tokio::spawn(wait_for_leader(leadership));
         sleep(LEADER_TIMEOUT / 4).await;
         raft.send_replace(led_by(Some("b:1")));
         assert_eq!(waiting.await.unwrap().leader.as_deref(), Some("b:1"));
     }
 
     #[tokio::test]
-    async fn nobody_waits_at_a_server_that_is_cut_off() {
+    async fn cut_off_server_does_not_wait() {
         let cut_off = Leadership { is_cut_off: true, ..silent_for(Duration::ZERO) };
         let (_raft, leadership) = watch::channel(cut_off);
-        let both = async { (led(leadership.clone()).await, given_up(leadership, "a:1").await) };
+        let both =
+            async { (wait_for_leader(leadership.clone()).await, leader_lost(leadership, "a:1").await) };
         assert!(timeout(OLD_LEADER_GRACE, both).await.is_ok());
     }
 
     #[tokio::test]
-    async fn who_waits_for_an_answer_is_let_go_when_nobody_was_heard_for_long() {
+    async fn forwarded_request_is_abandoned_after_leader_timeout() {
         let (raft, leadership) = watch::channel(led_by(Some("a:1")));
-        let waiting = tokio::spawn(async move { given_up(leadership, "a:1").await });
+        let waiting = tokio::spawn(async move { leader_lost(leadership, "a:1").await });
         raft.send_replace(silent_for(LEADER_TIMEOUT - OLD_LEADER_GRACE * 2));
         sleep(OLD_LEADER_GRACE).await;
         assert!(!waiting.is_finished(), "an election may still be won");
@@ -298,30 +303,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_a_leader_is_let_go_when_another_leads_and_not_before() {
+    async fn forwarded_request_is_abandoned_only_after_leader_change() {
         let (raft, leadership) = watch::channel(led_by(Some("a:1")));
-        let waiting = tokio::spawn(given_up(leadership, "a:1"));
+        let waiting = tokio::spawn(leader_lost(leadership, "a:1"));
         for now in [led_by(None), led_by(Some("a:1"))] {
             raft.send_replace(now);
             sleep(OLD_LEADER_GRACE * 2).await;
-            assert!(!waiting.is_finished(), "nobody else could answer");
+            assert!(!waiting.is_finished(), "no other server is the leader");
         }
         raft.send_replace(led_by(Some("b:1")));
         sleep(OLD_LEADER_GRACE / 2).await;
-        assert!(!waiting.is_finished(), "its last answers may be on their way");
+        assert!(!waiting.is_finished(), "the old leader's response may still arrive");
         assert!(timeout(OLD_LEADER_GRACE * 10, waiting).await.is_ok());
     }
 
     #[test]
-    fn the_parameter_stale_becomes_the_header_and_the_rest_stays() {
-        let mut request = of(Method::GET, "/v1/jobs?namespace=a&stale=true");
+    fn stale_parameter_becomes_header() {
+        let mut request = empty_request(Method::GET, "/v1/jobs?namespace=a&stale=true");
         take_stale(&mut request);
         assert!(is_stale(request.headers()));
         assert_eq!(request.uri().to_string(), "/v1/jobs?namespace=a");
-        let mut request = of(Method::GET, "/v1/jobs?stale");
+        let mut request = empty_request(Method::GET, "/v1/jobs?stale");
         take_stale(&mut request);
         assert!(is_stale(request.headers()) && request.uri().query().is_none());
-        let mut request = of(Method::GET, "/v1/jobs?namespace=stale");
+        let mut request = empty_request(Method::GET, "/v1/jobs?namespace=stale");
         take_stale(&mut request);
         assert!(!is_stale(request.headers()) && request.uri().query() == Some("namespace=stale"));
     }

@@ -27,14 +27,14 @@ use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::control_server::ControlServer;
 use tonic::service::Routes;
 
-pub use forward::Forward;
+pub use forward::Forwarder;
 pub use serve::serve;
-pub use token::{BadToken, Token};
+pub use token::{InvalidToken, Token};
 
 use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
 use crate::alerts::secrets::SecretStore;
 use crate::api::handlers::Capability;
-use crate::api::handlers::logs::Sources;
+use crate::api::handlers::logs::LogSources;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::membership::certificates::Certificates;
@@ -44,34 +44,34 @@ use crate::sessions::Hub;
 /// Maximum HTTP request body: a job file of 1 MiB, escaped as JSON.
 const HTTP_BODY_BYTES: usize = 2 << 20;
 
-/// What requests are answered from. Clones are the same.
+/// The shared state of all request handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
-    /// The state.
     pub cluster: Cluster,
-    /// The output of tasks.
-    pub sources: Arc<dyn Sources>,
-    /// The way to running tasks: the agents that are connected here.
+    /// Provides access to task logs.
+    pub sources: Arc<dyn LogSources>,
+    /// The agent sessions connected to this server.
     pub hub: Hub,
-    /// What every request but `/health` must bring.
+    /// The token that every request except `/health` must present.
     pub token: Arc<Token>,
-    /// The cluster's keys, and so the token that follows from them; none: this server has no key.
-    pub enrolment: Option<Certificates>,
-    /// Who is taken for a member; none: there is no TLS, and nobody is.
+    /// The cluster keys, from which the initial token is derived. `None` if this server has no key.
+    pub enrollment: Option<Certificates>,
+    /// The TLS credentials that verify members. `None` without TLS, in which case no caller is a member.
     pub members: Option<Credentials>,
-    /// The way to the server that leads.
-    pub forward: Forward,
-    /// How other servers are met; none: this one is alone.
-    pub forming: Option<Membership>,
-    /// What keeps the secrets of channels.
-    pub vault: SecretStore,
-    /// Names that this server is reached by, beside addresses and `localhost`: what it advertises, its host name.
+    /// Forwards requests to the leader.
+    pub forward: Forwarder,
+    /// Peer discovery and membership. `None` for a standalone server.
+    pub membership: Option<Membership>,
+    /// Encrypts and decrypts the secrets of notification channels.
+    pub secret_store: SecretStore,
+    /// The host names that this server accepts in addition to IP addresses and `localhost`: its advertised
+    /// name and its host name.
     pub hosts: Arc<[String]>,
-    /// What people call this server.
+    /// This server's name.
     pub name: Arc<str>,
-    /// Where it is reached.
+    /// This server's advertised address.
     pub address: Arc<str>,
-    /// Counted, and shown at `/metrics`.
+    /// The metrics served at `/metrics`.
     pub metrics: Metrics,
 }
 
@@ -106,7 +106,7 @@ async fn unlisted_path(uri: Uri) -> Response {
         Error::new(Kind::Forbidden, format!("the method `{path}` is not in this server's route table"))
             .hint("check that the client and the server have the same version")
     } else {
-        Error::new(Kind::NotFound, format!("there is nothing at `{path}`"))
+        Error::new(Kind::NotFound, format!("path `{path}` not found"))
             .hint("docs/api.md and /v1/openapi.json list the paths")
     };
     access::error_response(access::is_grpc(&uri), error)
@@ -114,7 +114,10 @@ async fn unlisted_path(uri: Uri) -> Response {
 
 async fn unlisted_method(method: Method, uri: Uri) -> Response {
     let path: String = uri.path().chars().take(200).collect();
-    access::error_response(false, Error::new(Kind::Invalid, format!("{method} is not possible at `{path}`")))
+    access::error_response(
+        false,
+        Error::new(Kind::Invalid, format!("method {method} is not supported for `{path}`")),
+    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Accepting connections within limits: who has not shown a token yet has five seconds, and there are at most a thousand of them.
+//! Accepts connections. At most 1,000 may be unauthenticated at a time, and each has five seconds to
+//! authenticate.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -44,78 +45,83 @@ const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 const HTTP2_HEADER_BYTES: u32 = 16 << 10;
 /// Maximum concurrent requests per HTTP/2 connection. A CLI or an agent needs only a few.
 const STREAMS_PER_CONNECTION: u32 = 256;
-/// The pause after an accept that failed for want of descriptors: others must end first.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// Between two pings to a silent peer. An agent's stream is heard more often.
-const PING: Duration = Duration::from_secs(15);
-/// How long it may take to answer one.
-const PONG: Duration = Duration::from_secs(5);
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Time between HTTP/2 pings on an idle connection. Agents send heartbeats more often than this.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a connection has shown that it belongs to the cluster. Until then it holds one of few places and ends soon.
+/// Tracks whether a connection has authenticated. Until it does, it holds one of a limited number of slots
+/// and has a deadline.
 #[derive(Debug)]
 pub(super) struct Gate {
-    place: Mutex<Option<OwnedSemaphorePermit>>,
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
     admitted: Notify,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Gate {
-    fn new(place: OwnedSemaphorePermit, patience: Duration) -> Self {
-        Self { place: Mutex::new(Some(place)), admitted: Notify::new(), until: Instant::now() + patience }
+    fn new(permit: OwnedSemaphorePermit, auth_time: Duration) -> Self {
+        Self {
+            permit: Mutex::new(Some(permit)),
+            admitted: Notify::new(),
+            deadline: Instant::now() + auth_time,
+        }
     }
 
-    /// Gives the place free. A second call does nothing.
+    /// Marks the connection as authenticated and frees its slot. Later calls do nothing.
     pub(super) fn admit(&self) {
-        let place = self.place.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if place.is_some() {
+        let permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if permit.is_some() {
             self.admitted.notify_one();
         }
     }
 
-    /// Returns when the time is over and nothing admitted the connection; never when something did.
-    async fn refused(&self) {
-        if timeout_at(self.until, self.admitted.notified()).await.is_ok() {
+    /// Returns when the deadline passes without authentication. Never returns for an authenticated
+    /// connection.
+    async fn timed_out(&self) {
+        if timeout_at(self.deadline, self.admitted.notified()).await.is_ok() {
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Serves connections until told to stop, then gives open requests `SHUTDOWN_TIMEOUT` to end.
+/// Serves connections until `stop` is canceled, then gives open requests `SHUTDOWN_TIMEOUT` to finish.
 ///
-/// With `tls` every connection begins with a handshake, and every request has its [`Peer`] among its extensions. A handshake takes one of the
-/// places for strangers, so as many are under way at most, and counts into the time that a stranger has; who shows a member's
-/// certificate is none.
+/// With `tls`, every request has its [`Peer`] in its extensions. The handshake occupies a slot for
+/// unauthenticated connections and counts toward the authentication timeout. A member certificate
+/// authenticates the connection.
 pub async fn serve(
     listener: TcpListener,
     router: axum::Router,
     tls: Option<Acceptor>,
     stop: CancellationToken,
 ) {
-    let places = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
+    let permits = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
     let connections = tokio_util::task::TaskTracker::new();
-    // Whoever finds the queue full is turned away silently and tries again after a second, then three: the usual 128 fill in a
-    // burst. Where it cannot be made longer it stays as it is.
+    // The default backlog of 128 fills up in a burst, and the kernel then drops connection attempts, which
+    // are only retried after one and three seconds. Failing to raise it is harmless.
     rustix::net::listen(&listener, LISTEN_BACKLOG).ok();
     loop {
-        // The kernel keeps who waits for a place; its queue is bounded as well.
-        let place = tokio::select! {
-            place = places.clone().acquire_owned() => place,
+        // While no slot is free, new connections wait in the kernel's bounded backlog.
+        let permit = tokio::select! {
+            permit = permits.clone().acquire_owned() => permit,
             () = stop.cancelled() => break,
         };
-        let Ok(place) = place else { break };
+        let Ok(permit) = permit else { break };
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => break,
         };
         match accepted {
             Ok((stream, peer)) => {
-                let gate = Arc::new(Gate::new(place, patience(places.available_permits())));
-                let accepted = Accepted { peer, gate, router: router.clone(), stop: stop.clone() };
+                let gate = Arc::new(Gate::new(permit, auth_timeout(permits.available_permits())));
+                let accepted = Connection { peer, gate, router: router.clone(), stop: stop.clone() };
                 connections.spawn(accepted.serve(stream, tls.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
-                sleep(ACCEPT_AGAIN).await;
+                tracing::warn!(%error, "cannot accept a connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -123,97 +129,97 @@ pub async fn serve(
     connections.wait().await;
 }
 
-/// How long a stranger may take, by the places that are left. Once half of them are taken it is little, so that who says nothing
-/// makes those that come after it wait for a moment only: the kernel hands them over in their order.
-fn patience(places_left: usize) -> Duration {
-    let crowded = places_left < MAX_UNAUTHENTICATED / 2;
+/// Returns the time that a new connection has to authenticate. It is short once half of the slots are taken,
+/// so that idle connections only briefly delay those queued behind them.
+fn auth_timeout(free_slots: usize) -> Duration {
+    let crowded = free_slots < MAX_UNAUTHENTICATED / 2;
     if crowded { AUTH_TIMEOUT_UNDER_LOAD } else { AUTH_TIMEOUT }
 }
 
-/// Returns when a member is thrown out; never for who is none.
-async fn thrown_out(tls: &Acceptor, id: Option<u64>) {
+/// Returns when the member is revoked. Never returns if `id` is `None`.
+async fn revoked(tls: &Acceptor, id: Option<u64>) {
     match id {
-        Some(id) => tls.until_denied(id).await,
+        Some(id) => tls.wait_revoked(id).await,
         None => std::future::pending().await,
     }
 }
 
-/// A connection that has a place.
-struct Accepted {
+/// An accepted connection that holds a slot.
+struct Connection {
     peer: SocketAddr,
     gate: Arc<Gate>,
     router: axum::Router,
     stop: CancellationToken,
 }
 
-impl Accepted {
+impl Connection {
     async fn serve(self, stream: TcpStream, tls: Option<Acceptor>) {
-        // Answers are small and somebody waits for each; where the option fails they are merely later.
+        // Responses are small and latency matters. If the option cannot be set, they are only delayed.
         stream.set_nodelay(true).ok();
         let info = TcpConnectInfo { local_addr: stream.local_addr().ok(), remote_addr: Some(self.peer) };
-        let Some(tls) = tls else { return self.connection(stream, info, None).await };
-        let shaken = tokio::select! {
-            shaken = tls.accept(stream) => shaken,
-            () = self.gate.refused() => return,
+        let Some(tls) = tls else { return self.serve_http(stream, info, None).await };
+        let handshake = tokio::select! {
+            handshake = tls.accept(stream) => handshake,
+            () = self.gate.timed_out() => return,
             () = self.stop.cancelled() => return,
         };
-        match shaken {
-            Ok((stream, known)) => {
-                let id = known.identity.as_ref().map(|identity| identity.member.id);
-                if id.is_some() || known.knows_key {
+        match handshake {
+            Ok((stream, tls_peer)) => {
+                let id = tls_peer.identity.as_ref().map(|identity| identity.member.id);
+                if id.is_some() || tls_peer.has_cluster_key {
                     self.gate.admit();
                 }
                 let peer = self.peer;
                 tokio::select! {
-                    () = self.connection(stream, info, Some(known)) => {}
-                    // All that it has open here ends with it.
-                    () = thrown_out(&tls, id) => tracing::info!(%peer, "a member was thrown out; its connection is closed"),
+                    () = self.serve_http(stream, info, Some(tls_peer)) => {}
+                    // Dropping the connection also ends all of the member's open streams.
+                    () = revoked(&tls, id) => tracing::info!(%peer, "closing the connection of a revoked member"),
                 }
             }
-            // Anybody can cause it as often as they like.
+            // Log at debug level, because anyone can trigger this repeatedly.
             Err(error) => {
                 let reason = pki::tls::explain(&error).unwrap_or_else(|| error.to_string());
-                tracing::debug!(peer = %self.peer, reason, "a connection was not accepted");
+                tracing::debug!(peer = %self.peer, reason, "TLS handshake failed");
             }
         }
     }
 
-    async fn connection<S>(self, stream: S, info: TcpConnectInfo, known: Option<Peer>)
+    async fn serve_http<S>(self, stream: S, info: TcpConnectInfo, tls_peer: Option<Peer>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let Self { peer, gate, router, stop } = self;
         let stream = TokioIo::new(stream);
-        let service = OfConnection { router, gate: gate.clone(), info, known };
+        let service = ConnectionService { router, gate: gate.clone(), info, tls_peer };
         let builder = builder();
         let mut serving = pin!(builder.serve_connection(stream, TowerToHyperService::new(service)));
         let grace = tokio::select! {
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
-                    tracing::debug!(%peer, error, "a connection broke");
+                    tracing::debug!(%peer, error, "connection failed");
                 }
                 return;
             }
-            () = gate.refused() => UNAUTHENTICATED_CLOSE_TIMEOUT,
+            () = gate.timed_out() => UNAUTHENTICATED_CLOSE_TIMEOUT,
             () = stop.cancelled() => SHUTDOWN_TIMEOUT,
         };
         serving.as_mut().graceful_shutdown();
         if timeout(grace, serving).await.is_err() {
-            tracing::debug!(%peer, "a connection was cut off");
+            tracing::debug!(%peer, "connection closed after the grace period expired");
         }
     }
 }
 
-/// Adds to every request what it cannot say itself: its connection.
+/// Adds information about the connection to the extensions of each request.
 #[derive(Clone)]
-struct OfConnection {
+struct ConnectionService {
     router: axum::Router,
     gate: Arc<Gate>,
     info: TcpConnectInfo,
-    known: Option<Peer>,
+    tls_peer: Option<Peer>,
 }
 
-impl<B> Service<Request<B>> for OfConnection
+impl<B> Service<Request<B>> for ConnectionService
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
     B::Error: Into<axum::BoxError>,
@@ -230,15 +236,17 @@ where
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(self.gate.clone());
         request.extensions_mut().insert(self.info.clone());
-        if let Some(known) = &self.known {
-            request.extensions_mut().insert(known.clone());
+        if let Some(tls_peer) = &self.tls_peer {
+            request.extensions_mut().insert(tls_peer.clone());
         }
         self.router.call(request)
     }
 }
 
-/// Limits for both protocols: time for the head of a request, bytes of it, streams beside each other. A stream may have sent 1 MiB that was
-/// not read, which is the default; a window that adapts to the way costs a ping whenever somebody speaks who was silent, as agents are.
+/// Configures header timeouts, header sizes and stream limits for HTTP/1 and HTTP/2.
+///
+/// The flow control window stays at its default of 1 MiB per stream. An adaptive window would cost a ping
+/// whenever an idle connection becomes active, which is typical for agents.
 fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
@@ -251,8 +259,8 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .max_header_list_size(HTTP2_HEADER_BYTES)
-        .keep_alive_interval(PING)
-        .keep_alive_timeout(PONG);
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT);
     builder
 }
 
@@ -261,11 +269,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_have_little_time_once_half_of_the_places_are_taken() {
+    fn auth_timeout_shrinks_when_half_of_slots_are_taken() {
         let half = MAX_UNAUTHENTICATED / 2;
-        assert_eq!(patience(MAX_UNAUTHENTICATED - 1), AUTH_TIMEOUT);
-        assert_eq!(patience(half), AUTH_TIMEOUT);
-        assert_eq!(patience(half - 1), AUTH_TIMEOUT_UNDER_LOAD);
-        assert_eq!(patience(0), AUTH_TIMEOUT_UNDER_LOAD);
+        assert_eq!(auth_timeout(MAX_UNAUTHENTICATED - 1), AUTH_TIMEOUT);
+        assert_eq!(auth_timeout(half), AUTH_TIMEOUT);
+        assert_eq!(auth_timeout(half - 1), AUTH_TIMEOUT_UNDER_LOAD);
+        assert_eq!(auth_timeout(0), AUTH_TIMEOUT_UNDER_LOAD);
     }
 }

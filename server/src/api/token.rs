@@ -1,61 +1,64 @@
-//! The cluster's token: made at the first start, kept in the data directory by its owner, brought with every request.
+//! The API token. It is created at the first start, stored in the data directory, and sent with every
+//! request.
 
 use std::fmt;
 
 use proto::key::ClusterKey;
 use subtle::ConstantTimeEq;
 
-/// The fewest characters that are accepted: an empty or forgotten line must never open the door.
-const LEAST_CHARS: usize = 16;
-/// The most characters that are accepted: it travels in a header.
-const MOST_CHARS: usize = 512;
+/// Minimum token length, so that an empty or truncated file never grants access.
+const MIN_CHARS: usize = 16;
+/// Maximum token length. The token must fit in a header.
+const MAX_CHARS: usize = 512;
 
-/// Why a text is no token.
+/// The error returned when a string is not a valid token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a token is {LEAST_CHARS} to {MOST_CHARS} visible characters without spaces, this has {chars}")]
-pub struct BadToken {
-    /// How many characters it has, or how many of them are visible.
+#[error(
+    "a token must have {MIN_CHARS} to {MAX_CHARS} printable characters and no spaces, but this one has {chars}"
+)]
+pub struct InvalidToken {
+    /// The number of printable characters.
     pub chars: usize,
 }
 
-/// A secret that allows everything. Its text is never shown by accident.
+/// A secret that grants full access. The `Debug` output omits it.
 pub struct Token(Box<str>);
 
 impl Token {
-    /// Makes a new one: 128 random bits.
+    /// Generates a token from 128 random bits.
     #[must_use]
     pub fn random() -> Self {
         Self(proto::ids::random_request_id().to_string().into())
     }
 
-    /// Returns the one that follows from the cluster's key, and is the same on every server.
+    /// Derives the token from the cluster key. The result is the same on every server.
     #[must_use]
-    pub fn of_key(key: &ClusterKey) -> Self {
+    pub fn from_key(key: &ClusterKey) -> Self {
         Self(key.token().into())
     }
 
-    /// Reads one, without the white space around it.
+    /// Parses a token, ignoring surrounding white space.
     ///
     /// # Errors
-    /// When it is too short, too long or holds what a header cannot.
-    pub fn parse(text: &str) -> Result<Self, BadToken> {
+    /// If the token is too short, too long, or contains characters other than printable ASCII.
+    pub fn parse(text: &str) -> Result<Self, InvalidToken> {
         let text = text.trim();
         let visible = text.bytes().filter(u8::is_ascii_graphic).count();
-        if visible == text.len() && (LEAST_CHARS..=MOST_CHARS).contains(&visible) {
+        if visible == text.len() && (MIN_CHARS..=MAX_CHARS).contains(&visible) {
             return Ok(Self(text.into()));
         }
-        Err(BadToken { chars: visible })
+        Err(InvalidToken { chars: visible })
     }
 
-    /// Returns the secret, to be written into a file that only its owner can read.
+    /// Returns the secret. Only write it to a file that other users cannot read.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Returns whether that is it, in a time that says nothing about how much of it is right.
+    /// Compares `presented` with the token in constant time.
     #[must_use]
-    pub fn is(&self, presented: &[u8]) -> bool {
+    pub fn matches(&self, presented: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(presented).into()
     }
 }
@@ -71,17 +74,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_itself_alone_and_never_shows_by_accident() {
+    fn token_matches_only_itself_and_is_hidden_from_debug() {
         let (token, other) = (Token::random(), Token::random());
         assert_eq!(token.reveal().len(), 32);
-        assert!(token.is(token.reveal().as_bytes()));
-        assert!(!token.is(other.reveal().as_bytes()));
-        assert!(!token.is(b"") && !token.is(&token.reveal().as_bytes()[..31]));
+        assert!(token.matches(token.reveal().as_bytes()));
+        assert!(!token.matches(other.reveal().as_bytes()));
+        assert!(!token.matches(b"") && !token.matches(&token.reveal().as_bytes()[..31]));
         assert!(!format!("{token:?}").contains(token.reveal()));
     }
 
     #[test]
-    fn a_forgotten_file_is_no_token() {
+    fn malformed_tokens_are_rejected() {
         for text in ["", "  \n", "short", "with space in the middle", &"x".repeat(513)] {
             assert!(Token::parse(text).is_err(), "{text:?}");
         }

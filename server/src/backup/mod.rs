@@ -12,30 +12,29 @@ use tempfile::NamedTempFile;
 
 use crate::raft::sync_parent;
 
-/// What the name of a file ends with that is not whole yet; it begins with a point.
-const TEMPORARY: &str = ".tmp";
+/// Suffix of a backup file that is still being written. Its name also starts with a dot.
+const TEMP_SUFFIX: &str = ".tmp";
 
-/// Why a snapshot in a file cannot be used.
+/// An error reading a backup file.
 #[derive(Debug, thiserror::Error)]
-#[error("the snapshot {} cannot be used: {source}", path.display())]
+#[error("cannot read snapshot {}: {source}", path.display())]
 pub struct ReadError {
-    /// The file.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub source: backup::Error,
 }
 
-/// Reads a file and checks every byte of it.
+/// Reads a backup file and verifies its integrity.
 ///
 /// # Errors
-/// [`ReadError`].
+/// [`ReadError`] if the file is unreadable, corrupt or not a supported backup.
 pub fn read(path: &Path) -> Result<Backup, ReadError> {
     let unusable = |source| ReadError { path: path.to_owned(), source };
     let file = File::open(path).map_err(|error| unusable(backup::Error::Io(error)))?;
     backup::read(BufReader::new(file)).map_err(unusable)
 }
 
-/// A file that is being written, beside its place. Dropping it without [`BackupWriter::keep`] leaves nothing behind.
+/// Writes a backup to a temporary file next to its destination. Dropping it without [`BackupWriter::commit`]
+/// removes the file.
 #[derive(Debug)]
 pub struct BackupWriter {
     file: NamedTempFile,
@@ -44,39 +43,41 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a file; `replace`: also where there is one already.
+    /// Starts a backup file at `path`. An existing file is replaced only if `replace` is set.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AlreadyExists`] for one that is there and is not to be replaced; those of the directory.
+    /// [`io::ErrorKind::AlreadyExists`] if the file exists and `replace` is not set, or an I/O error from
+    /// creating the temporary file.
     pub fn create(path: &Path, replace: bool) -> io::Result<Self> {
         let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::IsADirectory))?;
         if path.is_dir() {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        // Looked at again when it is kept; but nobody should wait for a gigabyte to hear of it.
+        // `commit` checks this again. Checking now fails before a large backup is written.
         if !replace && path.symlink_metadata().is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let prefix = format!(".{}.", name.to_string_lossy());
         let directory = path.parent().unwrap_or(path);
-        let file = tempfile::Builder::new().prefix(&prefix).suffix(TEMPORARY).tempfile_in(directory)?;
+        let file = tempfile::Builder::new().prefix(&prefix).suffix(TEMP_SUFFIX).tempfile_in(directory)?;
         Ok(Self { file, path: path.to_owned(), replace })
     }
 
-    /// Reads what was written, and checks every byte of it.
+    /// Reads back the written data and verifies its integrity.
     ///
     /// # Errors
-    /// [`backup::Error`].
-    pub fn check(&self) -> Result<Backup, backup::Error> {
+    /// [`backup::Error`] if the data is not a valid backup.
+    pub fn verify(&self) -> Result<Backup, backup::Error> {
         let file = self.file.reopen().map_err(backup::Error::Io)?;
         backup::read(BufReader::new(file))
     }
 
-    /// Puts the file in its place, durable; returns its size in bytes.
+    /// Syncs the file and moves it to its destination. Returns its size in bytes.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AlreadyExists`] when another has come there meanwhile; those of the file system.
-    pub fn keep(self) -> io::Result<u64> {
+    /// [`io::ErrorKind::AlreadyExists`] if the destination was created in the meantime and must not be
+    /// replaced, or any I/O error.
+    pub fn commit(self) -> io::Result<u64> {
         self.file.as_file().sync_all()?;
         let size = self.file.as_file().metadata()?.len();
         if self.replace {
@@ -99,10 +100,10 @@ impl Write for BackupWriter {
     }
 }
 
-/// Returns whether a file of a directory of scheduled snapshots is one that a server did not finish.
+/// Returns whether a file name is that of an unfinished scheduled backup.
 #[must_use]
 pub fn is_unfinished(name: &str) -> bool {
-    name.starts_with(".minijob-") && name.ends_with(TEMPORARY)
+    name.starts_with(".minijob-") && name.ends_with(TEMP_SUFFIX)
 }
 
 #[cfg(test)]
@@ -125,18 +126,18 @@ mod tests {
 
     fn fill(file: &mut BackupWriter) {
         let state = State::default();
-        backup::write(&state, &Meta::of(&state, Default::default()), file).unwrap();
+        backup::write(&state, &Meta::new(&state, Default::default()), file).unwrap();
     }
 
     #[test]
-    fn a_file_is_there_when_it_is_kept_and_only_its_owner_reads_it() {
+    fn committed_backup_is_readable_only_by_owner() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.snapshot");
         let mut file = BackupWriter::create(&path, false).unwrap();
         fill(&mut file);
         assert!(!path.exists());
-        file.check().unwrap();
-        let size = file.keep().unwrap();
+        file.verify().unwrap();
+        let size = file.commit().unwrap();
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!((found.len(), found.permissions().mode() & 0o777), (size, 0o600));
         assert_eq!(names(dir.path()), ["a.snapshot"]);
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_there_is_replaced_only_if_that_is_said() {
+    fn existing_file_is_replaced_only_on_request() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.snapshot");
         let mut late = BackupWriter::create(&path, false).unwrap();
@@ -152,22 +153,22 @@ mod tests {
         std::fs::write(&path, "mine").unwrap();
         let exists = io::ErrorKind::AlreadyExists;
         assert_eq!(BackupWriter::create(&path, false).unwrap_err().kind(), exists);
-        assert_eq!(late.keep().unwrap_err().kind(), exists);
+        assert_eq!(late.commit().unwrap_err().kind(), exists);
         assert_eq!(std::fs::read(&path).unwrap(), b"mine");
         let mut file = BackupWriter::create(&path, true).unwrap();
         fill(&mut file);
-        file.keep().unwrap();
+        file.commit().unwrap();
         read(&path).unwrap();
         assert_eq!(names(dir.path()), ["a.snapshot"]);
     }
 
     #[test]
-    fn what_is_not_kept_leaves_nothing_and_what_was_cut_off_can_be_told() {
+    fn uncommitted_backup_is_recognizable_and_removed_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         let file = BackupWriter::create(&dir.path().join("minijob-a.snapshot"), false).unwrap();
         let left = names(dir.path());
         assert!(is_unfinished(&left[0]) && !is_unfinished("minijob-a.snapshot"), "{left:?}");
-        assert!(matches!(file.check(), Err(backup::Error::Foreign)));
+        assert!(matches!(file.verify(), Err(backup::Error::NotABackup)));
         drop(file);
         assert!(names(dir.path()).is_empty());
         assert!(BackupWriter::create(dir.path(), true).is_err());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use proto::ids::Incarnation;
+use proto::ids::ClusterEpoch;
 use proto::time::{Timestamp, millis};
 use server_core::state::State;
 use server_core::state::backup::schedule::{Schedule, file_name};
@@ -18,68 +18,67 @@ use crate::cluster::Cluster;
 
 /// Delay after a failed backup. The usual causes, such as a full disk, need an operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Between two looks at the directory: the clock may jump, and somebody may take a file away.
-const LOOK: Duration = Duration::from_secs(60);
-/// A file that was not finished this long ago is nobody's any more.
-const ABANDONED: Duration = Duration::from_secs(3600);
+/// Maximum interval between directory scans. The clock may jump, or a file may be deleted.
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// Age at which an unfinished backup file is deleted.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-/// Where a server that leads writes snapshots, and how often. Clones count together.
+/// The configuration and counters of the leader's scheduled backups. Clones share the counters.
 #[derive(Clone, Debug)]
-pub struct Scheduled {
-    /// The directory; made if it is missing.
+pub struct ScheduledBackups {
+    /// The destination directory. It is created if it is missing.
     pub to: PathBuf,
-    /// How often, and how many stay.
+    /// The backup interval and the number of backups to keep.
     pub schedule: Schedule,
-    /// What came of it.
-    pub counts: Arc<Counts>,
+    pub counts: Arc<BackupCounters>,
 }
 
-/// What came of scheduled snapshots since the start of this server.
+/// Results of scheduled backups since this server started.
 #[derive(Debug, Default)]
-pub struct Counts {
-    /// How many were written.
+pub struct BackupCounters {
+    /// Number of backups written.
     pub taken: AtomicU64,
-    /// How often one could not be written.
+    /// Number of failed attempts.
     pub failed: AtomicU64,
-    /// When the last one was written, in ms since 1970; 0: none was.
+    /// Time of the last successful backup in Unix milliseconds, or 0 if there was none.
     pub last_ms: AtomicU64,
 }
 
-/// Writes them until it is dropped.
-pub(crate) async fn run(cluster: Cluster, scheduled: Scheduled) {
+/// Writes backups on schedule until canceled.
+pub(crate) async fn run(cluster: Cluster, scheduled: ScheduledBackups) {
     loop {
-        let (state, now, beside) = (cluster.snapshot(), cluster.now(), scheduled.clone());
-        let turn = tokio::task::spawn_blocking(move || turn(&beside, &state, now)).await;
-        let pause = match turn {
-            Ok(Ok(wait)) => wait.clamp(Duration::from_secs(1), LOOK),
+        let (state, now, config) = (cluster.snapshot(), cluster.now(), scheduled.clone());
+        let result = tokio::task::spawn_blocking(move || run_once(&config, &state, now)).await;
+        let pause = match result {
+            Ok(Ok(wait)) => wait.clamp(Duration::from_secs(1), SCAN_INTERVAL),
             Ok(Err(error)) => {
                 scheduled.counts.failed.fetch_add(1, Ordering::Relaxed);
                 let to = scheduled.to.display();
-                tracing::warn!(%error, %to, "no snapshot was written, it is tried again");
+                tracing::warn!(%error, %to, "cannot write the scheduled snapshot; retrying");
                 scheduled.schedule.every.min(RETRY_INTERVAL)
             }
-            // The runtime is ending.
+            // The runtime is shutting down.
             Err(_) => return,
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Does what is due; returns how long nothing is.
-fn turn(scheduled: &Scheduled, state: &State, now: Timestamp) -> io::Result<Duration> {
-    let (dir, life) = (&scheduled.to, state.incarnation.unwrap_or(Incarnation(0)));
+/// Writes a backup if one is due and removes old backups. Returns the time until the next one.
+fn run_once(scheduled: &ScheduledBackups, state: &State, now: Timestamp) -> io::Result<Duration> {
+    let (dir, cluster_epoch) = (&scheduled.to, state.cluster_epoch.unwrap_or(ClusterEpoch(0)));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut files = names(dir)?;
-    let mut step = scheduled.schedule.decide(&files, life, now);
+    let mut step = scheduled.schedule.decide(&files, cluster_epoch, now);
     if step.wait.is_zero() {
-        let meta = Meta::of(state, now);
+        let meta = Meta::new(state, now);
         let name = file_name(&meta);
         let size = write(&dir.join(&name), state, &meta)?;
         scheduled.counts.taken.fetch_add(1, Ordering::Relaxed);
         scheduled.counts.last_ms.store(now.0, Ordering::Relaxed);
         tracing::info!(file = %dir.join(&name).display(), bytes = size, "snapshot written");
         files.push(name);
-        step = scheduled.schedule.decide(&files, life, now);
+        step = scheduled.schedule.decide(&files, cluster_epoch, now);
     }
     for old in &step.remove {
         std::fs::remove_file(dir.join(old))?;
@@ -90,22 +89,22 @@ fn turn(scheduled: &Scheduled, state: &State, now: Timestamp) -> io::Result<Dura
 
 fn names(dir: &Path) -> io::Result<Vec<String>> {
     let names = std::fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.file_name().into_string()));
-    // A name that is no text is not one of ours.
+    // Names that are not UTF-8 cannot be backups, so skip them.
     Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect())
 }
 
 fn write(path: &Path, state: &State, meta: &Meta) -> io::Result<u64> {
     let mut file = BackupWriter::create(path, true)?;
     backup::write(state, meta, &mut file)?;
-    file.keep()
+    file.commit()
 }
 
-/// Another server may be writing one into the same directory at this moment, so only an old one goes.
+/// Removes an unfinished file only if it is old, because another server may be writing to the same directory.
 fn remove_abandoned(path: &Path) {
     let written = path.symlink_metadata().and_then(|found| found.modified());
     let written = written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    if written.is_some_and(|written| proto::time::now().since(Timestamp(millis(written))) > ABANDONED) {
-        // The next look tries again.
+    if written.is_some_and(|written| proto::time::now().since(Timestamp(millis(written))) > ABANDONED_AFTER) {
+        // On failure, the next scan tries again.
         std::fs::remove_file(path).ok();
     }
 }
@@ -119,39 +118,39 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn one_is_written_when_it_is_due_and_the_oldest_goes() {
+    fn writes_due_backup_and_removes_oldest() {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("kept/here");
         let schedule = Schedule { every: HOUR, keep: 2 };
-        let scheduled = Scheduled { to: to.clone(), schedule, counts: Arc::default() };
+        let scheduled = ScheduledBackups { to: to.clone(), schedule, counts: Arc::default() };
         let world = World::new(1);
         let mut now = Timestamp(1_700_000_000_000);
-        assert_eq!(turn(&scheduled, &world.state, now).unwrap(), HOUR);
+        assert_eq!(run_once(&scheduled, &world.state, now).unwrap(), HOUR);
         std::fs::write(to.join("mine.snapshot"), "mine").unwrap();
-        assert_eq!(turn(&scheduled, &world.state, now).unwrap(), HOUR, "a second look writes nothing");
+        assert_eq!(run_once(&scheduled, &world.state, now).unwrap(), HOUR, "a second run writes nothing");
         assert_eq!(names(&to).unwrap().len(), 2);
         for _ in 0..3 {
             now = now.plus(HOUR);
-            turn(&scheduled, &world.state, now).unwrap();
+            run_once(&scheduled, &world.state, now).unwrap();
         }
         let mut left = names(&to).unwrap();
         left.sort();
         assert_eq!(left.len(), 3, "{left:?}");
         let newest = crate::backup::read(&to.join(&left[2])).unwrap();
-        assert_eq!((newest.meta.taken, newest.state.revision), (now, world.state.revision));
+        assert_eq!((newest.meta.taken_at, newest.state.revision), (now, world.state.revision));
         assert_eq!(left[0], "mine.snapshot");
         assert_eq!(scheduled.counts.taken.load(Ordering::Relaxed), 4);
         assert_eq!(scheduled.counts.last_ms.load(Ordering::Relaxed), now.0);
     }
 
     #[test]
-    fn what_cannot_be_written_is_an_error_and_leaves_nothing() {
+    fn unwritable_directory_fails_and_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("file");
         std::fs::write(&to, "no directory").unwrap();
         let schedule = Schedule { every: HOUR, keep: 2 };
-        let scheduled = Scheduled { to, schedule, counts: Arc::default() };
-        assert!(turn(&scheduled, &World::new(0).state, Timestamp(1)).is_err());
+        let scheduled = ScheduledBackups { to, schedule, counts: Arc::default() };
+        assert!(run_once(&scheduled, &World::new(0).state, Timestamp(1)).is_err());
         assert_eq!(names(dir.path()).unwrap(), ["file"]);
     }
 }

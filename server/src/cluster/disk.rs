@@ -1,69 +1,70 @@
-//! Room on the disk: a server that ran out of it could not even say so.
+//! Rejects client writes when disk space is low, before the Raft log runs out of space.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::error::{Error, Kind};
-use server_core::membership::leadership_transfer::{FREE_DISK_BYTES, takes_writes};
+use server_core::membership::leadership_transfer::{FREE_DISK_BYTES, accepts_writes};
 
 use crate::raft::free_bytes;
 
-/// How long the file system's last answer does for writes: asking it for each of thousands a second takes longer than writing some
-/// of them, and meanwhile no disk fills by what writes must leave free.
-const KNOWN_FOR: Duration = Duration::from_millis(50);
+/// How long a free-space reading is reused. Querying the file system for every write is too slow, and the
+/// reserve cannot fill up in this time.
+const CACHE_TTL: Duration = Duration::from_millis(50);
 
 /// The file system of the data directory.
 #[derive(Debug)]
 pub(super) struct Disk {
     path: PathBuf,
-    known: Mutex<Option<Known>>,
+    cached: Mutex<Option<Reading>>,
 }
 
-/// What the file system said, and when.
+/// A cached free-space reading.
 #[derive(Clone, Copy, Debug)]
-struct Known {
-    asked: Instant,
+struct Reading {
+    taken_at: Instant,
     free: Option<u64>,
 }
 
 impl Disk {
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), known: Mutex::default() }
+        Self { path: path.to_owned(), cached: Mutex::default() }
     }
 
-    /// Returns how many bytes are free; none: the file system does not say.
+    /// Returns the free bytes, or `None` if the file system cannot be queried.
     pub(super) fn free(&self) -> Option<u64> {
         free_bytes(&self.path)
     }
 
-    /// As [`Disk::free`], as it was a moment ago.
-    fn lately_free(&self) -> Option<u64> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        match *known {
-            Some(Known { asked, free }) if asked.elapsed() < KNOWN_FOR => free,
+    /// Like [`Disk::free`], but cached for `CACHE_TTL`.
+    fn cached_free(&self) -> Option<u64> {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        match *cached {
+            Some(Reading { taken_at, free }) if taken_at.elapsed() < CACHE_TTL => free,
             _ => {
                 let free = self.free();
-                *known = Some(Known { asked: Instant::now(), free });
+                *cached = Some(Reading { taken_at: Instant::now(), free });
                 free
             }
         }
     }
 
-    /// Returns whether clients may write. The servers' own commands go on: they stop what fills the disk.
+    /// Checks that there is enough free space for client writes. Internal commands are exempt, because they
+    /// can stop the tasks that fill the disk.
     ///
     /// # Errors
-    /// `unavailable`, with how much is free. A file system that does not answer refuses nothing.
+    /// `unavailable` if free space is below the limit. Unknown free space is not an error.
     pub(super) fn accepts_writes(&self) -> Result<(), Error> {
-        match self.lately_free() {
-            Some(free) if !takes_writes(Some(free)) => {
+        match self.cached_free() {
+            Some(free) if !accepts_writes(Some(free)) => {
                 let message = format!(
-                    "the server has {} MiB of free disk and takes no writes below {} MiB",
+                    "the server has only {} MiB of free disk space and rejects writes below {} MiB",
                     free >> 20,
                     FREE_DISK_BYTES >> 20
                 );
                 Err(Error::new(Kind::Unavailable, message)
-                    .hint(format!("make room on {}", self.path.display())))
+                    .hint(format!("free up space in {}", self.path.display())))
             }
             _ => Ok(()),
         }
@@ -75,12 +76,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_without_room_refuses_writes_and_an_unknown_one_does_not() {
+    fn full_disk_rejects_writes_and_unknown_disk_does_not() {
         assert!(free_bytes(Path::new("/")).is_some());
         assert!(Disk::new(Path::new("/no/such/place")).accepts_writes().is_ok());
-        // A file system of the kernel's own has no room at all.
-        let refused = Disk::new(Path::new("/proc")).accepts_writes().expect_err("no room");
+        // `/proc` reports zero free bytes.
+        let refused = Disk::new(Path::new("/proc")).accepts_writes().expect_err("no free space");
         assert_eq!(refused.kind, Kind::Unavailable);
-        assert!(refused.message.contains("takes no writes below 512 MiB"), "{}", refused.message);
+        assert!(refused.message.contains("rejects writes below 512 MiB"), "{}", refused.message);
     }
 }

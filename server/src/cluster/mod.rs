@@ -1,8 +1,7 @@
-//! The cluster as the rest of a server sees it: propose, read, wait.
+//! The interface to the replicated state for the rest of the server: proposing commands, reading and waiting
+//! for changes.
 
-/// The time that a leader puts into commands.
 mod clock;
-/// Room on the disk.
 mod disk;
 
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, Reign, RequestId, Revision};
+use proto::ids::{JobKey, LeaderEpoch, RequestId, Revision};
 use proto::time::Timestamp;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, timeout_at};
@@ -19,11 +18,11 @@ pub use clock::Clock;
 
 use server_core::state::{Command, Kind, Outcome, State, encode_command};
 
-use crate::fsm::{Facts, StateMachine, View};
+use crate::fsm::{EventBatch, StateMachine, View};
 use crate::identity::Member;
 use crate::raft::{self, Leadership, ProposeError};
 
-/// The replicated state and this server's place in it. Clones are the same cluster and cost nothing.
+/// A handle to the replicated state and the local Raft node. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     shared: Arc<Shared>,
@@ -35,50 +34,53 @@ struct Shared {
     member: Member,
     clock: Clock,
     disk: disk::Disk,
-    /// Our reign while our term's loops run; set by the term alone.
-    reign: watch::Sender<Option<Reign>>,
+    /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
+    leader_epoch: watch::Sender<Option<LeaderEpoch>>,
 }
 
 impl Cluster {
-    /// Opens the log and brings the state up to date. Nobody leads yet when this returns; leading is the business of
+    /// Opens the Raft log and replays it into the state. The leader loops are started separately by
     /// [`crate::leader`].
     ///
     /// # Errors
     /// See [`raft::StartError`].
     pub async fn start(config: raft::Config, member: Member) -> Result<Self, raft::StartError> {
-        let (machine, view) = StateMachine::new();
+        let (fsm, view) = StateMachine::new();
         let disk = disk::Disk::new(&config.data_dir);
-        let raft = raft::Handle::start(config, machine).await?;
+        let raft = raft::Handle::start(config, fsm).await?;
         let clock = Clock::new(view.snapshot().now);
-        let reign = watch::Sender::new(None);
-        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, disk, reign }) })
+        let leader_epoch = watch::Sender::new(None);
+        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, disk, leader_epoch }) })
     }
 
-    /// Proposes a command of the servers' own and waits until it is applied. A refusal is an outcome.
+    /// Proposes an internal command and waits until it is applied. A rejection by the state machine is
+    /// returned as an `Ok` outcome.
     ///
     /// # Errors
-    /// As [`Cluster::write`], without the refusals.
+    /// The same as [`Cluster::write`], except for rejections.
     pub async fn propose(&self, kind: Kind) -> Result<Outcome, Error> {
-        self.try_propose(kind).await.map_err(said)
+        self.try_propose(kind).await.map_err(to_api_error)
     }
 
-    /// As [`Cluster::propose`], for who must know whether a command that failed may still be applied.
+    /// Like [`Cluster::propose`], but the error shows whether a failed command may still be applied.
     pub(crate) async fn try_propose(&self, kind: Kind) -> Result<Outcome, ProposeError> {
-        self.send(&Command::own(self.now(), kind)).await
+        self.send(&Command::internal(self.now(), kind)).await
     }
 
-    /// Proposes a client's write and waits until it is applied. The same request id with the same body is applied once, and
-    /// answered with the first outcome.
+    /// Proposes a client's write and waits until it is applied. A repeated request with the same id and body
+    /// is applied once and returns the first outcome.
     ///
     /// # Errors
-    /// What the state refused, with its own kind; `not_leader` (the leader's address, if known, is the hint); `unavailable` when
-    /// too much is waiting, the server stops, or nobody knows whether the write was applied (try again with the same request
-    /// id); `too_large`.
+    /// - The state machine's error if it rejects the write.
+    /// - `not_leader`, with the leader's address as the hint if it is known.
+    /// - `unavailable` if the queue or the disk is full, the server is stopping, or the outcome is unknown.
+    ///   Retry with the same request id.
+    /// - `too_large` if the command exceeds the size limit.
     pub async fn write(&self, actor: &str, request: RequestId, kind: Kind) -> Result<Outcome, Error> {
         self.shared.disk.accepts_writes()?;
         let command = Command { now: self.now(), request, actor: actor.to_owned(), kind };
-        match self.send(&command).await.map_err(said)? {
-            Outcome::Refused(refusal) => Err(refusal.into()),
+        match self.send(&command).await.map_err(to_api_error)? {
+            Outcome::Rejected(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }
     }
@@ -87,152 +89,156 @@ impl Cluster {
         self.shared.raft.propose(Bytes::from(encode_command(command))).await
     }
 
-    /// Returns the time as this server puts it into commands.
+    /// Returns the current time as used for command timestamps.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.shared.clock.now()
     }
 
-    /// Returns the newest snapshot; it never blocks and never changes.
+    /// Returns an immutable snapshot of the latest state. Never blocks.
     #[must_use]
     pub fn snapshot(&self) -> Arc<State> {
         self.shared.view.snapshot()
     }
 
-    /// Returns the revision of the newest snapshot, as it grows.
+    /// Subscribes to the revision of the latest state.
     #[must_use]
     pub fn revisions(&self) -> watch::Receiver<Revision> {
         self.shared.view.revisions()
     }
 
-    /// Returns the facts from here on, batch by batch. A follower that is told it fell behind reads on from
+    /// Subscribes to future events, in batches. A subscriber that lags can catch up with
     /// [`State::events_after`].
     #[must_use]
-    pub fn facts(&self) -> broadcast::Receiver<Facts> {
-        self.shared.view.facts()
+    pub fn events(&self) -> broadcast::Receiver<EventBatch> {
+        self.shared.view.events()
     }
 
-    /// Waits until the state has passed a revision, and returns it; the newest one when the time is over.
-    pub async fn wait_for(&self, after: Revision, at_most: Duration) -> Arc<State> {
+    /// Waits until the revision exceeds `after` or `max_wait` elapses, then returns the latest state.
+    pub async fn wait_for(&self, after: Revision, max_wait: Duration) -> Arc<State> {
         let mut revisions = self.revisions();
-        // The time being over is an answer, and the sender lives as long as `self`.
-        tokio::time::timeout(at_most, revisions.wait_for(|now| *now > after)).await.ok();
+        // A timeout is not an error here, and the sender lives as long as `self`.
+        tokio::time::timeout(max_wait, revisions.wait_for(|now| *now > after)).await.ok();
         self.snapshot()
     }
 
-    /// Returns who leads, as it changes.
+    /// Subscribes to leadership changes.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.raft.leadership()
     }
 
-    /// Returns our reign: none unless this server leads and the beginning of its reign is applied. Agents and the scheduler
-    /// are served only then.
+    /// Returns this server's leader epoch, or `None` unless it is the leader and the epoch's first command is
+    /// applied. Agent sessions and scheduling require an epoch.
     #[must_use]
-    pub fn reign(&self) -> Option<Reign> {
-        let ours = (*self.shared.reign.borrow())?;
-        let now = self.snapshot().reign.map(|record| record.reign);
+    pub fn leader_epoch(&self) -> Option<LeaderEpoch> {
+        let ours = (*self.shared.leader_epoch.borrow())?;
+        let now = self.snapshot().leader_epoch.map(|record| record.epoch);
         (now == Some(ours)).then_some(ours)
     }
 
-    /// Returns our reign, as it begins and ends.
+    /// Subscribes to changes of this server's leader epoch.
     #[must_use]
-    pub fn reigns(&self) -> watch::Receiver<Option<Reign>> {
-        self.shared.reign.subscribe()
+    pub fn leader_epochs(&self) -> watch::Receiver<Option<LeaderEpoch>> {
+        self.shared.leader_epoch.subscribe()
     }
 
-    /// Returns numbers about this server's share of the log.
+    /// Returns the metrics of the local Raft node.
     #[must_use]
     pub fn raft_metrics(&self) -> raft::Metrics {
         self.shared.raft.metrics()
     }
 
-    /// Waits until the scheduler of this leader has looked at a job at that revision or later and what it decided is applied;
-    /// returns a snapshot that shows it. None when the time is over, or when this server does not lead.
-    pub async fn considered(
+    /// Waits until the scheduler has evaluated a job at `revision` or later and the resulting plan is
+    /// applied, then returns the state. Returns `None` on timeout or if this server is not the leader.
+    pub async fn wait_until_evaluated(
         &self,
         job: &JobKey,
         revision: Revision,
-        at_most: Duration,
+        max_wait: Duration,
     ) -> Option<Arc<State>> {
-        let deadline = Instant::now() + at_most;
-        let board = self.shared.view.board();
+        let deadline = Instant::now() + max_wait;
+        let dirty_jobs = self.shared.view.dirty_jobs();
         loop {
-            self.reign()?;
-            if board.has_considered(job, revision) {
+            self.leader_epoch()?;
+            if dirty_jobs.is_evaluated(job, revision) {
                 return Some(self.snapshot());
             }
-            timeout_at(deadline, board.may_have_considered(job, revision)).await.ok()?;
+            timeout_at(deadline, dirty_jobs.wait_for_progress(job, revision)).await.ok()?;
         }
     }
 
-    /// Returns who this server is.
+    /// Returns this server's id and boot nonce.
     #[must_use]
     pub fn member(&self) -> Member {
         self.shared.member
     }
 
-    /// Becomes `Some`, with the reason, when the log or its store has failed; the process must then end.
+    /// Becomes `Some` with the cause when Raft or its storage fails. The process must then exit.
     #[must_use]
     pub fn raft_failure(&self) -> watch::Receiver<Option<String>> {
         self.shared.raft.fatal()
     }
 
-    /// Takes a snapshot and waits until it is durable; returns the last log index in it.
+    /// Takes a snapshot and waits until it is durable. Returns the last log index that it covers.
     ///
     /// # Errors
-    /// `unavailable` when the server stops meanwhile.
+    /// `unavailable` if the server stops first.
     pub async fn snapshot_to_disk(&self) -> Result<Option<u64>, Error> {
-        self.shared.raft.snapshot_now().await.map_err(said)
+        self.shared.raft.snapshot_now().await.map_err(to_api_error)
     }
 
-    /// Takes no more writes and lets another server lead, if there is one; [`Cluster::stop`] must follow. A lone server goes on until then.
+    /// Stops accepting writes and transfers leadership to another server. Does nothing on a sole voter. Must
+    /// be followed by [`Cluster::stop`].
     pub async fn transfer_leadership(&self) {
-        if !self.shared.raft.leads_alone() {
+        if !self.shared.raft.is_sole_leader() {
             self.shared.raft.transfer_leadership().await;
         }
     }
 
-    /// Returns whether this server is its cluster's only one that votes, and leads.
+    /// Returns whether this server is the leader and the only voter.
     #[must_use]
-    pub fn leads_alone(&self) -> bool {
-        self.shared.raft.leads_alone()
+    pub fn is_sole_leader(&self) -> bool {
+        self.shared.raft.is_sole_leader()
     }
 
-    /// Waits until everything that was acknowledged anywhere before this call can be read here.
+    /// Confirms leadership with a quorum and waits until all previously acknowledged writes are readable
+    /// here.
     ///
     /// # Errors
-    /// `not_leader`; `unavailable` when no majority of the servers confirms that this one leads, or it stops.
-    pub async fn confirm_lead(&self) -> Result<(), Error> {
-        if self.shared.raft.leads_alone() {
+    /// `not_leader` on a follower. `unavailable` if no quorum confirms the leadership or the server is
+    /// stopping.
+    pub async fn confirm_leadership(&self) -> Result<(), Error> {
+        if self.shared.raft.is_sole_leader() {
             return Ok(());
         }
         self.shared.raft.read_index().await.map(drop).map_err(|error| match error {
-            raft::ReadError::NotLeader { addr } => said(ProposeError::NotLeader { addr }),
-            raft::ReadError::Stopped => said(ProposeError::Stopped),
+            raft::ReadError::NotLeader { addr } => to_api_error(ProposeError::NotLeader { addr }),
+            raft::ReadError::Stopped => to_api_error(ProposeError::Stopped),
             raft::ReadError::Unconfirmed => Error::new(ErrorKind::Unavailable, error.to_string())
-                .hint("`minijob server members` shows who is missing; --stale reads what this server has"),
+                .hint("run `minijob server members` to see which servers are down, or use --stale to read this server's local state"),
         })
     }
 
-    /// Returns how many bytes of disk are free where the log is; none: nobody can say.
+    /// Returns the free bytes on the file system of the Raft log, or `None` if that is unknown.
     #[must_use]
     pub fn free_disk(&self) -> Option<u64> {
         self.shared.disk.free()
     }
 
-    /// Stops taking part; returns when the data directory may be opened again. A second call waits for the same.
+    /// Stops the Raft node and returns once the data directory can be reopened. A second call waits for the
+    /// same shutdown.
     pub async fn stop(&self) {
         self.shared.raft.stop().await;
     }
 
-    /// Proposes what need not be a command.
+    /// Proposes raw bytes, which need not be a valid command.
     #[cfg(test)]
     pub(crate) async fn propose_bytes(&self, bytes: &'static [u8]) -> Result<Outcome, ProposeError> {
         self.shared.raft.propose(Bytes::from_static(bytes)).await
     }
 
-    /// The log itself, for who changes the membership.
+    /// Returns the Raft handle, for membership changes.
     pub(crate) fn raft(&self) -> &raft::Handle<StateMachine> {
         &self.shared.raft
     }
@@ -245,30 +251,32 @@ impl Cluster {
         &self.shared.clock
     }
 
-    pub(crate) fn set_reign(&self, reign: Option<Reign>) {
-        self.shared.reign.send_replace(reign);
+    pub(crate) fn set_leader_epoch(&self, leader_epoch: Option<LeaderEpoch>) {
+        self.shared.leader_epoch.send_replace(leader_epoch);
     }
 }
 
-/// Says why a proposal has no outcome, as clients are told.
-fn said(error: ProposeError) -> Error {
+/// Converts a proposal error into an API error.
+fn to_api_error(error: ProposeError) -> Error {
     match error {
         ProposeError::NotLeader { addr: Some(addr) } => {
-            Error::new(ErrorKind::NotLeader, "another server leads").hint(addr)
+            Error::new(ErrorKind::NotLeader, "this server is not the leader").hint(addr)
         }
         ProposeError::NotLeader { addr: None } => {
-            Error::new(ErrorKind::NotLeader, "no server leads at the moment")
+            Error::new(ErrorKind::NotLeader, "the cluster has no leader")
         }
         ProposeError::Unavailable => {
-            Error::new(ErrorKind::Unavailable, "too many writes are waiting").hint("try again in a moment")
+            Error::new(ErrorKind::Unavailable, "too many pending writes").hint("try again in a moment")
         }
-        ProposeError::Unknown => {
-            Error::new(ErrorKind::Unavailable, "nobody confirmed in time whether the write was applied")
-                .hint("try again with the same request id")
-        }
-        ProposeError::TooLarge { bytes, max } => {
-            Error::new(ErrorKind::TooLarge, format!("the write has {bytes} bytes, at most {max} are allowed"))
-        }
+        ProposeError::Unknown => Error::new(
+            ErrorKind::Unavailable,
+            "the write was not confirmed in time and may or may not have been applied",
+        )
+        .hint("try again with the same request id"),
+        ProposeError::TooLarge { bytes, max } => Error::new(
+            ErrorKind::TooLarge,
+            format!("the write is {bytes} bytes, which exceeds the limit of {max}"),
+        ),
         ProposeError::Stopped => Error::new(ErrorKind::Unavailable, "the server is stopping"),
     }
 }

@@ -6,7 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use proto::ids::{JobKey, NodeId, Revision};
 use tokio::sync::{Notify, oneshot};
 
-/// The jobs that a leader has not looked at since they changed. On other servers it stays empty: a new leader looks at all.
+/// The jobs that changed since the scheduler last evaluated them. Empty on followers, because a new leader
+/// evaluates all jobs.
 #[derive(Debug, Default)]
 pub struct DirtyJobs {
     inner: Mutex<Inner>,
@@ -15,34 +16,34 @@ pub struct DirtyJobs {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Changes are kept for a scheduler.
+    /// Whether a scheduler is running, so that changes are recorded.
     open: bool,
-    /// The scheduler knows of every job, so that what is not marked was looked at.
+    /// Whether all jobs were marked initially. From then on, an unmarked job is up to date.
     ready: bool,
     through: Revision,
     dirty: BTreeSet<JobKey>,
-    working: BTreeSet<JobKey>,
+    in_progress: BTreeSet<JobKey>,
     gained: BTreeSet<NodeId>,
-    /// Who waits until a job was looked at. Only they are woken when it was: with many at once, waking all for each costs more than deciding.
+    /// Callers waiting for a job to be evaluated. Kept per job, because waking all callers for every job
+    /// would cost more than scheduling.
     waiting: BTreeMap<JobKey, Vec<Waiter>>,
-    /// Who waits for a revision that has not come, or for a scheduler.
+    /// Callers waiting for a future revision or for the scheduler to start.
     early: Vec<Waiter>,
 }
 
-/// Dropped when there is a reason to look again.
+/// Dropping the sender wakes the waiter.
 type Waiter = oneshot::Sender<()>;
 
-/// What the scheduler took from the board.
+/// The changes that the scheduler took from `DirtyJobs`.
 #[derive(Debug, Default)]
 pub struct Drained {
-    /// Jobs to look at.
     pub jobs: BTreeSet<JobKey>,
-    /// Nodes that gained room.
+    /// Nodes that gained free capacity.
     pub gained: BTreeSet<NodeId>,
 }
 
 impl DirtyJobs {
-    /// Marks what commands up to that revision have changed.
+    /// Marks the jobs and nodes changed by the commands up to revision `through`.
     pub(super) fn absorb(&self, through: Revision, jobs: BTreeSet<JobKey>, gained: BTreeSet<NodeId>) {
         let mut inner = self.lock();
         inner.through = through;
@@ -54,13 +55,13 @@ impl DirtyJobs {
         inner.early.clear();
     }
 
-    /// Opens the board for a scheduler; what changes from here on is kept for it. Then it calls [`DirtyJobs::begin`] with all jobs of
-    /// a snapshot that it takes afterwards, so that nothing falls between the two.
+    /// Starts recording changes. To miss no change, the scheduler then takes a snapshot and passes all its
+    /// jobs to [`DirtyJobs::begin`].
     pub fn open(&self) {
         self.reset(true);
     }
 
-    /// Marks the jobs that a scheduler begins with. From here on [`DirtyJobs::has_considered`] may be true.
+    /// Marks the scheduler's initial jobs. Until this is called, [`DirtyJobs::is_evaluated`] returns false.
     pub fn begin(&self, jobs: impl IntoIterator<Item = JobKey>) {
         let mut inner = self.lock();
         inner.dirty.extend(jobs);
@@ -70,7 +71,7 @@ impl DirtyJobs {
         self.wake.notify_one();
     }
 
-    /// Closes the board: nobody schedules here any more.
+    /// Stops recording changes, discards all marks and wakes all waiters.
     pub fn close(&self) {
         self.reset(false);
     }
@@ -81,57 +82,57 @@ impl DirtyJobs {
         *inner = Inner { open, through, ..Inner::default() };
     }
 
-    /// Marks jobs for other reasons than a change: a timer, a refusal.
+    /// Marks jobs for a reason other than a state change, such as a timer or a rejected plan.
     pub fn mark(&self, jobs: impl IntoIterator<Item = JobKey>) {
         self.lock().dirty.extend(jobs);
         self.wake.notify_one();
     }
 
-    /// Takes everything that is marked. It counts as being worked on until [`DirtyJobs::done`] names it.
+    /// Takes all marked jobs. They count as in progress until they are passed to [`DirtyJobs::done`].
     pub fn drain(&self) -> Drained {
         let mut inner = self.lock();
         let jobs = std::mem::take(&mut inner.dirty);
-        inner.working.extend(jobs.iter().cloned());
+        inner.in_progress.extend(jobs.iter().cloned());
         Drained { jobs, gained: std::mem::take(&mut inner.gained) }
     }
 
-    /// Waits until something may have been marked.
-    pub async fn woken(&self) {
+    /// Waits until a job or node may have been marked.
+    pub async fn notified(&self) {
         self.wake.notified().await;
     }
 
-    /// Says that these jobs were decided on and what was decided is applied.
+    /// Records that these jobs were evaluated and their plan was applied.
     pub fn done<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>) {
         let mut inner = self.lock();
         for job in jobs {
-            inner.working.remove(job);
+            inner.in_progress.remove(job);
             inner.waiting.remove(job);
         }
     }
 
-    /// Returns whether a scheduler here has looked at the job since that revision and nothing of it is under way.
+    /// Returns whether the job was evaluated at `revision` or later and is neither marked nor in progress.
     #[must_use]
-    pub fn has_considered(&self, job: &JobKey, revision: Revision) -> bool {
-        self.lock().has_considered(job, revision)
+    pub fn is_evaluated(&self, job: &JobKey, revision: Revision) -> bool {
+        self.lock().is_evaluated(job, revision)
     }
 
-    /// Waits until there is a reason to ask [`DirtyJobs::has_considered`] again; returns at once when it is true.
-    pub async fn may_have_considered(&self, job: &JobKey, revision: Revision) {
+    /// Waits until [`DirtyJobs::is_evaluated`] may have changed. Returns immediately if it is already true.
+    pub async fn wait_for_progress(&self, job: &JobKey, revision: Revision) {
         let woken = {
             let mut inner = self.lock();
-            if inner.has_considered(job, revision) {
+            if inner.is_evaluated(job, revision) {
                 return;
             }
             let (waiter, woken) = oneshot::channel();
             let is_early = !inner.ready || inner.through < revision;
             let waiting =
                 if is_early { &mut inner.early } else { inner.waiting.entry(job.clone()).or_default() };
-            // Who has given up is forgotten when the next one comes.
+            // Remove waiters that were canceled.
             waiting.retain(|waiter| !waiter.is_closed());
             waiting.push(waiter);
             woken
         };
-        // It carries nothing: that its sender is gone is the reason.
+        // No value is ever sent. Dropping the sender is the signal.
         woken.await.ok();
     }
 
@@ -141,8 +142,8 @@ impl DirtyJobs {
 }
 
 impl Inner {
-    fn has_considered(&self, job: &JobKey, revision: Revision) -> bool {
-        self.ready && self.through >= revision && !self.dirty.contains(job) && !self.working.contains(job)
+    fn is_evaluated(&self, job: &JobKey, revision: Revision) -> bool {
+        self.ready && self.through >= revision && !self.dirty.contains(job) && !self.in_progress.contains(job)
     }
 }
 
@@ -157,61 +158,61 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_considered_only_when_it_is_neither_marked_nor_under_way() {
-        let (board, key) = (DirtyJobs::default(), JobKey::new("default", "a"));
-        board.open();
-        assert!(!board.has_considered(&key, Revision(0)), "the scheduler does not know all jobs yet");
-        board.begin(BTreeSet::new());
-        assert!(!board.has_considered(&key, Revision(1)), "the revision has not come yet");
-        board.absorb(Revision(1), job("a"), BTreeSet::new());
-        assert!(!board.has_considered(&key, Revision(1)), "marked");
-        assert_eq!(board.drain().jobs, job("a"));
-        assert!(!board.has_considered(&key, Revision(1)), "under way");
-        board.absorb(Revision(2), job("a"), BTreeSet::new());
-        board.done(&job("a"));
-        assert!(!board.has_considered(&key, Revision(1)), "marked again meanwhile");
-        board.drain();
-        board.done(&job("a"));
-        assert!(board.has_considered(&key, Revision(2)));
-        board.close();
-        assert!(!board.has_considered(&key, Revision(2)), "nobody schedules here");
+    fn job_is_evaluated_when_neither_dirty_nor_in_progress() {
+        let (dirty_jobs, key) = (DirtyJobs::default(), JobKey::new("default", "a"));
+        dirty_jobs.open();
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(0)), "the scheduler does not know all jobs yet");
+        dirty_jobs.begin(BTreeSet::new());
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(1)), "the revision is not applied yet");
+        dirty_jobs.absorb(Revision(1), job("a"), BTreeSet::new());
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(1)), "marked");
+        assert_eq!(dirty_jobs.drain().jobs, job("a"));
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(1)), "in progress");
+        dirty_jobs.absorb(Revision(2), job("a"), BTreeSet::new());
+        dirty_jobs.done(&job("a"));
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(1)), "marked again meanwhile");
+        dirty_jobs.drain();
+        dirty_jobs.done(&job("a"));
+        assert!(dirty_jobs.is_evaluated(&key, Revision(2)));
+        dirty_jobs.close();
+        assert!(!dirty_jobs.is_evaluated(&key, Revision(2)), "no scheduler is running");
     }
 
     #[test]
-    fn who_waits_is_woken_when_there_is_a_reason_to_look_again_and_not_before() {
-        let (board, a) = (DirtyJobs::default(), JobKey::new("default", "a"));
-        board.open();
-        let mut begun = Box::pin(board.may_have_considered(&a, Revision(0)));
-        assert!(begun.as_mut().now_or_never().is_none(), "nobody schedules yet");
-        board.begin(BTreeSet::new());
-        assert!(begun.now_or_never().is_some() && board.has_considered(&a, Revision(0)));
+    fn waiter_is_woken_only_by_relevant_progress() {
+        let (dirty_jobs, a) = (DirtyJobs::default(), JobKey::new("default", "a"));
+        dirty_jobs.open();
+        let mut begun = Box::pin(dirty_jobs.wait_for_progress(&a, Revision(0)));
+        assert!(begun.as_mut().now_or_never().is_none(), "the scheduler has not started");
+        dirty_jobs.begin(BTreeSet::new());
+        assert!(begun.now_or_never().is_some() && dirty_jobs.is_evaluated(&a, Revision(0)));
 
-        let mut came = Box::pin(board.may_have_considered(&a, Revision(1)));
-        assert!(came.as_mut().now_or_never().is_none(), "the revision has not come yet");
-        board.absorb(Revision(1), &job("a") | &job("b"), BTreeSet::new());
+        let mut came = Box::pin(dirty_jobs.wait_for_progress(&a, Revision(1)));
+        assert!(came.as_mut().now_or_never().is_none(), "the revision is not applied yet");
+        dirty_jobs.absorb(Revision(1), &job("a") | &job("b"), BTreeSet::new());
         assert!(came.now_or_never().is_some());
 
-        let mut done = Box::pin(board.may_have_considered(&a, Revision(1)));
+        let mut done = Box::pin(dirty_jobs.wait_for_progress(&a, Revision(1)));
         assert!(done.as_mut().now_or_never().is_none(), "marked");
-        board.drain();
-        board.done(&job("b"));
-        assert!(done.as_mut().now_or_never().is_none(), "another job is no reason");
-        board.done(&job("a"));
-        assert!(done.now_or_never().is_some() && board.has_considered(&a, Revision(1)));
+        dirty_jobs.drain();
+        dirty_jobs.done(&job("b"));
+        assert!(done.as_mut().now_or_never().is_none(), "another job does not wake the waiter");
+        dirty_jobs.done(&job("a"));
+        assert!(done.now_or_never().is_some() && dirty_jobs.is_evaluated(&a, Revision(1)));
 
-        board.absorb(Revision(2), job("a"), BTreeSet::new());
-        let mut closed = Box::pin(board.may_have_considered(&a, Revision(2)));
+        dirty_jobs.absorb(Revision(2), job("a"), BTreeSet::new());
+        let mut closed = Box::pin(dirty_jobs.wait_for_progress(&a, Revision(2)));
         assert!(closed.as_mut().now_or_never().is_none());
-        board.close();
-        assert!(closed.now_or_never().is_some(), "nobody will");
+        dirty_jobs.close();
+        assert!(closed.now_or_never().is_some(), "closing wakes the waiter");
     }
 
     #[test]
-    fn a_closed_board_keeps_nothing() {
-        let board = DirtyJobs::default();
-        board.absorb(Revision(1), job("a"), BTreeSet::from([NodeId(1)]));
-        board.open();
-        let drained = board.drain();
+    fn changes_are_not_recorded_while_closed() {
+        let dirty_jobs = DirtyJobs::default();
+        dirty_jobs.absorb(Revision(1), job("a"), BTreeSet::from([NodeId(1)]));
+        dirty_jobs.open();
+        let drained = dirty_jobs.drain();
         assert!(drained.jobs.is_empty() && drained.gained.is_empty());
     }
 }

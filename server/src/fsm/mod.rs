@@ -4,39 +4,39 @@ mod dirty_jobs;
 mod view;
 
 pub use dirty_jobs::{DirtyJobs, Drained};
-pub use view::{Facts, View};
+pub use view::{EventBatch, View};
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
-use server_core::state::{Changes, Outcome, Refusal, State, Touches, read_snapshot, write_snapshot};
+use server_core::state::{Changes, Outcome, Rejection, State, Touches, read_snapshot, write_snapshot};
 
 use crate::raft::{Fsm, FsmSnapshot, RestoreError};
 
-/// The state, owned by the consensus core.
+/// The cluster state as a Raft state machine.
 pub struct StateMachine {
     state: State,
     view: Arc<View>,
     changes: Changes,
-    /// Set by the first command that cannot be read: applying the rest without it would make this server differ from its
-    /// peers, so nothing is applied, published or written from then on, and the server ends.
+    /// Set by the first command that cannot be decoded. Skipping it would make this server diverge from its
+    /// peers, so nothing more is applied, published or snapshotted, and the server exits.
     broken: bool,
 }
 
 impl StateMachine {
-    /// Makes the machine of an empty state, and what readers see of it.
+    /// Creates a state machine with an empty state, and the view for its readers.
     #[must_use]
     pub fn new() -> (Self, Arc<View>) {
         let view = Arc::new(View::default());
-        let machine =
+        let fsm =
             Self { state: State::default(), view: view.clone(), changes: Changes::default(), broken: false };
-        (machine, view)
+        (fsm, view)
     }
 
     fn refuse(&self) -> Outcome {
-        let message = "this server met a command that it cannot read and stops";
-        Outcome::Refused(Refusal::new(ErrorKind::Internal, message))
+        let message = "this server is stopping because it cannot decode a command in the Raft log";
+        Outcome::Rejected(Rejection::new(ErrorKind::Internal, message))
     }
 }
 
@@ -49,16 +49,16 @@ impl Fsm for StateMachine {
         }
         match self.state.apply_encoded(command) {
             Ok(applied) => {
-                self.changes.absorb(applied.changes);
+                self.changes.merge(applied.changes);
                 applied.outcome
             }
             Err(error) => {
                 self.broken = true;
                 let cause =
                     std::error::Error::source(&error).map_or(String::new(), |cause| format!(": {cause}"));
-                self.view.break_off(format!(
-                    "entry {index} of the log holds a command that this binary cannot read ({error}{cause}): \
-                     start the version of minijob that wrote it, or a newer one"
+                self.view.mark_broken(format!(
+                    "cannot decode the command in Raft log entry {index} ({error}{cause}); \
+                    run the version of minijob that wrote it, or a newer one"
                 ));
                 self.refuse()
             }
@@ -77,13 +77,13 @@ impl Fsm for StateMachine {
 
     fn restore(&mut self, _: u64, content: &mut dyn Read) -> Result<(), RestoreError> {
         let state = read_snapshot(content).map_err(|error| RestoreError::Content(error.to_string()))?;
-        // Everything may have changed; who watches looks at all of it.
+        // A restore can change anything, so mark all jobs and nodes as changed.
         let mut nodes = Touches::default();
         state.nodes.iter().for_each(|(id, _)| nodes.node(*id));
         self.changes = Changes {
             jobs: state.jobs.iter().map(|(key, _)| key.clone()).collect(),
             nodes,
-            gained: state.nodes.iter().map(|(id, _)| *id).collect(),
+            freed_nodes: state.nodes.iter().map(|(id, _)| *id).collect(),
             events: Vec::new(),
         };
         self.state = state;
@@ -99,8 +99,8 @@ struct StateSnapshot {
 impl FsmSnapshot for StateSnapshot {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.broken {
-            // It would claim to hold commands that it does not.
-            return Err(io::Error::other("the state misses a command that could not be read"));
+            // The snapshot would cover log entries that were never applied.
+            return Err(io::Error::other("the state is missing a command that could not be decoded"));
         }
         write_snapshot(&self.state, out)
     }
@@ -108,52 +108,50 @@ impl FsmSnapshot for StateSnapshot {
 
 #[cfg(test)]
 mod tests {
-    use proto::ids::{Incarnation, Revision, ServerId};
+    use proto::ids::{ClusterEpoch, Revision, ServerId};
     use proto::time::Timestamp;
     use server_core::state::{Command, Kind, encode_command};
 
     use super::*;
 
-    fn begin() -> Vec<u8> {
-        let kind = Kind::BeginReign { server: ServerId(1), boot_nonce: 2, incarnation: Incarnation(3) };
-        encode_command(&Command::own(Timestamp(5), kind))
+    fn first_command() -> Vec<u8> {
+        let kind =
+            Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 2, cluster_epoch: ClusterEpoch(3) };
+        encode_command(&Command::internal(Timestamp(5), kind))
     }
 
     #[test]
-    fn readers_see_a_command_when_its_batch_is_applied_and_not_before() {
-        let (mut machine, view) = StateMachine::new();
-        assert_eq!(machine.apply(1, &begin()), Outcome::Done);
+    fn command_is_visible_only_after_its_batch_is_applied() {
+        let (mut fsm, view) = StateMachine::new();
+        assert_eq!(fsm.apply(1, &first_command()), Outcome::Done);
         assert_eq!(view.snapshot().revision, Revision(0));
-        machine.batch_applied(1);
+        fsm.batch_applied(1);
         assert_eq!(view.snapshot().revision, Revision(1));
         assert_eq!(*view.revisions().borrow(), Revision(1));
     }
 
     #[test]
-    fn nothing_is_applied_after_a_command_that_cannot_be_read() {
-        let (mut machine, view) = StateMachine::new();
-        machine.apply(1, &begin());
-        machine.batch_applied(1);
-        assert!(matches!(machine.apply(2, b"\xff\xff"), Outcome::Refused(_)));
-        assert!(matches!(machine.apply(3, &begin()), Outcome::Refused(_)));
-        machine.batch_applied(3);
+    fn nothing_is_applied_after_an_undecodable_command() {
+        let (mut fsm, view) = StateMachine::new();
+        fsm.apply(1, &first_command());
+        fsm.batch_applied(1);
+        assert!(matches!(fsm.apply(2, b"\xff\xff"), Outcome::Rejected(_)));
+        assert!(matches!(fsm.apply(3, &first_command()), Outcome::Rejected(_)));
+        fsm.batch_applied(3);
         assert_eq!(view.snapshot().revision, Revision(1));
-        assert!(view.broken().borrow().is_some(), "the server is told to end");
-        assert!(
-            machine.snapshot().write(&mut Vec::new()).is_err(),
-            "no snapshot claims what it does not hold"
-        );
+        assert!(view.broken().borrow().is_some(), "the failure is reported so that the server exits");
+        assert!(fsm.snapshot().write(&mut Vec::new()).is_err(), "an incomplete state cannot be snapshotted");
     }
 
     #[test]
-    fn a_restored_machine_publishes_the_state_it_was_given() {
-        let (mut machine, _) = StateMachine::new();
-        machine.apply(1, &begin());
+    fn restore_publishes_the_restored_state() {
+        let (mut fsm, _) = StateMachine::new();
+        fsm.apply(1, &first_command());
         let mut bytes = Vec::new();
-        machine.snapshot().write(&mut bytes).unwrap();
+        fsm.snapshot().write(&mut bytes).unwrap();
         let (mut other, view) = StateMachine::new();
         other.restore(1, &mut bytes.as_slice()).unwrap();
         other.batch_applied(1);
-        assert_eq!(view.snapshot().incarnation, Some(Incarnation(3)));
+        assert_eq!(view.snapshot().cluster_epoch, Some(ClusterEpoch(3)));
     }
 }

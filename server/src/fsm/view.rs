@@ -13,17 +13,17 @@ use super::DirtyJobs;
 /// Event batches buffered for slow subscribers. A subscriber that lags further reads the event log of the state.
 const EVENT_BATCHES_KEPT: usize = 1024;
 
-/// The facts of one batch of commands, in their order.
-pub type Facts = Arc<[Arc<Event>]>;
+/// The events of one batch of commands, in order.
+pub type EventBatch = Arc<[Arc<Event>]>;
 
-/// What readers see of the state. Reading never blocks the writer.
+/// Read access to the state. Reading never blocks the writer.
 pub struct View {
     state: ArcSwap<State>,
     revision: watch::Sender<Revision>,
-    board: DirtyJobs,
+    dirty_jobs: DirtyJobs,
     touched: Mutex<Touches>,
     nodes_wake: Notify,
-    facts: broadcast::Sender<Facts>,
+    events: broadcast::Sender<EventBatch>,
     broken: watch::Sender<Option<String>>,
 }
 
@@ -32,10 +32,10 @@ impl Default for View {
         Self {
             state: ArcSwap::from_pointee(State::default()),
             revision: watch::Sender::new(Revision(0)),
-            board: DirtyJobs::default(),
+            dirty_jobs: DirtyJobs::default(),
             touched: Mutex::default(),
             nodes_wake: Notify::new(),
-            facts: broadcast::Sender::new(EVENT_BATCHES_KEPT),
+            events: broadcast::Sender::new(EVENT_BATCHES_KEPT),
             broken: watch::Sender::new(None),
         }
     }
@@ -48,33 +48,33 @@ impl View {
         self.state.load_full()
     }
 
-    /// Returns the revision of the newest snapshot, as it grows.
+    /// Subscribes to the revision of the latest state.
     #[must_use]
     pub fn revisions(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }
 
-    /// Returns the facts from here on, batch by batch. A follower that falls behind by more than
-    /// `EVENT_BATCHES_KEPT` batches is told so and reads on from the state's own log of events.
+    /// Subscribes to future events, in batches. A subscriber that lags by more than `EVENT_BATCHES_KEPT`
+    /// batches gets an error and must catch up from the state's event log.
     #[must_use]
-    pub fn facts(&self) -> broadcast::Receiver<Facts> {
-        self.facts.subscribe()
+    pub fn events(&self) -> broadcast::Receiver<EventBatch> {
+        self.events.subscribe()
     }
 
-    /// Becomes `Some`, with the reason, when the log holds what this binary cannot read.
+    /// Becomes `Some` with the cause when the log contains a command that this binary cannot decode.
     #[must_use]
     pub fn broken(&self) -> watch::Receiver<Option<String>> {
         self.broken.subscribe()
     }
 
-    /// The jobs that the scheduler must look at.
+    /// Returns the jobs that need scheduling.
     #[must_use]
-    pub fn board(&self) -> &DirtyJobs {
-        &self.board
+    pub fn dirty_jobs(&self) -> &DirtyJobs {
+        &self.dirty_jobs
     }
 
-    /// Waits until agents must be told something, and returns whose with the snapshot that shows it: what changed until then and was
-    /// not returned before is in it. For one caller: what it gets nobody else gets.
+    /// Waits for changes that agents must receive. Returns the changes since the last call, with the snapshot
+    /// that contains them. Supports only one caller, because each change is returned once.
     pub async fn changed_nodes(&self) -> (Touches, Arc<State>) {
         loop {
             {
@@ -87,30 +87,31 @@ impl View {
         }
     }
 
-    pub(super) fn break_off(&self, reason: String) {
+    pub(super) fn mark_broken(&self, reason: String) {
         self.broken.send_replace(Some(reason));
     }
 
-    /// Makes a state the newest snapshot, then wakes who watches: whoever is woken finds what woke it.
+    /// Stores the new snapshot before waking subscribers, so that a woken subscriber always sees the change.
     pub(super) fn publish(&self, state: &State, changes: Changes) {
-        self.show(state, changes.nodes);
-        self.board.absorb(state.revision, changes.jobs, changes.gained);
-        self.revision.send_if_modified(|known| {
-            let changed = *known != state.revision;
-            *known = state.revision;
+        self.store(state, changes.nodes);
+        self.dirty_jobs.absorb(state.revision, changes.jobs, changes.freed_nodes);
+        self.revision.send_if_modified(|current| {
+            let changed = *current != state.revision;
+            *current = state.revision;
             changed
         });
         if !changes.events.is_empty() {
-            // Without followers there is nobody to tell.
-            self.facts.send(changes.events.into()).ok();
+            // Sending fails only if there are no subscribers.
+            self.events.send(changes.events.into()).ok();
         }
     }
 
-    /// A snapshot and what it touched are shown as one: whoever takes what was touched gets a snapshot without anything else in it.
-    fn show(&self, state: &State, touches: Touches) {
+    /// Stores the snapshot and its node changes under one lock, so that `changed_nodes` returns a matching
+    /// pair.
+    fn store(&self, state: &State, touches: Touches) {
         let mut touched = self.touched.lock().unwrap_or_else(PoisonError::into_inner);
         self.state.store(Arc::new(state.clone()));
-        touched.absorb(touches);
+        touched.merge(touches);
         if !touched.is_empty() {
             self.nodes_wake.notify_one();
         }

@@ -8,20 +8,20 @@ use server_core::state::{Kind, Outcome};
 use super::timer;
 use crate::cluster::Cluster;
 
-/// Between two decisions that nobody waits for: changes come in bursts, and one look serves all of them.
-const PAUSE: Duration = Duration::from_millis(20);
-/// After a proposal that failed. Rules decide again on what is, so nothing has to be remembered of it.
-const RETRY: Duration = Duration::from_millis(200);
+/// Delay after a wake-up, so that one decision covers a burst of changes.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Delay after a failed proposal. The controller then decides again from the current state.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Drives a rule until it is dropped.
-pub(super) async fn run(cluster: Cluster, name: &'static str, rule: impl Controller + Send + Sync) {
+/// Runs a controller until canceled.
+pub(super) async fn run(cluster: Cluster, name: &'static str, controller: impl Controller + Send + Sync) {
     let mut revisions = cluster.revisions();
     loop {
         revisions.mark_unchanged();
-        let step = rule.decide(&cluster.snapshot(), cluster.now());
+        let step = controller.decide(&cluster.snapshot(), cluster.now());
         if step.proposals.is_empty() {
             let changed = async {
-                if rule.on_change() && revisions.changed().await.is_ok() {
+                if controller.on_change() && revisions.changed().await.is_ok() {
                     return;
                 }
                 std::future::pending().await
@@ -30,24 +30,28 @@ pub(super) async fn run(cluster: Cluster, name: &'static str, rule: impl Control
                 () = changed => {}
                 () = timer::until(&cluster, step.wake_at) => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(DEBOUNCE).await;
         } else if !propose_all(&cluster, name, step.proposals).await {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-/// Returns whether all of it was applied.
+/// Proposes the commands in order, stopping at the first failure. Returns whether all were applied.
 async fn propose_all(cluster: &Cluster, name: &'static str, proposals: Vec<Kind>) -> bool {
     for kind in proposals {
         match cluster.propose(kind).await {
-            Ok(Outcome::Refused(refusal)) => {
-                tracing::warn!(rule = name, why = refusal.message, "what a rule wanted was refused");
+            Ok(Outcome::Rejected(refusal)) => {
+                tracing::warn!(
+                    controller = name,
+                    reason = refusal.message,
+                    "controller command was rejected"
+                );
                 return false;
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(rule = name, %error, "what a rule wanted was not applied; it decides again");
+                tracing::debug!(controller = name, %error, "cannot apply controller command; retrying");
                 return false;
             }
         }

@@ -3,41 +3,40 @@
 use std::time::Duration;
 
 use proto::ids::NodeId;
-use proto::model::Neighbour;
+use proto::model::MonitoredResource;
 use server_core::state::Kind;
 
 use crate::cluster::Cluster;
 use crate::sessions::ExternalServiceReports;
 
-/// Between two looks: changes come in bursts.
-const PAUSE: Duration = Duration::from_millis(100);
-/// After a proposal that failed.
-const RETRY: Duration = Duration::from_millis(500);
+/// Delay after a new report, so that one pass covers a burst of changes.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Compares what nodes say with what the state knows whenever one says something else, until it is dropped.
-pub(super) async fn run(cluster: Cluster, neighbours: ExternalServiceReports) {
-    let mut said = neighbours.watch();
+/// Proposes an update whenever a node's report differs from the state. Runs until canceled.
+pub(super) async fn run(cluster: Cluster, reports: ExternalServiceReports) {
+    let mut updates = reports.watch();
     loop {
-        let all = said.borrow_and_update().clone();
+        let all = updates.borrow_and_update().clone();
         let state = cluster.snapshot();
-        let is_news = |node: &NodeId, said: &[Neighbour]| {
-            state.nodes.get(node).is_some_and(|known| *known.neighbours != *said)
+        let has_changed = |node: &NodeId, reported: &[MonitoredResource]| {
+            state.nodes.get(node).is_some_and(|record| *record.monitored != *reported)
         };
-        let news = all.into_iter().filter(|(node, (_, said))| is_news(node, said));
+        let changed = all.into_iter().filter(|(node, (_, reported))| has_changed(node, reported));
         let mut all_done = true;
-        for (node, (generation, all)) in news {
-            if let Err(error) = cluster.propose(Kind::PutNeighbours { node, generation, all }).await {
-                tracing::debug!(%error, "what a node runs beside is not noted; the next look tries again");
+        for (node, (generation, resources)) in changed {
+            if let Err(error) = cluster.propose(Kind::PutMonitored { node, generation, resources }).await {
+                tracing::debug!(%error, "cannot record the monitored resources of a node; retrying");
                 all_done = false;
             }
         }
         if all_done {
-            if said.changed().await.is_err() {
+            if updates.changed().await.is_err() {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(DEBOUNCE).await;
         } else {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

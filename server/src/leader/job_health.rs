@@ -13,72 +13,75 @@ use crate::cluster::Cluster;
 
 /// Jobs that are evaluated before the loop yields. Their changes are written as one command.
 const JOBS_PER_BATCH: usize = 200;
-/// Between two looks: changes come in bursts.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long facts gather meanwhile: not so many come in it that some are missed, which would mean to judge all jobs.
-const GATHER: Duration = Duration::from_millis(100);
-/// How many times as long as a look the pause behind it is at least: thousands of jobs that wait shall not keep the leader busy.
-const REST: u32 = 50;
+/// Minimum interval between passes, so that one pass covers a burst of changes.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// How often events are drained during the pause. Short enough to avoid lagging, which would force an
+/// evaluation of all jobs.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after a pass is at least this many times as long as the pass, so that thousands of waiting jobs
+/// do not keep the leader busy.
+const PAUSE_FACTOR: u32 = 50;
 
-/// Judges all jobs, then those of which something is told and those that are not as they should be, until it is dropped.
+/// Evaluates all jobs once, then only jobs that have new events or are down or pending. Runs until canceled.
 pub(super) async fn run(cluster: Cluster) {
-    let mut facts = cluster.facts();
-    let mut due = all(&cluster.snapshot());
+    let mut events = cluster.events();
+    let mut due = all_jobs(&cluster.snapshot());
     loop {
-        let began = Instant::now();
-        let mut restless = BTreeSet::new();
+        let started = Instant::now();
+        let mut recheck = BTreeSet::new();
         while !due.is_empty() {
             let next = due.iter().nth(JOBS_PER_BATCH).cloned();
             let mut later = next.map(|key| due.split_off(&key)).unwrap_or_default();
-            if !note(&cluster, &due, &mut restless).await {
+            if !record_health(&cluster, &due, &mut recheck).await {
                 due.append(&mut later);
                 break;
             }
             due = later;
             tokio::task::yield_now().await;
         }
-        due.append(&mut restless);
-        let rested = Instant::now() + PAUSE.max(began.elapsed() * REST);
-        while due.is_empty() || Instant::now() < rested {
-            if !due.is_empty() && facts.is_empty() {
-                tokio::time::sleep(GATHER).await;
+        due.append(&mut recheck);
+        let resume_at = Instant::now() + MIN_INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
+        while due.is_empty() || Instant::now() < resume_at {
+            if !due.is_empty() && events.is_empty() {
+                tokio::time::sleep(DRAIN_INTERVAL).await;
                 continue;
             }
-            match facts.recv().await {
+            match events.recv().await {
                 Ok(batch) => due.extend(batch.iter().filter_map(|event| event.subject.job_key())),
-                Err(RecvError::Lagged(_)) => due = all(&cluster.snapshot()),
+                Err(RecvError::Lagged(_)) => due = all_jobs(&cluster.snapshot()),
                 Err(RecvError::Closed) => return std::future::pending().await,
             }
         }
     }
 }
 
-fn all(state: &State) -> BTreeSet<JobKey> {
+fn all_jobs(state: &State) -> BTreeSet<JobKey> {
     state.jobs.iter().map(|(key, _)| key.clone()).collect()
 }
 
-/// Judges some jobs and notes what is new; adds those that may become something else without a fact that tells of it. Returns false when it could not be noted.
-async fn note(cluster: &Cluster, jobs: &BTreeSet<JobKey>, restless: &mut BTreeSet<JobKey>) -> bool {
+/// Evaluates jobs and records changes of their health. Adds jobs whose health can change without an event to
+/// `recheck`. Returns false if the proposal failed.
+async fn record_health(cluster: &Cluster, jobs: &BTreeSet<JobKey>, recheck: &mut BTreeSet<JobKey>) -> bool {
     let (state, now) = (cluster.snapshot(), cluster.now());
-    let mut news = Vec::new();
+    let mut changes = Vec::new();
     for key in jobs {
         let Some(record) = state.jobs.get(key) else { continue };
         let interval = health_interval(&state, record, now);
         if interval.health.is_down() || interval.health == Health::Pending {
-            restless.insert(key.clone());
+            recheck.insert(key.clone());
         }
-        if record.health.last().is_none_or(|known| known.health != interval.health) {
-            news.push((key.clone(), interval));
+        if record.health.last().is_none_or(|last| last.health != interval.health) {
+            changes.push((key.clone(), interval));
         }
     }
-    if news.is_empty() {
+    if changes.is_empty() {
         return true;
     }
-    let noted = cluster.propose(Kind::NoteHealth(news)).await;
-    if let Err(error) = &noted {
-        tracing::debug!(%error, "how jobs are is not noted; the next look tries again");
+    let result = cluster.propose(Kind::RecordJobHealth(changes)).await;
+    if let Err(error) = &result {
+        tracing::debug!(%error, "cannot record job health; retrying");
     }
-    noted.is_ok()
+    result.is_ok()
 }
 
 #[cfg(test)]
@@ -87,27 +90,25 @@ mod tests {
 
     use super::*;
     use crate::testing::job;
-    use crate::testing::live::{Live, SOON};
+    use crate::testing::live::{LiveCluster, TIMEOUT};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn how_a_job_is_is_noted_though_nobody_asks() {
-        let live = Live::leading().await;
+    async fn health_changes_are_recorded_in_the_background() {
+        let live = LiveCluster::leading().await;
         live.put(&job("web", 1)).await;
-        let noted = async |wanted: &[Health]| {
+        let recorded = async |expected: &[Health]| {
             let mut revisions = live.cluster.revisions();
             let key = JobKey::new("default", "web");
-            let known = |state: &State| {
+            let history = |state: &State| {
                 let kept = state.jobs.get(&key).map(|record| record.health.clone()).unwrap_or_default();
                 kept.iter().map(|interval| interval.health).collect::<Vec<_>>()
             };
-            while known(&live.cluster.snapshot()) != wanted {
+            while history(&live.cluster.snapshot()) != expected {
                 revisions.changed().await.expect("a cluster");
             }
         };
-        timeout(SOON, noted(&[Health::Waiting])).await.expect("there is no node");
+        timeout(TIMEOUT, recorded(&[Health::Waiting])).await.expect("the job waits because there is no node");
         live.stop("web").await;
-        timeout(SOON, noted(&[Health::Waiting, Health::Stopped]))
-            .await
-            .expect("it is told that it was stopped");
+        timeout(TIMEOUT, recorded(&[Health::Waiting, Health::Stopped])).await.expect("the stop is recorded");
     }
 }

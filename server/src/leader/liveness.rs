@@ -1,4 +1,4 @@
-//! Nodes whose lease has run out are taken for lost; only that is proposed.
+//! Marks nodes as lost when their lease expires. Lease renewals are not replicated.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::sessions::LeaseTable;
 
-/// Looks at the leases, as often as they want it, until it is dropped. It never waits for a proposal: a late look extends every lease.
-pub(super) async fn run(cluster: Cluster, book: LeaseTable) {
+/// Checks the leases at the interval that the lease table requests, until canceled. Proposals never block a
+/// check, because a late check extends every lease.
+pub(super) async fn run(cluster: Cluster, leases: LeaseTable) {
     let next = tokio::time::sleep(Duration::ZERO);
     tokio::pin!(next);
     let mut in_flight: Option<Pin<Box<dyn Future<Output = ()> + Send>>> = None;
@@ -25,21 +26,21 @@ pub(super) async fn run(cluster: Cluster, book: LeaseTable) {
         tokio::select! {
             () = applied => in_flight = None,
             () = next.as_mut() => {
-                let (wanted, pause) = book.decide(&cluster.snapshot(), cluster.now());
+                let (commands, pause) = leases.decide(&cluster.snapshot(), cluster.now());
                 next.as_mut().reset(Instant::now() + pause);
-                if in_flight.is_none() && !wanted.is_empty() {
-                    in_flight = Some(Box::pin(propose(cluster.clone(), wanted)));
+                if in_flight.is_none() && !commands.is_empty() {
+                    in_flight = Some(Box::pin(propose(cluster.clone(), commands)));
                 }
             }
         }
     }
 }
 
-async fn propose(cluster: Cluster, wanted: Vec<Kind>) {
-    for kind in wanted {
+async fn propose(cluster: Cluster, commands: Vec<Kind>) {
+    for kind in commands {
         if let Err(error) = cluster.propose(kind).await {
-            // The next look sees the same leases and proposes again.
-            tracing::debug!(%error, "the end of a lease was not applied");
+            // The next check finds the same expired leases and proposes again.
+            tracing::debug!(%error, "cannot commit a lease expiry");
             return;
         }
     }

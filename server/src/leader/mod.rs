@@ -10,5 +10,5 @@ mod scheduler_loop;
 mod template_restarts;
 mod timer;
 
-pub use epoch::{Duties, Overrides, run};
+pub use epoch::{LeaderContext, Overrides, run};
 pub use scheduler_loop::JOBS_PER_DECISION;

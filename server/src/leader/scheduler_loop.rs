@@ -1,16 +1,18 @@
-//! The scheduler: takes the jobs that changed, decides with `core`, proposes a plan, and goes on when that is applied.
+//! The scheduler loop: takes the changed jobs, computes a plan with `server_core`, proposes it and waits
+//! until it is applied.
 //!
-//! One plan is in flight at a time, so that every decision sees what the ones before it did. A plan whose outcome is not known
-//! is waited for: deciding again before it is settled could place the same work twice.
+//! Only one plan is in flight at a time, so each decision sees the effects of all earlier ones. If the
+//! outcome of a plan is unknown, the loop waits until it is known. Otherwise it could place the same
+//! allocation twice.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::ids::{JobKey, Reign};
+use proto::ids::{JobKey, LeaderEpoch};
 use proto::time::Timestamp;
-use server_core::scheduler::{Decision, Memory, SchedulingQueue, plan_split, schedule_with};
+use server_core::scheduler::{Decision, SchedulerState, SchedulingQueue, plan_split, schedule_with};
 use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Plan, State};
 
 use super::timer;
@@ -23,46 +25,47 @@ use crate::sessions::LeaseTable;
 const PLAN_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
 /// Maximum jobs per scheduling decision. More would delay the first job, and fewer would waste log syncs.
 pub const JOBS_PER_DECISION: usize = 256;
-/// After a proposal that found no room in the queue.
-const RETRY: Duration = Duration::from_millis(50);
-/// Nodes and wanted allocations from which on a decision takes long enough to be moved to a thread that may block.
-const LARGE: usize = 5000;
+/// Delay after a plan was rejected or could not be proposed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of nodes plus desired allocations at which a decision moves to a blocking thread.
+const BLOCKING_THRESHOLD: usize = 5000;
 
-/// Schedules until it is dropped or its reign is over.
-pub(super) async fn run(cluster: Cluster, leases: LeaseTable, reign: Reign) {
-    let _open = OpenBoard::open(&cluster);
+/// Schedules jobs until canceled or until the leader epoch ends.
+pub(super) async fn run(cluster: Cluster, leases: LeaseTable, leader_epoch: LeaderEpoch) {
+    let _open = DirtyJobsGuard::open(&cluster);
     let seq = cluster.snapshot().last_plan_seq;
-    let (queue, memory) = (SchedulingQueue::default(), Memory::default());
-    let mut scheduler = Scheduler { cluster, leases, reign, seq, queue, memory };
-    while scheduler.turn().await.is_continue() {}
-    // The term sees the same and drops its loops.
+    let (queue, memory) = (SchedulingQueue::default(), SchedulerState::default());
+    let mut scheduler = Scheduler { cluster, leases, leader_epoch, seq, queue, memory };
+    while scheduler.run_once().await.is_continue() {}
+    // The epoch's supervisor also sees that the epoch has ended, and cancels this task.
     std::future::pending().await
 }
 
 struct Scheduler {
     cluster: Cluster,
     leases: LeaseTable,
-    reign: Reign,
-    /// The number of the last plan proposed. Never used twice, whatever became of it.
+    leader_epoch: LeaderEpoch,
+    /// Sequence number of the last proposed plan. Numbers are never reused, even if a plan fails.
     seq: u64,
     queue: SchedulingQueue,
-    memory: Memory,
+    memory: SchedulerState,
 }
 
 impl Scheduler {
-    async fn turn(&mut self) -> ControlFlow<()> {
-        let drained = self.board().drain();
-        // Taken after the board was drained, so that it shows whatever marked these jobs.
+    async fn run_once(&mut self) -> ControlFlow<()> {
+        let drained = self.dirty_jobs().drain();
+        // Take the snapshot after draining, so that it contains the changes that marked these jobs.
         let state = self.cluster.snapshot();
         let now = self.cluster.now();
-        // After the state: whatever was acknowledged to a node that it shows as lost is known by now.
+        // Read the fences after the state, so that they cover every lease granted to a node that the state
+        // shows as lost.
         self.memory.fences = self.leases.fences();
         self.queue.enqueue_changed(&state, drained.jobs, drained.gained, now);
         self.queue.enqueue_due(&state, now, &mut self.memory);
         let jobs = self.queue.take(JOBS_PER_DECISION);
         if jobs.is_empty() {
             tokio::select! {
-                () = self.board().woken() => {}
+                () = self.dirty_jobs().notified() => {}
                 () = timer::until(&self.cluster, self.queue.next_due()) => {}
             }
             return ControlFlow::Continue(());
@@ -70,55 +73,57 @@ impl Scheduler {
         let memory = std::mem::take(&mut self.memory);
         let (decision, memory) = decide(state, jobs.clone(), now, memory).await;
         self.memory = memory;
-        self.queue.settle(&jobs, &decision);
+        self.queue.record_decision(&jobs, &decision);
         let next = self.submit(decision, &jobs).await;
-        self.board().done(&jobs);
+        self.dirty_jobs().done(&jobs);
         next
     }
 
-    /// Proposes a decision's plan, part by part. Whatever is not applied leaves its jobs marked.
+    /// Proposes a decision's plan in parts. If a part is not applied, the jobs are marked again.
     async fn submit(&mut self, decision: Decision, jobs: &[JobKey]) -> ControlFlow<()> {
         let mut refused = BTreeSet::new();
         for part in plan_split::split(decision.plan, PLAN_BYTES_MAX) {
             self.seq += 1;
-            let plan = Plan { reign: self.reign, seq: self.seq, ..part };
+            let plan = Plan { leader_epoch: self.leader_epoch, seq: self.seq, ..part };
             match self.cluster.try_propose(Kind::ApplyPlan(plan)).await {
-                Ok(Outcome::Planned { refused: runs }) => refused.extend(runs.into_iter().map(|run| run.job)),
+                Ok(Outcome::Planned { rejected: runs }) => {
+                    refused.extend(runs.into_iter().map(|run| run.job))
+                }
                 Ok(outcome) => {
-                    tracing::warn!(?outcome, "a whole plan was refused");
-                    // Whoever numbered a plan higher: behind it every plan would be refused.
+                    tracing::warn!(?outcome, "the whole plan was rejected");
+                    // Catch up with the state's sequence number, or every later plan would be rejected too.
                     self.seq = self.seq.max(self.cluster.snapshot().last_plan_seq);
-                    self.look_again(jobs).await;
+                    self.requeue(jobs).await;
                     break;
                 }
                 Err(ProposeError::Unknown) => {
-                    self.settled(self.seq).await?;
-                    self.look_again(jobs).await;
+                    self.wait_for_plan(self.seq).await?;
+                    self.requeue(jobs).await;
                     break;
                 }
                 Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => return ControlFlow::Break(()),
                 Err(error @ (ProposeError::Unavailable | ProposeError::TooLarge { .. })) => {
-                    tracing::warn!(%error, "a plan was not proposed");
-                    self.look_again(jobs).await;
+                    tracing::warn!(%error, "cannot propose a plan");
+                    self.requeue(jobs).await;
                     break;
                 }
             }
         }
-        self.queue.note_refusals(jobs, &refused);
+        self.queue.record_rejections(jobs, &refused);
         ControlFlow::Continue(())
     }
 
-    async fn look_again(&self, jobs: &[JobKey]) {
-        self.board().mark(jobs.iter().cloned());
-        tokio::time::sleep(RETRY).await;
+    async fn requeue(&self, jobs: &[JobKey]) {
+        self.dirty_jobs().mark(jobs.iter().cloned());
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
-    /// Waits until the state shows that a plan was applied, or that its reign is over and it never will be.
-    async fn settled(&self, seq: u64) -> ControlFlow<()> {
+    /// Waits until the plan is applied, or until the leader epoch ends and the plan can no longer be applied.
+    async fn wait_for_plan(&self, seq: u64) -> ControlFlow<()> {
         let mut revisions = self.cluster.revisions();
         loop {
             let state = self.cluster.snapshot();
-            if state.reign.is_none_or(|record| record.reign != self.reign) {
+            if state.leader_epoch.is_none_or(|record| record.epoch != self.leader_epoch) {
                 return ControlFlow::Break(());
             }
             if state.last_plan_seq >= seq {
@@ -130,8 +135,8 @@ impl Scheduler {
         }
     }
 
-    fn board(&self) -> &DirtyJobs {
-        self.cluster.view().board()
+    fn dirty_jobs(&self) -> &DirtyJobs {
+        self.cluster.view().dirty_jobs()
     }
 }
 
@@ -139,45 +144,45 @@ async fn decide(
     state: Arc<State>,
     jobs: Vec<JobKey>,
     now: Timestamp,
-    mut memory: Memory,
-) -> (Decision, Memory) {
-    let wanted = |key: &JobKey| {
+    mut memory: SchedulerState,
+) -> (Decision, SchedulerState) {
+    let desired = |key: &JobKey| {
         let record = state.jobs.get(key);
         record
             .map_or(0, |record| record.current().job.groups.values().map(|group| group.count as usize).sum())
     };
-    let size = state.nodes.len() + jobs.iter().map(wanted).sum::<usize>();
-    if size < LARGE {
+    let size = state.nodes.len() + jobs.iter().map(desired).sum::<usize>();
+    if size < BLOCKING_THRESHOLD {
         return (schedule_with(&state, &jobs, now, &mut memory), memory);
     }
     let deciding = move || (schedule_with(&state, &jobs, now, &mut memory), memory);
     match tokio::task::spawn_blocking(deciding).await {
         Ok(decided) => decided,
         Err(error) => match error.try_into_panic() {
-            // The loop ends as if it had panicked itself.
+            // Propagate the panic to this task.
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime ends, and this loop with it.
+            // The runtime is shutting down and will cancel this task.
             Err(_) => std::future::pending().await,
         },
     }
 }
 
-/// The board is open as long as this lives.
-struct OpenBoard {
+/// Keeps `DirtyJobs` open until it is dropped.
+struct DirtyJobsGuard {
     cluster: Cluster,
 }
 
-impl OpenBoard {
+impl DirtyJobsGuard {
     fn open(cluster: &Cluster) -> Self {
-        let board = cluster.view().board();
-        board.open();
-        board.begin(cluster.snapshot().jobs.iter().map(|(key, _)| key.clone()));
+        let dirty_jobs = cluster.view().dirty_jobs();
+        dirty_jobs.open();
+        dirty_jobs.begin(cluster.snapshot().jobs.iter().map(|(key, _)| key.clone()));
         Self { cluster: cluster.clone() }
     }
 }
 
-impl Drop for OpenBoard {
+impl Drop for DirtyJobsGuard {
     fn drop(&mut self) {
-        self.cluster.view().board().close();
+        self.cluster.view().dirty_jobs().close();
     }
 }

@@ -10,12 +10,13 @@ use server_core::state::Kind;
 use crate::cluster::Cluster;
 use crate::sessions::PendingRestarts;
 
-/// Between two looks: changes come in bursts.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Delay after a change, so that one pass covers a burst of changes.
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Looks whenever something has changed while somebody waits, until it is dropped.
-pub(super) async fn run(cluster: Cluster, turns: PendingRestarts) {
-    let (mut revisions, mut waiting) = (cluster.revisions(), turns.watch());
+/// Proposes the next restarts whenever the pending restarts change, or the state changes while any are
+/// pending. Runs until canceled.
+pub(super) async fn run(cluster: Cluster, pending_restarts: PendingRestarts) {
+    let (mut revisions, mut waiting) = (cluster.revisions(), pending_restarts.watch());
     loop {
         revisions.mark_unchanged();
         let stale: BTreeSet<AllocId> =
@@ -23,14 +24,14 @@ pub(super) async fn run(cluster: Cluster, turns: PendingRestarts) {
         let state = cluster.snapshot();
         let next = next_template_restarts(&state, &stale);
         if !next.is_empty()
-            && let Err(error) = cluster.propose(Kind::RefreshAllocs(next)).await
+            && let Err(error) = cluster.propose(Kind::RestartForTemplates(next)).await
         {
-            tracing::debug!(%error, "nobody had a turn; the next look gives it again");
+            tracing::debug!(%error, "cannot commit template restarts; retrying");
         }
         tokio::select! {
             changed = revisions.changed(), if !stale.is_empty() => if changed.is_err() { return },
             changed = waiting.changed() => if changed.is_err() { return },
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(DEBOUNCE).await;
     }
 }

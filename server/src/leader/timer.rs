@@ -1,4 +1,4 @@
-//! Waiting for a time of the cluster's clock.
+//! Sleeps until a time on the cluster clock.
 
 use std::time::Duration;
 
@@ -6,17 +6,18 @@ use proto::time::Timestamp;
 
 use crate::cluster::Cluster;
 
-/// The longest sleep: tokio's clock stands still while the machine is suspended and the cluster's does not.
-const NAP: Duration = Duration::from_secs(10);
+/// Maximum duration of one sleep. The tokio clock stops while the host is suspended, but the cluster clock
+/// does not.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 
-/// Waits until that time has come; for ever without one.
+/// Waits until `at`, or forever if it is `None`.
 pub(super) async fn until(cluster: &Cluster, at: Option<Timestamp>) {
     let Some(at) = at else { return std::future::pending().await };
     loop {
-        let left = at.since(cluster.now());
-        if left.is_zero() {
+        let remaining = at.since(cluster.now());
+        if remaining.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(NAP)).await;
+        tokio::time::sleep(remaining.min(MAX_SLEEP)).await;
     }
 }

@@ -9,37 +9,41 @@ use super::{Membership, join, wire};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Says it once, as soon as somebody leads. A server that is no member yet says it when it joins. What its own log says of its address may be old, so it is not asked.
+/// Reports this server's address once, retrying until a leader accepts it. The address in the local log may
+/// be stale, so it is not consulted. A server that is not a member yet reports its address when it joins.
 pub(super) async fn run(membership: &Membership) {
     if membership.shared.cluster.raft().members().is_empty() {
         return;
     }
-    let mut told = None;
+    let mut last_logged = None;
     loop {
-        match say(membership).await {
+        match report_address(membership).await {
             Ok(()) => return,
             Err(error) if error.kind == Kind::Refused => {
-                if told.as_ref() != Some(&error.message) {
+                if last_logged.as_ref() != Some(&error.message) {
                     tracing::error!("{}", error.message);
-                    told = Some(error.message);
+                    last_logged = Some(error.message);
                 }
             }
             Err(error) => {
-                tracing::debug!(why = error.message, "nobody was told yet where this server is reached")
+                tracing::debug!(
+                    error = error.message,
+                    "cannot report this server's address to the leader; retrying"
+                )
             }
         }
         sleep(RETRY_DELAY).await;
     }
 }
 
-/// Tells the leader, whoever that is.
-async fn say(membership: &Membership) -> Result<(), Error> {
+/// Sends this server's address to the current leader, which may be this server.
+async fn report_address(membership: &Membership) -> Result<(), Error> {
     let shared = &membership.shared;
-    if shared.cluster.leadership().borrow().leading {
-        // The beginning of its reign is applied, so that what its log says of itself is what holds.
-        return match shared.cluster.reign() {
-            Some(_) => join::admit(membership, &membership.greeting()).await,
-            None => Err(Error::new(Kind::Unavailable, "this server is about to lead")),
+    if shared.cluster.leadership().borrow().is_leader {
+        // Once the leader epoch has started, the local membership is up to date.
+        return match shared.cluster.leader_epoch() {
+            Some(_) => join::admit(membership, &membership.local_info()).await,
+            None => Err(Error::new(Kind::Unavailable, "this server is still establishing leadership")),
         };
     }
     let own = &shared.config.own;
@@ -47,16 +51,16 @@ async fn say(membership: &Membership) -> Result<(), Error> {
     let listed = members.iter().filter(|status| status.member.id != own.id).map(|status| &status.member.addr);
     let mut last = Error::new(Kind::Unavailable, "no other server is known");
     for addr in listed.chain(&shared.config.join).filter(|addr| **addr != own.addr) {
-        let asked = match shared.calls.join(addr, wire::greeting_to_wire(&membership.greeting())).await {
-            Ok(answer) if answer.leader.is_empty() => return Ok(()),
-            Ok(answer) if answer.leader == own.addr => continue,
-            Ok(answer) => {
-                shared.calls.join(&answer.leader, wire::greeting_to_wire(&membership.greeting())).await
+        let result = match shared.clients.join(addr, wire::info_to_wire(&membership.local_info())).await {
+            Ok(response) if response.leader.is_empty() => return Ok(()),
+            Ok(response) if response.leader == own.addr => continue,
+            Ok(response) => {
+                shared.clients.join(&response.leader, wire::info_to_wire(&membership.local_info())).await
             }
             Err(error) => Err(error),
         };
-        match asked {
-            Ok(answer) if answer.leader.is_empty() => return Ok(()),
+        match result {
+            Ok(response) if response.leader.is_empty() => return Ok(()),
             Ok(_) => {}
             Err(error) if error.kind == Kind::Refused => return Err(error),
             Err(error) => last = error,

@@ -2,158 +2,164 @@
 
 use futures::future::join_all;
 use proto::time::now;
-use server_core::membership::bootstrap::{Greeting, Promise, Server, Step};
+use server_core::membership::bootstrap::{BootstrapStep, PeerInfo, RecordIntent, Server};
 use tokio::time::{Instant, sleep};
 
-use super::{Heard, Membership, intent, wire};
+use super::{Membership, PeerEntry, intent, wire};
 use crate::membership::POLL_INTERVAL;
 
-/// What people were last told, so that it is told once.
+/// The last logged bootstrap step, kept so that each step is logged once.
 #[derive(Default)]
-struct Told(Option<Step>);
+struct StepLogger(Option<BootstrapStep>);
 
-/// Runs until this server belongs to a cluster; at once for one that does, and for one that was told of no others and waits for nobody.
+/// Runs until this server belongs to a cluster. Returns immediately if it has no join addresses, expected
+/// peers or bootstrap intent.
 pub(super) async fn run(membership: &Membership) {
     let config = &membership.shared.config;
-    if config.join.is_empty() && config.expect < 2 && membership.promise().is_none() {
+    if config.join.is_empty() && config.expect < 2 && membership.intent().is_none() {
         return;
     }
-    let mut told = Told::default();
+    let mut logger = StepLogger::default();
     loop {
-        greet_all(membership).await;
-        // A promise is said to the others before anything is done about it: the next round does.
+        poll_peers(membership).await;
+        // A new intent is acted on only in the next round, after the peers have seen it.
         let step = membership.decide();
-        told.tell(&step);
+        logger.log(&step);
         match step {
-            Step::Rest => return,
-            Step::Wait(_) | Step::Refuse(_) => sleep(POLL_INTERVAL).await,
-            Step::Promise(made) => keep(membership, made).await,
-            Step::Bootstrap(servers) => bootstrap(membership, &servers).await,
-            Step::Ask(server) => ask(membership, &server).await,
+            BootstrapStep::Done => return,
+            BootstrapStep::Wait(_) | BootstrapStep::Refuse(_) => sleep(POLL_INTERVAL).await,
+            BootstrapStep::RecordIntent(new_intent) => persist_intent(membership, new_intent).await,
+            BootstrapStep::Bootstrap(servers) => bootstrap(membership, &servers).await,
+            BootstrapStep::RequestJoin(server) => request_join(membership, &server).await,
         }
     }
 }
 
-/// Greets everybody that is known, at the same time.
-async fn greet_all(membership: &Membership) {
+/// Polls all known peers concurrently.
+async fn poll_peers(membership: &Membership) {
     let own = &membership.shared.config.own.addr;
-    let known: Vec<String> = membership.heard().keys().filter(|addr| *addr != own).cloned().collect();
-    join_all(known.iter().map(|addr| greet(membership, addr))).await;
+    let addrs: Vec<String> = membership.peers().keys().filter(|addr| *addr != own).cloned().collect();
+    join_all(addrs.iter().map(|addr| poll_peer(membership, addr))).await;
 }
 
-async fn greet(membership: &Membership, addr: &str) {
-    match membership.greet(addr).await {
-        Ok(greeting) => note(membership, addr, greeting),
+async fn poll_peer(membership: &Membership, addr: &str) {
+    match membership.peer_info(addr).await {
+        Ok(info) => record_status(membership, addr, info),
         Err(error) => {
-            let mut heard = membership.heard();
-            let Heard { trouble, .. } = heard.entry(addr.to_owned()).or_default();
-            let why = if error.hint.is_empty() {
+            let mut peers = membership.peers();
+            let PeerEntry { last_error, .. } = peers.entry(addr.to_owned()).or_default();
+            let reason = if error.hint.is_empty() {
                 error.message
             } else {
                 format!("{}: {}", error.message, error.hint)
             };
-            if trouble.as_ref() != Some(&why) {
-                tracing::warn!(addr, why, "a server cannot be greeted");
-                *trouble = Some(why);
+            if last_error.as_ref() != Some(&reason) {
+                tracing::warn!(addr, error = reason, "cannot get the status of a peer server");
+                *last_error = Some(reason);
             }
         }
     }
 }
 
-fn note(membership: &Membership, addr: &str, greeting: Greeting) {
-    let named = greeting.server.addr.clone();
-    let mut heard = membership.heard();
-    let now = Heard { said: Some((greeting, Instant::now())), trouble: None };
-    heard.insert(addr.to_owned(), now.clone());
-    // The same server under the address that it goes by: one entry would stay silent otherwise.
-    if let Some(other) = heard.get_mut(&named) {
-        *other = now;
+fn record_status(membership: &Membership, addr: &str, info: PeerInfo) {
+    let advertised = info.server.addr.clone();
+    let mut peers = membership.peers();
+    let entry = PeerEntry { last_info: Some((info, Instant::now())), last_error: None };
+    peers.insert(addr.to_owned(), entry.clone());
+    // Also update the entry for the peer's advertised address, which could otherwise count as unresponsive.
+    if let Some(other) = peers.get_mut(&advertised) {
+        *other = entry;
     }
 }
 
-async fn keep(membership: &Membership, made: Promise) {
-    let (dir, written) = (membership.shared.config.data_dir.clone(), made.clone());
+async fn persist_intent(membership: &Membership, new_intent: RecordIntent) {
+    let (dir, written) = (membership.shared.config.data_dir.clone(), new_intent.clone());
     let result = tokio::task::spawn_blocking(move || intent::write(&dir, &written)).await;
     match result {
-        Ok(Ok(())) => *membership.promise() = Some(made),
+        Ok(Ok(())) => *membership.intent() = Some(new_intent),
         Ok(Err(error)) => {
-            tracing::error!(%error, "what this server agrees to cannot be written down, so it agrees to nothing");
+            tracing::error!(%error, "cannot write the bootstrap intent; this server cannot bootstrap or join a cluster until that succeeds");
             sleep(POLL_INTERVAL).await;
         }
-        Err(panic) => tracing::error!(%panic, "writing down a promise panicked"),
+        Err(panic) => tracing::error!(%panic, "writing the bootstrap intent panicked"),
     }
 }
 
 async fn bootstrap(membership: &Membership, servers: &[Server]) {
-    if let Err(why) = certify(membership, servers).await {
-        tracing::warn!(why, "this server has no certificate yet");
+    if let Err(reason) = ensure_certificate(membership, servers).await {
+        tracing::warn!(error = reason, "this server has no certificate yet");
         sleep(POLL_INTERVAL).await;
         return;
     }
     let members: Vec<_> = servers.iter().map(super::member_of).collect();
     if let Err(error) = membership.shared.cluster.raft().bootstrap(&members).await {
-        tracing::error!(%error, "the cluster could not be made");
+        tracing::error!(%error, "cannot bootstrap the cluster");
     }
-    // Who was asked for its vote before waits for the one that asked.
+    // If a peer has already requested this server's vote, bootstrap does nothing, and this server waits for
+    // that peer.
     sleep(POLL_INTERVAL).await;
 }
 
-/// Sees to it that this server has a certificate before the log of these begins: what it says is refused without one. The first by id makes
-/// the CA, so it is made once; the others ask that one, and each other should it be gone.
-async fn certify(membership: &Membership, servers: &[Server]) -> Result<(), String> {
-    let Some(enrolment) = &membership.shared.config.enrolment else { return Ok(()) };
+/// Obtains a certificate, which Raft connections require. The server with the lowest id creates the CA. The
+/// others enroll with it, or with each other if it is down.
+async fn ensure_certificate(membership: &Membership, servers: &[Server]) -> Result<(), String> {
+    let Some(certificates) = &membership.shared.config.certificates else { return Ok(()) };
     let own = membership.shared.config.own.id;
     if servers.iter().map(|server| server.id).min() == Some(own) {
-        return enrolment.found("", now()).map_err(|error| error.to_string());
+        return certificates.bootstrap_ca("", now()).map_err(|error| error.to_string());
     }
     let mut others: Vec<_> = servers.iter().filter(|server| server.id != own).collect();
     others.sort_by_key(|server| server.id);
-    let mut said = String::new();
+    let mut last_error = String::new();
     for server in others {
-        match enrolment.enrol_at(&server.addr).await {
+        match certificates.enroll_at(&server.addr).await {
             Ok(()) => return Ok(()),
-            Err(error) => said = error.to_string(),
+            Err(error) => last_error = error.to_string(),
         }
     }
-    Err(said)
+    Err(last_error)
 }
 
-/// Asks to be added; whoever does not lead names who does, which is followed once.
-async fn ask(membership: &Membership, server: &Server) {
-    if let Some(enrolment) = &membership.shared.config.enrolment
-        && let Err(error) = enrolment.enrol_at(&server.addr).await
+/// Asks a server to add this one to its cluster. Follows one redirect to the leader.
+async fn request_join(membership: &Membership, server: &Server) {
+    if let Some(certificates) = &membership.shared.config.certificates
+        && let Err(error) = certificates.enroll_at(&server.addr).await
     {
-        tracing::warn!(server = server.name, why = %error, "this server has no certificate yet");
+        tracing::warn!(server = server.name, %error, "this server has no certificate yet");
         sleep(POLL_INTERVAL).await;
         return;
     }
-    let own = || wire::greeting_to_wire(&membership.greeting());
-    let calls = &membership.shared.calls;
-    let asked = match calls.join(&server.addr, own()).await {
-        Ok(joined) if !joined.leader.is_empty() => calls.join(&joined.leader, own()).await,
-        answered => answered,
+    let own = || wire::info_to_wire(&membership.local_info());
+    let clients = &membership.shared.clients;
+    let result = match clients.join(&server.addr, own()).await {
+        Ok(joined) if !joined.leader.is_empty() => clients.join(&joined.leader, own()).await,
+        other => other,
     };
-    if let Err(error) = asked {
-        tracing::warn!(server = server.name, why = error.message, "this server is not added yet");
+    if let Err(error) = result {
+        tracing::warn!(server = server.name, error = error.message, "cannot join the cluster; retrying");
     }
     sleep(POLL_INTERVAL).await;
 }
 
-impl Told {
-    fn tell(&mut self, step: &Step) {
+impl StepLogger {
+    fn log(&mut self, step: &BootstrapStep) {
         if self.0.as_ref() == Some(step) {
             return;
         }
         match step {
-            Step::Rest => tracing::info!("this server belongs to a cluster"),
-            Step::Wait(why) => tracing::info!("{why}"),
-            Step::Refuse(why) => tracing::error!("{why}"),
-            Step::Promise(Promise::Form(servers)) => {
-                tracing::info!("making a cluster of {}", names(servers));
+            BootstrapStep::Done => tracing::info!("this server belongs to a cluster"),
+            BootstrapStep::Wait(reason) => tracing::info!("{reason}"),
+            BootstrapStep::Refuse(reason) => tracing::error!("{reason}"),
+            BootstrapStep::RecordIntent(RecordIntent::Form(servers)) => {
+                tracing::info!("bootstrapping a cluster of {}", names(servers));
             }
-            Step::Promise(Promise::Join(cluster)) => tracing::info!("joining cluster {cluster:x}"),
-            Step::Bootstrap(servers) => tracing::info!("{} have all agreed", names(servers)),
-            Step::Ask(server) => tracing::info!("asking {} to be added", server.name),
+            BootstrapStep::RecordIntent(RecordIntent::Join(cluster)) => {
+                tracing::info!("joining cluster {cluster:x}")
+            }
+            BootstrapStep::Bootstrap(servers) => {
+                tracing::info!("{} have all agreed to bootstrap", names(servers))
+            }
+            BootstrapStep::RequestJoin(server) => tracing::info!("sending a join request to {}", server.name),
         }
         self.0 = Some(step.clone());
     }

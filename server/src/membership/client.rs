@@ -20,51 +20,50 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 type Client = PeerClient<Channel>;
 
-/// The connections.
 #[derive(Debug)]
 pub(super) struct PeerClients {
     dial: Arc<dyn Dial>,
-    known: Mutex<BTreeMap<String, Client>>,
+    clients: Mutex<BTreeMap<String, Client>>,
 }
 
 impl PeerClients {
     pub(super) fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { dial, known: Mutex::default() }
+        Self { dial, clients: Mutex::default() }
     }
 
-    pub(super) async fn greet(&self, addr: &str, own: v1::PeerGreeting) -> Result<v1::PeerGreeting, Error> {
-        let mut client = self.to(addr)?;
-        answered(addr, timeout(STATUS_TIMEOUT, client.greet(own)).await)
+    pub(super) async fn peer_info(&self, addr: &str, own: v1::PeerInfo) -> Result<v1::PeerInfo, Error> {
+        let mut client = self.client(addr)?;
+        response(addr, timeout(STATUS_TIMEOUT, client.status(own)).await)
     }
 
-    pub(super) async fn join(&self, addr: &str, own: v1::PeerGreeting) -> Result<v1::PeerJoined, Error> {
-        let mut client = self.to(addr)?;
-        answered(addr, timeout(JOIN_TIMEOUT, client.join(v1::PeerJoin { from: Some(own) })).await)
+    pub(super) async fn join(&self, addr: &str, own: v1::PeerInfo) -> Result<v1::JoinResponse, Error> {
+        let mut client = self.client(addr)?;
+        response(addr, timeout(JOIN_TIMEOUT, client.join(v1::JoinRequest { from: Some(own) })).await)
     }
 
-    fn to(&self, addr: &str) -> Result<Client, Error> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = known.get(addr) {
+    fn client(&self, addr: &str) -> Result<Client, Error> {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = clients.get(addr) {
             return Ok(client.clone());
         }
         let channel = self.dial.dial(addr, Purpose::Calls);
         let channel = channel.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
         let client = PeerClient::new(channel);
-        if known.len() >= PEERS_MAX {
-            // Addresses of servers that went: those that are there come back with the next call.
-            known.clear();
+        if clients.len() >= PEERS_MAX {
+            // Evict stale addresses. Clients for live peers are recreated on their next call.
+            clients.clear();
         }
-        known.insert(addr.to_owned(), client.clone());
+        clients.insert(addr.to_owned(), client.clone());
         Ok(client)
     }
 }
 
-type Answered<T> = Result<Result<tonic::Response<T>, tonic::Status>, tokio::time::error::Elapsed>;
+type TimedResponse<T> = Result<Result<tonic::Response<T>, tonic::Status>, tokio::time::error::Elapsed>;
 
-fn answered<T>(addr: &str, answered: Answered<T>) -> Result<T, Error> {
-    match answered {
+fn response<T>(addr: &str, response: TimedResponse<T>) -> Result<T, Error> {
+    match response {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(Error::from(&status)),
-        Err(_) => Err(Error::new(Kind::Unavailable, format!("the server at {addr} does not answer"))),
+        Err(_) => Err(Error::new(Kind::Unavailable, format!("request to the server at {addr} timed out"))),
     }
 }

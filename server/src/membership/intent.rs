@@ -6,47 +6,46 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use proto::wire::v1;
-use server_core::membership::bootstrap::Promise;
+use server_core::membership::bootstrap::RecordIntent;
 
 use super::wire;
 
-/// The file's name, in the data directory.
+/// Name of the intent file in the data directory.
 const FILE: &str = "forming";
-/// What it begins with; the number is its version.
+/// The file header. The number is the format version.
 const MAGIC: &[u8] = b"minijob-forming-1\n";
 
-/// A promise that cannot be read. A server that does not know what it promised must not promise again.
+/// An error reading the bootstrap intent. The server must not start, because it could choose a conflicting
+/// intent.
 #[derive(Debug, thiserror::Error)]
-#[error("{} does not say which cluster this server belongs to ({why}): empty its data directory if it belongs to none", path.display())]
-pub struct Unreadable {
-    /// The file.
+#[error("cannot read the bootstrap intent in {} ({reason}); if this server belongs to no cluster, empty its data directory", path.display())]
+pub struct IntentError {
     path: PathBuf,
-    /// What is wrong.
-    why: String,
+    reason: String,
 }
 
-/// Reads the promise of a data directory; none: there is none.
-pub(super) fn read(data_dir: &Path) -> Result<Option<Promise>, Unreadable> {
+/// Reads the bootstrap intent of a data directory, if it has one.
+pub(super) fn read(data_dir: &Path) -> Result<Option<RecordIntent>, IntentError> {
     let path = data_dir.join(FILE);
-    let unreadable = |why: String| Unreadable { path: path.clone(), why };
+    let unreadable = |reason: String| IntentError { path: path.clone(), reason };
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(error.to_string())),
     };
-    let body = bytes.strip_prefix(MAGIC).ok_or_else(|| unreadable("it is no such file".into()))?;
-    let (sum, body) = body.split_at_checked(4).ok_or_else(|| unreadable("it is cut off".into()))?;
+    let body = bytes.strip_prefix(MAGIC).ok_or_else(|| unreadable("invalid header".into()))?;
+    let (sum, body) = body.split_at_checked(4).ok_or_else(|| unreadable("the file is truncated".into()))?;
     if sum != crc32fast::hash(body).to_be_bytes() {
-        return Err(unreadable("it is damaged".into()));
+        return Err(unreadable("checksum mismatch".into()));
     }
-    let message = v1::PeerPromise::decode(body).map_err(|error| unreadable(error.to_string()))?;
-    let promise = wire::promise_from_wire(message);
-    promise.map(Some).ok_or_else(|| unreadable("a newer minijob wrote it".into()))
+    let message = v1::BootstrapIntent::decode(body).map_err(|error| unreadable(error.to_string()))?;
+    let intent = wire::intent_from_wire(message);
+    intent.map(Some).ok_or_else(|| unreadable("written by a newer minijob".into()))
 }
 
-/// Writes a promise; after a power cut it is there whole or not at all. Blocks.
-pub(super) fn write(data_dir: &Path, promise: &Promise) -> io::Result<()> {
-    let body = wire::promise_to_wire(promise).encode_to_vec();
+/// Writes the bootstrap intent atomically. Blocks on disk I/O.
+pub(super) fn write(data_dir: &Path, intent: &RecordIntent) -> io::Result<()> {
+    let body = wire::intent_to_wire(intent).encode_to_vec();
     let sum = crc32fast::hash(&body).to_be_bytes();
     proto::fs::write_atomic(&data_dir.join(FILE), &[MAGIC, &sum, &body].concat(), 0o600)
 }
@@ -56,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_is_kept_and_a_damaged_one_is_none_that_was_never_made() {
+    fn intent_round_trips_and_truncated_file_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), None);
-        write(dir.path(), &Promise::Join(7)).unwrap();
-        assert_eq!(read(dir.path()).unwrap(), Some(Promise::Join(7)));
+        write(dir.path(), &RecordIntent::Join(7)).unwrap();
+        assert_eq!(read(dir.path()).unwrap(), Some(RecordIntent::Join(7)));
         let path = dir.path().join(FILE);
         let whole = std::fs::read(&path).unwrap();
         for cut in 0..whole.len() {

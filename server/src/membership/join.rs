@@ -1,7 +1,7 @@
 //! Adds joining servers as learners and promotes them to voters once they have caught up. Runs on the leader.
 
 use proto::error::{Error, Kind};
-use server_core::membership::bootstrap::{self, Admission, Greeting, Promise, Server};
+use server_core::membership::bootstrap::{self, Admission, PeerInfo, RecordIntent, Server};
 use tokio::time::sleep;
 
 use super::{Membership, member_of, server_of};
@@ -11,66 +11,69 @@ use crate::raft::MembershipError;
 /// The most entries that a learner may lag when it is promoted: about one second of a busy cluster.
 const PROMOTION_LAG_MAX: u64 = 1000;
 
-/// Adds a server that learns. Nothing for one that is a member.
+/// Adds a server as a learner. For an existing member, only updates its address if that has changed.
 ///
 /// # Errors
-/// Refused, with the reason; `unavailable` while another change goes on or no majority confirms it: asking again is right.
-pub(super) async fn admit(membership: &Membership, asks: &Greeting) -> Result<(), Error> {
-    let _one_at_a_time = membership.shared.admitting.lock().await;
+/// `refused` if the server may not join. `conflict` during another change and `unavailable` without a quorum;
+/// both can be retried.
+pub(super) async fn admit(membership: &Membership, joiner: &PeerInfo) -> Result<(), Error> {
+    let _guard = membership.shared.change_lock.lock().await;
     let cluster = &membership.shared.cluster;
     let cluster_id = cluster.snapshot().cluster_id().map_or(0, |id| id.0);
     let raft = cluster.raft();
     let members: Vec<_> = raft.members().iter().map(|status| server_of(&status.member)).collect();
-    // Who was there when the cluster was made has promised something else, and belongs to it.
-    let belongs = asks.cluster == cluster_id && asks.formed;
-    if asks.promise != Some(Promise::Join(cluster_id)) && !belongs {
+    // A founding member has a bootstrap intent instead of a join intent, but already belongs to this cluster.
+    let belongs = joiner.cluster == cluster_id && joiner.formed;
+    if joiner.intent != Some(RecordIntent::Join(cluster_id)) && !belongs {
         let message =
-            format!("server {} has not agreed to join this cluster, {cluster_id:x}", asks.server.name);
+            format!("server {} has not agreed to join this cluster, {cluster_id:x}", joiner.server.name);
         return Err(Error::new(Kind::Refused, message));
     }
-    match bootstrap::admit(&members, &asks.server, asks.formed) {
+    match bootstrap::admit(&members, &joiner.server, joiner.formed) {
         Admission::Member => return Ok(()),
-        Admission::Move(before) => return move_to(membership, &before, &asks.server).await,
-        Admission::Refuse(why) => {
-            tracing::warn!(why, "a server is not added");
-            return Err(Error::new(Kind::Refused, why));
+        Admission::Move(before) => return update_address(membership, &before, &joiner.server).await,
+        Admission::Refuse(reason) => {
+            tracing::warn!(reason = reason, "rejected a join request");
+            return Err(Error::new(Kind::Refused, reason));
         }
         Admission::Add => {}
         Admission::Replace(id) => {
             tracing::info!(
-                server = asks.server.name,
-                "an empty server takes the place of one that lost its disk"
+                server = joiner.server.name,
+                "replacing a server that lost its data with an empty one"
             );
-            raft.remove(id).await.map_err(changed)?;
+            raft.remove(id).await.map_err(to_api_error)?;
         }
     }
-    raft.add_learner(&member_of(&asks.server)).await.map_err(changed)?;
+    raft.add_learner(&member_of(&joiner.server)).await.map_err(to_api_error)?;
     tracing::info!(
-        server = asks.server.name,
-        addr = asks.server.addr,
-        "added; it votes when it has caught up"
+        server = joiner.server.name,
+        addr = joiner.server.addr,
+        "added a server as a learner; it becomes a voter once it has caught up"
     );
     Ok(())
 }
 
-/// Has the log reach a member at another address.
-async fn move_to(membership: &Membership, before: &Server, now: &Server) -> Result<(), Error> {
-    let answers = |met: Greeting| met.server.id == now.id && met.server.addr == before.addr;
-    if now.id != membership.shared.config.own.id && membership.greet(&before.addr).await.is_ok_and(answers) {
-        let why = format!(
-            "server {} answers at {} and asks to be reached at {}: the data directory of one of them is a copy; stop that one and empty it",
+/// Updates a member's address. Fails if the same server id still responds at the old address.
+async fn update_address(membership: &Membership, before: &Server, now: &Server) -> Result<(), Error> {
+    let is_at_old_address = |info: PeerInfo| info.server.id == now.id && info.server.addr == before.addr;
+    if now.id != membership.shared.config.own.id
+        && membership.peer_info(&before.addr).await.is_ok_and(is_at_old_address)
+    {
+        let reason = format!(
+            "server {} is running at both {} and {}, so one data directory is a copy; stop the copy and empty its data directory",
             now.name, before.addr, now.addr
         );
-        tracing::error!("{why}");
-        return Err(Error::new(Kind::Refused, why));
+        tracing::error!("{reason}");
+        return Err(Error::new(Kind::Refused, reason));
     }
     let moved = Server { name: before.name.clone(), ..now.clone() };
-    membership.shared.cluster.raft().move_to(&member_of(&moved)).await.map_err(changed)?;
+    membership.shared.cluster.raft().update_address(&member_of(&moved)).await.map_err(to_api_error)?;
     tracing::info!(
         server = moved.name,
         from = before.addr,
         to = moved.addr,
-        "it is reached at another address"
+        "updated the address of a server"
     );
     Ok(())
 }
@@ -78,45 +81,49 @@ async fn move_to(membership: &Membership, before: &Server, now: &Server) -> Resu
 /// Removes a member.
 ///
 /// # Errors
-/// As [`admit`].
+/// `conflict` during another change, `not_leader` on a follower, or `unavailable` without a quorum.
 pub(super) async fn remove(membership: &Membership, id: u64) -> Result<(), Error> {
-    let _one_at_a_time = membership.shared.admitting.lock().await;
-    membership.shared.cluster.raft().remove(id).await.map_err(changed)
+    let _guard = membership.shared.change_lock.lock().await;
+    membership.shared.cluster.raft().remove(id).await.map_err(to_api_error)
 }
 
-/// Lets vote who has caught up, whenever this server leads.
+/// Promotes learners that have caught up to voters, while this server is the leader.
 pub(super) async fn promote(membership: &Membership) {
     let cluster = &membership.shared.cluster;
     let mut leadership = cluster.leadership();
     loop {
-        if leadership.wait_for(|now| now.leading).await.is_err() {
+        if leadership.wait_for(|now| now.is_leader).await.is_err() {
             return;
         }
         sleep(POLL_INTERVAL).await;
-        if cluster.raft().leads_alone() {
-            // Nobody learns, and who comes is added here: looked at seldom, so that a lone server rests.
+        if cluster.raft().is_sole_leader() {
+            // Poll less often on a single server, which rarely has learners.
             sleep(POLL_INTERVAL * 4).await;
         }
         let last = cluster.raft_metrics().last_log.unwrap_or(0);
         let members = cluster.raft().members();
-        let learned = |status: &&crate::raft::MemberStatus| {
-            !status.votes && bootstrap::has_caught_up(status.matched, last, PROMOTION_LAG_MAX)
+        let is_caught_up = |status: &&crate::raft::MemberStatus| {
+            !status.is_voter && bootstrap::has_caught_up(status.matched, last, PROMOTION_LAG_MAX)
         };
-        // One at a time: each is a change of the membership of its own.
-        let Some(next) = members.iter().find(learned).map(|status| status.member.clone()) else { continue };
-        let _one_at_a_time = membership.shared.admitting.lock().await;
+        // Promote one learner at a time, each in a separate membership change.
+        let Some(next) = members.iter().find(is_caught_up).map(|status| status.member.clone()) else {
+            continue;
+        };
+        let _guard = membership.shared.change_lock.lock().await;
         match cluster.raft().promote(&[next.id]).await {
-            Ok(()) => tracing::info!(server = next.name, "it has caught up and votes"),
-            Err(error) => tracing::debug!(server = next.name, %error, "it does not vote yet"),
+            Ok(()) => tracing::info!(server = next.name, "promoted a server to voter"),
+            Err(error) => {
+                tracing::debug!(server = next.name, %error, "cannot promote a server to voter; retrying")
+            }
         }
     }
 }
 
-fn changed(error: MembershipError) -> Error {
+fn to_api_error(error: MembershipError) -> Error {
     let kind = match error {
         MembershipError::NotLeader { .. } => Kind::NotLeader,
         MembershipError::Refused(_) => Kind::Conflict,
         MembershipError::Unknown | MembershipError::Stopped => Kind::Unavailable,
     };
-    Error::new(kind, error.to_string()).hint("ask again in a moment")
+    Error::new(kind, error.to_string()).hint("try again in a moment")
 }

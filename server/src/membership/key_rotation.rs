@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use server_core::membership::enrollment::seals_anew;
+use server_core::membership::enrollment::should_reseal;
 use server_core::state::Kind;
 use tokio::time::sleep;
 
@@ -11,43 +11,47 @@ use crate::membership::certificates::Certificates;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks again and again while this server leads; at once nothing where there is no key.
+/// Checks periodically while this server is the leader. Returns immediately if there is no cluster key.
 pub(super) async fn run(membership: &Membership) {
-    let Some(enrolment) = membership.shared.config.enrolment.clone() else { return };
+    let Some(certificates) = membership.shared.config.certificates.clone() else { return };
     let mut leadership = membership.shared.cluster.leadership();
-    while leadership.wait_for(|now| now.leading).await.is_ok() {
-        look(membership, &enrolment).await;
+    while leadership.wait_for(|now| now.is_leader).await.is_ok() {
+        reseal_if_ready(membership, &certificates).await;
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn look(membership: &Membership, enrolment: &Certificates) {
+async fn reseal_if_ready(membership: &Membership, certificates: &Certificates) {
     let cluster = &membership.shared.cluster;
     let state = cluster.snapshot();
-    let (newest, sealed_with) = (enrolment.marks().first().copied(), enrolment.sealed_with(&state));
-    // Without the others it would be done: they are asked only then.
-    if !seals_anew(newest, sealed_with, &[]) {
+    let (newest, sealed_with) =
+        (certificates.key_fingerprints().first().copied(), certificates.sealed_with(&state));
+    // Poll the peers only if this server itself has a newer key.
+    if !should_reseal(newest, sealed_with, &[]) {
         return;
     }
-    let keys: Vec<_> = keys_of_all(membership).await.into_iter().map(|(_, keys)| keys).collect();
-    if !seals_anew(newest, sealed_with, &keys) {
+    let keys: Vec<_> = all_key_fingerprints(membership).await.into_iter().map(|(_, keys)| keys).collect();
+    if !should_reseal(newest, sealed_with, &keys) {
         return;
     }
-    let sealed = match enrolment.sealed_anew(&state) {
+    let sealed = match certificates.reseal(&state) {
         Ok(sealed) => sealed,
-        Err(error) => return tracing::error!(why = %error, "the CA cannot be sealed with the new key"),
+        Err(error) => return tracing::error!(%error, "cannot encrypt the cluster CA with the new key"),
     };
     match cluster.propose(Kind::PutAuthority(sealed)).await {
         Ok(_) => tracing::info!(
-            "the cluster's CA is sealed with the new key: the old one may be taken out of the key files"
+            "encrypted the cluster CA with the new key; the old key can now be removed from the key files"
         ),
-        // Who leads next does it.
-        Err(error) => tracing::debug!(why = error.message, "the CA is not sealed with the new key yet"),
+        // The next check, or the next leader, tries again.
+        Err(error) => {
+            tracing::debug!(error = error.message, "cannot store the re-encrypted cluster CA; retrying")
+        }
     }
 }
 
-/// The marks of all servers' keys, each asked at this moment; none of one that does not answer, or is another one.
-pub(super) async fn keys_of_all(membership: &Membership) -> Vec<(String, Option<Vec<u64>>)> {
-    let met = membership.greet_all().await.into_iter();
-    met.map(|(member, met)| (member.name, met.map(|met| met.keys))).collect()
+/// Fetches the key fingerprints of every server. They are `None` if a server does not respond or a different
+/// server has its address.
+pub(super) async fn all_key_fingerprints(membership: &Membership) -> Vec<(String, Option<Vec<u64>>)> {
+    let info = membership.all_peer_info().await.into_iter();
+    info.map(|(member, info)| (member.name, info.map(|info| info.keys))).collect()
 }

@@ -27,10 +27,10 @@ use proto::wire::v1::peer_server::PeerServer;
 use proto::wire::{WIRE_VERSION, v1};
 use tokio::time::Instant;
 
-pub use intent::Unreadable;
+pub use intent::IntentError;
 pub use service::Service;
 
-use server_core::membership::bootstrap::{Greeting, Promise, Server, decide};
+use server_core::membership::bootstrap::{PeerInfo, RecordIntent, Server, decide};
 use server_core::state::{MAX_CLUSTER_VERSION, State};
 
 use self::client::PeerClients;
@@ -47,26 +47,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the status of a peer stays valid: three rounds, including one that waits for a timeout.
 const STATUS_TTL: Duration = Duration::from_secs(4);
 
-/// What a server is told about the others.
+/// The configuration for peer discovery and bootstrap.
 #[derive(Clone)]
 pub struct Config {
-    /// Where the promise is kept.
+    /// The directory that stores the bootstrap intent.
     pub data_dir: PathBuf,
-    /// This server.
     pub own: Server,
-    /// Addresses of others, and maybe its own: host:port.
+    /// Peer addresses as `host:port`. May include this server's own address.
     pub join: Vec<String>,
-    /// How many servers make the first cluster; 0: it only joins one.
+    /// Number of servers that bootstrap a new cluster. With 0, this server only joins an existing cluster.
     pub expect: u32,
-    /// How others are reached: by who has the key.
+    /// Connects to peers, authenticated by the cluster key.
     pub dial: Arc<dyn Dial>,
-    /// This server's certificate, which it has before it is part of any log; none: it is alone and has none.
-    pub enrolment: Option<Certificates>,
-    /// Told which cluster it is as soon as the state says so.
+    /// This server's certificates. `None` on a standalone server without a cluster key.
+    pub certificates: Option<Certificates>,
+    /// Set to the cluster id as soon as the state has one.
     pub cluster: ClusterId,
 }
 
-/// A server's way into a cluster, and others' way into it. Clones are the same.
+/// Bootstraps or joins a cluster, and admits other servers to it. Cheap to clone.
 #[derive(Clone)]
 pub struct Membership {
     shared: Arc<Shared>,
@@ -75,58 +74,58 @@ pub struct Membership {
 struct Shared {
     config: Config,
     cluster: Cluster,
-    calls: PeerClients,
-    promise: Mutex<Option<Promise>>,
-    /// By the address that was asked, or that the greeting named.
-    heard: Mutex<BTreeMap<String, Heard>>,
-    /// One change of the membership at a time.
-    admitting: tokio::sync::Mutex<()>,
+    clients: PeerClients,
+    intent: Mutex<Option<RecordIntent>>,
+    /// Known peers, by their dialed or advertised address.
+    peers: Mutex<BTreeMap<String, PeerEntry>>,
+    /// Serializes membership changes.
+    change_lock: tokio::sync::Mutex<()>,
 }
 
-/// What was last known of an address.
+/// The last known status of a peer address.
 #[derive(Clone, Debug, Default)]
-struct Heard {
-    /// What it said, and when.
-    said: Option<(Greeting, Instant)>,
-    /// Why it did not answer, as it was last told.
-    trouble: Option<String>,
+struct PeerEntry {
+    /// The peer's last status and the time it was received.
+    last_info: Option<(PeerInfo, Instant)>,
+    /// The last logged error, kept to avoid logging it again.
+    last_error: Option<String>,
 }
 
-/// Whether a data directory has promised anything: such a server never makes a cluster of its own.
+/// Returns whether a data directory has a bootstrap intent. Such a server never bootstraps a single-server
+/// cluster.
 ///
 /// # Errors
-/// [`Unreadable`]
-pub fn has_bootstrap_intent(data_dir: &std::path::Path) -> Result<bool, Unreadable> {
-    intent::read(data_dir).map(|promise| promise.is_some())
+/// [`IntentError`] if the intent file is unreadable or corrupt.
+pub fn has_bootstrap_intent(data_dir: &std::path::Path) -> Result<bool, IntentError> {
+    intent::read(data_dir).map(|intent| intent.is_some())
 }
 
 impl Membership {
-    /// Reads what was promised. [`Membership::run`] must be driven.
+    /// Loads the bootstrap intent. The caller must then run [`Membership::run`].
     ///
     /// # Errors
-    /// [`Unreadable`]
-    pub fn new(config: Config, cluster: Cluster) -> Result<Self, Unreadable> {
-        let promise = intent::read(&config.data_dir)?;
-        let heard = config.join.iter().map(|addr| (addr.clone(), Heard::default())).collect();
+    /// [`IntentError`] if the intent file is unreadable or corrupt.
+    pub fn new(config: Config, cluster: Cluster) -> Result<Self, IntentError> {
+        let intent = intent::read(&config.data_dir)?;
+        let peers = config.join.iter().map(|addr| (addr.clone(), PeerEntry::default())).collect();
         let shared = Shared {
-            calls: PeerClients::new(config.dial.clone()),
-            promise: Mutex::new(promise),
-            heard: Mutex::new(heard),
-            admitting: tokio::sync::Mutex::new(()),
+            clients: PeerClients::new(config.dial.clone()),
+            intent: Mutex::new(intent),
+            peers: Mutex::new(peers),
+            change_lock: tokio::sync::Mutex::new(()),
             config,
             cluster,
         };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Returns the gRPC service for other servers. Whoever puts it on a port sees to it that only servers reach it.
+    /// Returns the gRPC service for other servers. The caller must restrict access to servers.
     #[must_use]
     pub fn service(&self) -> PeerServer<Service> {
         PeerServer::new(Service::new(self.clone()))
     }
 
-    /// Finds a cluster or makes one, tells the log which it is, and, while this server leads, lets vote who has caught up; until it is
-    /// dropped.
+    /// Bootstraps or joins a cluster, and runs the leader's membership loops. Runs until canceled.
     pub async fn run(self) {
         tokio::join!(
             bootstrap::run(&self),
@@ -136,98 +135,105 @@ impl Membership {
             cluster_version::run(&self),
             disk_space::run(&self),
             address::run(&self),
-            self.tell_cluster()
+            self.publish_cluster_id()
         );
     }
 
-    /// Greets a server at its address and returns what it says of itself.
+    /// Exchanges status with the server at `addr` and returns its status.
     ///
     /// # Errors
-    /// `unavailable` when it does not answer in time; its refusal.
-    pub async fn greet(&self, addr: &str) -> Result<Greeting, Error> {
-        let answer = self.shared.calls.greet(addr, wire::greeting_to_wire(&self.greeting())).await?;
-        wire::greeting_from_wire(answer)
+    /// `unavailable` if the server does not respond in time, or the error that it returns.
+    pub async fn peer_info(&self, addr: &str) -> Result<PeerInfo, Error> {
+        let response = self.shared.clients.peer_info(addr, wire::info_to_wire(&self.local_info())).await?;
+        wire::info_from_wire(response)
     }
 
-    /// Asks every member at this moment what it is, this one included; none: it does not answer, or another one does.
-    async fn greet_all(&self) -> Vec<(Member, Option<Greeting>)> {
-        let (own, members) = (self.greeting(), self.shared.cluster.raft().members());
-        let met = members.into_iter().map(async |MemberStatus { member, .. }| {
-            let met = match member.id == own.server.id {
+    /// Fetches the current status of every member, including this server. The status is `None` if a member
+    /// does not respond or a different server has its address.
+    async fn all_peer_info(&self) -> Vec<(Member, Option<PeerInfo>)> {
+        let (own, members) = (self.local_info(), self.shared.cluster.raft().members());
+        let info = members.into_iter().map(async |MemberStatus { member, .. }| {
+            let info = match member.id == own.server.id {
                 true => Some(own.clone()),
-                false => self.greet(&member.addr).await.ok().filter(|met| met.server.id == member.id),
+                false => self.peer_info(&member.addr).await.ok().filter(|info| info.server.id == member.id),
             };
-            (member, met)
+            (member, info)
         });
-        join_all(met).await
+        join_all(info).await
     }
 
-    /// Asks every server at this moment for the marks of its keys, by name; none: it does not answer.
-    pub async fn keys_of_all(&self) -> Vec<(String, Option<Vec<u64>>)> {
-        key_rotation::keys_of_all(self).await
+    /// Fetches the key fingerprints of every server, by server name. They are `None` for a server that does
+    /// not respond.
+    pub async fn all_key_fingerprints(&self) -> Vec<(String, Option<Vec<u64>>)> {
+        key_rotation::all_key_fingerprints(self).await
     }
 
-    /// Returns the mark of the key that the cluster's CA is sealed with; none: not with one that this server has.
+    /// Returns the fingerprint of the key that encrypts the cluster CA, or `None` if this server does not
+    /// have that key.
     #[must_use]
     pub fn sealed_with(&self, state: &State) -> Option<u64> {
-        self.shared.config.enrolment.as_ref()?.sealed_with(state)
+        self.shared.config.certificates.as_ref()?.sealed_with(state)
     }
 
-    /// Removes a member of the cluster, while this server leads.
+    /// Removes a server from the cluster. Works only on the leader.
     ///
     /// # Errors
-    /// `conflict` while another change goes on; `not_leader`; `unavailable` when no majority confirms it.
+    /// `conflict` during another membership change, `not_leader` on a follower, or `unavailable` if no quorum
+    /// confirms the change.
     pub async fn remove(&self, id: u64) -> Result<(), Error> {
         join::remove(self, id).await
     }
 
-    /// Returns what this server says of itself.
+    /// Returns the status that this server reports to its peers.
     #[must_use]
-    pub fn greeting(&self) -> Greeting {
+    pub fn local_info(&self) -> PeerInfo {
         let Shared { config, cluster, .. } = &*self.shared;
         let formed = !cluster.raft().members().is_empty();
-        let mut own = Greeting {
+        let mut own = PeerInfo {
             server: config.own.clone(),
             wire: WIRE_VERSION,
-            wire_least: PEER_WIRE_OLDEST,
+            min_wire: PEER_WIRE_OLDEST,
             state: MAX_CLUSTER_VERSION,
             disk: DISK_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: cluster.snapshot().cluster_id().map_or(0, |id| id.0),
             formed,
             expect: config.expect,
-            sees: [config.own.id].into(),
-            promise: self.promise().clone(),
+            visible_peers: [config.own.id].into(),
+            intent: self.intent().clone(),
             applied: cluster.raft_metrics().applied.unwrap_or(0),
-            keys: config.enrolment.as_ref().map_or_else(Vec::new, Certificates::marks),
+            keys: config.certificates.as_ref().map_or_else(Vec::new, Certificates::key_fingerprints),
             free_disk: cluster.free_disk(),
-            certificate_ends: config.enrolment.as_ref().and_then(Certificates::certificate_ends),
+            certificate_expires_at: config
+                .certificates
+                .as_ref()
+                .and_then(Certificates::certificate_expires_at),
         };
-        let fresh = self.heard_now().into_iter().filter(is_candidate);
-        own.sees.extend(fresh.map(|peer| peer.server.id));
+        let fresh = self.fresh_peers().into_iter().filter(is_candidate);
+        own.visible_peers.extend(fresh.map(|peer| peer.server.id));
         own
     }
 
-    fn decide(&self) -> server_core::membership::bootstrap::Step {
-        let (own, heard) = (self.greeting(), self.heard_now());
-        decide(&own, &heard, self.others())
+    fn decide(&self) -> server_core::membership::bootstrap::BootstrapStep {
+        let (own, peers) = (self.local_info(), self.fresh_peers());
+        decide(&own, &peers, self.potential_peers())
     }
 
-    /// What was said within the last moments.
-    fn heard_now(&self) -> Vec<Greeting> {
-        let recent =
-            |(greeting, at): &(Greeting, Instant)| (at.elapsed() < STATUS_TTL).then(|| greeting.clone());
-        self.heard().values().filter_map(|heard| heard.said.as_ref().and_then(recent)).collect()
+    /// Returns the peer statuses that are newer than `STATUS_TTL`.
+    fn fresh_peers(&self) -> Vec<PeerInfo> {
+        let recent = |(info, at): &(PeerInfo, Instant)| (at.elapsed() < STATUS_TTL).then(|| info.clone());
+        self.peers().values().filter_map(|entry| entry.last_info.as_ref().and_then(recent)).collect()
     }
 
-    /// How many other servers may be to make a cluster.
-    fn others(&self) -> usize {
+    /// Returns how many other servers could take part in a bootstrap, including those that have not responded
+    /// yet.
+    fn potential_peers(&self) -> usize {
         let own = &self.shared.config.own;
         let mut ids = std::collections::BTreeSet::new();
         let mut silent = 0;
-        for (addr, heard) in self.heard().iter() {
-            match &heard.said {
-                Some((greeting, _)) if greeting.expect > 1 => drop(ids.insert(greeting.server.id)),
+        for (addr, entry) in self.peers().iter() {
+            match &entry.last_info {
+                Some((info, _)) if info.expect > 1 => drop(ids.insert(info.server.id)),
                 Some(_) => {}
                 None => silent += usize::from(*addr != own.addr),
             }
@@ -236,17 +242,17 @@ impl Membership {
         ids.len() + silent
     }
 
-    /// Remembers who greeted us; from then on it is greeted too.
-    fn hear(&self, greeting: Greeting) {
-        let mut heard = self.heard();
-        let addr = greeting.server.addr.clone();
-        if heard.len() < PEERS_MAX || heard.contains_key(&addr) {
-            heard.insert(addr, Heard { said: Some((greeting, Instant::now())), trouble: None });
+    /// Records the status of a peer that contacted this server, so that discovery polls it too.
+    fn record_peer(&self, info: PeerInfo) {
+        let mut peers = self.peers();
+        let addr = info.server.addr.clone();
+        if peers.len() < PEERS_MAX || peers.contains_key(&addr) {
+            peers.insert(addr, PeerEntry { last_info: Some((info, Instant::now())), last_error: None });
         }
     }
 
-    /// Tells the log's messages which cluster this is, as soon as the state knows.
-    async fn tell_cluster(&self) {
+    /// Passes the cluster id to the Raft transport as soon as the state has one.
+    async fn publish_cluster_id(&self) {
         let mut revisions = self.shared.cluster.revisions();
         loop {
             if let Some(id) = self.shared.cluster.snapshot().cluster_id() {
@@ -258,31 +264,29 @@ impl Membership {
         }
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<String, Heard>> {
-        self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<String, PeerEntry>> {
+        self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn promise(&self) -> MutexGuard<'_, Option<Promise>> {
-        self.shared.promise.lock().unwrap_or_else(PoisonError::into_inner)
+    fn intent(&self) -> MutexGuard<'_, Option<RecordIntent>> {
+        self.shared.intent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether a server could be part of a new cluster.
-fn is_candidate(peer: &Greeting) -> bool {
-    !peer.formed && peer.expect > 1 && peer.promise.is_none()
+/// Returns whether a server could take part in bootstrapping a new cluster.
+fn is_candidate(peer: &PeerInfo) -> bool {
+    !peer.formed && peer.expect > 1 && peer.intent.is_none()
 }
 
-/// Says who a member of the log is.
 fn server_of(member: &crate::raft::Member) -> Server {
     Server { id: member.id, addr: member.addr.clone(), name: member.name.clone() }
 }
 
-/// Says who a server is, as the log knows it.
 fn member_of(server: &Server) -> crate::raft::Member {
     crate::raft::Member { id: server.id, addr: server.addr.clone(), name: server.name.clone() }
 }
 
-/// An empty answer of a leader: the caller is a member.
-fn joined() -> v1::PeerJoined {
-    v1::PeerJoined::default()
+/// The leader's response to a successful join. It has no redirect address.
+fn joined() -> v1::JoinResponse {
+    v1::JoinResponse::default()
 }

@@ -6,7 +6,6 @@ use tonic::{Request, Response, Status};
 
 use super::{Membership, join, joined, wire};
 
-/// The service.
 pub struct Service {
     membership: Membership,
 }
@@ -19,27 +18,28 @@ impl Service {
 
 #[tonic::async_trait]
 impl v1::peer_server::Peer for Service {
-    async fn greet(&self, request: Request<v1::PeerGreeting>) -> Result<Response<v1::PeerGreeting>, Status> {
-        let greeting = wire::greeting_from_wire(request.into_inner())?;
-        let is_stranger = greeting.server.id != self.membership.shared.config.own.id;
-        if is_stranger {
-            self.membership.hear(greeting);
+    async fn status(&self, request: Request<v1::PeerInfo>) -> Result<Response<v1::PeerInfo>, Status> {
+        let info = wire::info_from_wire(request.into_inner())?;
+        let is_other_server = info.server.id != self.membership.shared.config.own.id;
+        if is_other_server {
+            self.membership.record_peer(info);
         }
-        Ok(Response::new(wire::greeting_to_wire(&self.membership.greeting())))
+        Ok(Response::new(wire::info_to_wire(&self.membership.local_info())))
     }
 
-    async fn join(&self, request: Request<v1::PeerJoin>) -> Result<Response<v1::PeerJoined>, Status> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let from = request.into_inner().from;
-        let from = from.ok_or_else(|| Error::new(Kind::Invalid, "nobody asks to join"))?;
-        let asks = wire::greeting_from_wire(from)?;
+        let from =
+            from.ok_or_else(|| Error::new(Kind::Invalid, "the join request does not identify a server"))?;
+        let joiner = wire::info_from_wire(from)?;
         let leadership = self.membership.shared.cluster.leadership().borrow().clone();
-        if !leadership.leading {
+        if !leadership.is_leader {
             let leader = leadership.leader.ok_or_else(|| {
-                Error::new(Kind::Unavailable, "no server leads at the moment, so none can be added")
+                Error::new(Kind::Unavailable, "cannot add a server while the cluster has no leader")
             })?;
-            return Ok(Response::new(v1::PeerJoined { leader }));
+            return Ok(Response::new(v1::JoinResponse { leader }));
         }
-        join::admit(&self.membership, &asks).await?;
+        join::admit(&self.membership, &joiner).await?;
         Ok(Response::new(joined()))
     }
 }

@@ -5,75 +5,75 @@ use pki::tls::KEYS_MAX;
 use proto::error::{Error, Kind};
 use proto::time::Timestamp;
 use proto::wire::v1;
-use server_core::membership::bootstrap::{Greeting, Promise, Server};
+use server_core::membership::bootstrap::{PeerInfo, RecordIntent, Server};
 
-pub(super) fn greeting_to_wire(greeting: &Greeting) -> v1::PeerGreeting {
-    v1::PeerGreeting {
-        wire: greeting.wire,
-        wire_least: greeting.wire_least,
-        state: greeting.state,
-        disk: greeting.disk,
-        version: greeting.version.clone(),
-        server: Some(server_to_wire(&greeting.server)),
-        cluster: greeting.cluster,
-        formed: greeting.formed,
-        expect: greeting.expect,
-        sees: greeting.sees.iter().copied().collect(),
-        promise: greeting.promise.as_ref().map(promise_to_wire),
-        applied: greeting.applied,
-        keys: greeting.keys.clone(),
-        free_disk_bytes: greeting.free_disk,
-        certificate_ends_ms: greeting.certificate_ends.map_or(0, |at| at.0),
+pub(super) fn info_to_wire(info: &PeerInfo) -> v1::PeerInfo {
+    v1::PeerInfo {
+        wire: info.wire,
+        min_wire: info.min_wire,
+        state: info.state,
+        disk: info.disk,
+        version: info.version.clone(),
+        server: Some(server_to_wire(&info.server)),
+        cluster: info.cluster,
+        formed: info.formed,
+        expect: info.expect,
+        reachable: info.visible_peers.iter().copied().collect(),
+        intent: info.intent.as_ref().map(intent_to_wire),
+        applied: info.applied,
+        keys: info.keys.clone(),
+        free_disk_bytes: info.free_disk,
+        certificate_expires_at_ms: info.certificate_expires_at.map_or(0, |at| at.0),
     }
 }
 
-pub(super) fn greeting_from_wire(greeting: v1::PeerGreeting) -> Result<Greeting, Error> {
-    let bad = || Error::new(Kind::Invalid, "a server's greeting cannot be read");
-    if greeting.sees.len() > PEERS_MAX || greeting.keys.len() > KEYS_MAX {
+pub(super) fn info_from_wire(info: v1::PeerInfo) -> Result<PeerInfo, Error> {
+    let bad = || Error::new(Kind::Invalid, "invalid peer status message");
+    if info.reachable.len() > PEERS_MAX || info.keys.len() > KEYS_MAX {
         return Err(bad());
     }
-    Ok(Greeting {
-        server: server_from_wire(greeting.server.ok_or_else(bad)?).ok_or_else(bad)?,
-        wire: greeting.wire,
-        wire_least: greeting.wire_least,
-        state: greeting.state,
-        disk: greeting.disk,
-        version: greeting.version,
-        cluster: greeting.cluster,
-        formed: greeting.formed,
-        expect: greeting.expect,
-        sees: greeting.sees.into_iter().collect(),
-        promise: match greeting.promise {
-            Some(promise) => Some(promise_from_wire(promise).ok_or_else(bad)?),
+    Ok(PeerInfo {
+        server: server_from_wire(info.server.ok_or_else(bad)?).ok_or_else(bad)?,
+        wire: info.wire,
+        min_wire: info.min_wire,
+        state: info.state,
+        disk: info.disk,
+        version: info.version,
+        cluster: info.cluster,
+        formed: info.formed,
+        expect: info.expect,
+        visible_peers: info.reachable.into_iter().collect(),
+        intent: match info.intent {
+            Some(intent) => Some(intent_from_wire(intent).ok_or_else(bad)?),
             None => None,
         },
-        applied: greeting.applied,
-        keys: greeting.keys,
-        free_disk: greeting.free_disk_bytes,
-        certificate_ends: Some(Timestamp(greeting.certificate_ends_ms)).filter(|at| at.0 > 0),
+        applied: info.applied,
+        keys: info.keys,
+        free_disk: info.free_disk_bytes,
+        certificate_expires_at: Some(Timestamp(info.certificate_expires_at_ms)).filter(|at| at.0 > 0),
     })
 }
 
-pub(super) fn promise_to_wire(promise: &Promise) -> v1::PeerPromise {
-    use v1::peer_promise::Kind;
-    let kind = match promise {
-        Promise::Form(servers) => {
-            Kind::Form(v1::PeerServers { servers: servers.iter().map(server_to_wire).collect() })
+pub(super) fn intent_to_wire(intent: &RecordIntent) -> v1::BootstrapIntent {
+    use v1::bootstrap_intent::Kind;
+    let kind = match intent {
+        RecordIntent::Form(servers) => {
+            Kind::Bootstrap(v1::PeerServers { servers: servers.iter().map(server_to_wire).collect() })
         }
-        Promise::Join(cluster) => Kind::Join(*cluster),
+        RecordIntent::Join(cluster) => Kind::Join(*cluster),
     };
-    v1::PeerPromise { kind: Some(kind) }
+    v1::BootstrapIntent { kind: Some(kind) }
 }
 
-/// None: it promises what this version does not know.
-pub(super) fn promise_from_wire(promise: v1::PeerPromise) -> Option<Promise> {
-    use v1::peer_promise::Kind;
-    Some(match promise.kind? {
-        Kind::Form(set) if set.servers.len() <= PEERS_MAX => {
-            Promise::Form(set.servers.into_iter().map(server_from_wire).collect::<Option<_>>()?)
+/// Returns `None` if the intent is invalid or of a kind that this version does not know.
+pub(super) fn intent_from_wire(intent: v1::BootstrapIntent) -> Option<RecordIntent> {
+    use v1::bootstrap_intent::Kind;
+    Some(match intent.kind? {
+        Kind::Bootstrap(set) if set.servers.len() <= PEERS_MAX => {
+            RecordIntent::Form(set.servers.into_iter().map(server_from_wire).collect::<Option<_>>()?)
         }
-        Kind::Form(_) => return None,
-        Kind::Join(cluster) => Promise::Join(cluster),
+        Kind::Bootstrap(_) => return None,
+        Kind::Join(cluster) => RecordIntent::Join(cluster),
     })
 }
 
@@ -82,8 +82,8 @@ fn server_to_wire(server: &Server) -> v1::PeerServer {
 }
 
 fn server_from_wire(server: v1::PeerServer) -> Option<Server> {
-    let whole = server.id != 0 && !server.name.is_empty() && !server.address.is_empty();
-    whole.then_some(Server { id: server.id, addr: server.address, name: server.name })
+    let is_complete = server.id != 0 && !server.name.is_empty() && !server.address.is_empty();
+    is_complete.then_some(Server { id: server.id, addr: server.address, name: server.name })
 }
 
 #[cfg(test)]
@@ -95,38 +95,39 @@ mod tests {
     }
 
     #[test]
-    fn greetings_come_back() {
-        for promise in [None, Some(Promise::Join(7)), Some(Promise::Form(vec![server(1), server(2)]))] {
-            let greeting = Greeting {
+    fn peer_info_round_trips() {
+        for intent in
+            [None, Some(RecordIntent::Join(7)), Some(RecordIntent::Form(vec![server(1), server(2)]))]
+        {
+            let info = PeerInfo {
                 server: server(1),
                 wire: 3,
-                wire_least: 2,
+                min_wire: 2,
                 state: 4,
                 disk: 6,
                 version: "1.2".into(),
                 cluster: 5,
                 formed: true,
                 expect: 3,
-                sees: [1, 2].into(),
-                promise,
+                visible_peers: [1, 2].into(),
+                intent,
                 applied: 9,
                 keys: vec![7, 8],
                 free_disk: Some(1 << 30),
-                certificate_ends: Some(Timestamp(5)),
+                certificate_expires_at: Some(Timestamp(5)),
             };
-            assert_eq!(greeting_from_wire(greeting_to_wire(&greeting)).unwrap(), greeting);
+            assert_eq!(info_from_wire(info_to_wire(&info)).unwrap(), info);
         }
     }
 
     #[test]
-    fn a_promise_that_is_not_understood_is_no_missing_one() {
-        let unknown = v1::PeerPromise { kind: None };
-        assert_eq!(promise_from_wire(unknown.clone()), None);
-        let mut greeting =
-            v1::PeerGreeting { server: Some(server_to_wire(&server(1))), ..Default::default() };
-        assert!(greeting_from_wire(greeting.clone()).is_ok());
-        greeting.promise = Some(unknown);
-        assert!(greeting_from_wire(greeting).is_err());
-        assert!(greeting_from_wire(v1::PeerGreeting::default()).is_err(), "nor is nobody anybody");
+    fn unknown_intent_is_an_error() {
+        let unknown = v1::BootstrapIntent { kind: None };
+        assert_eq!(intent_from_wire(unknown.clone()), None);
+        let mut info = v1::PeerInfo { server: Some(server_to_wire(&server(1))), ..Default::default() };
+        assert!(info_from_wire(info.clone()).is_ok());
+        info.intent = Some(unknown);
+        assert!(info_from_wire(info).is_err());
+        assert!(info_from_wire(v1::PeerInfo::default()).is_err(), "a status without a server is invalid");
     }
 }

@@ -1,4 +1,5 @@
-//! How much of everything there is, for Prometheus: counted while running, or read from the state when somebody asks.
+//! Prometheus metrics of the server. Some are counted continuously, and others are read from the state on
+//! each scrape.
 
 mod process;
 
@@ -17,11 +18,11 @@ use proto::view::Health;
 use server_core::health;
 use server_core::state::State;
 
-use crate::backup::scheduled::Counts;
+use crate::backup::scheduled::BackupCounters;
 use crate::cluster::Cluster;
 
-/// A whole number that is never negative.
-type Amount = Gauge<u64, AtomicU64>;
+/// An unsigned integer gauge.
+type UintGauge = Gauge<u64, AtomicU64>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -50,10 +51,10 @@ struct NodeLabels {
     eligibility: &'static str,
 }
 
-/// Adds numbers of another part to the text.
-type Part = Box<dyn Fn(&mut Registry) + Send + Sync>;
+/// Registers the metrics of another component on each scrape.
+type Collector = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
-/// The numbers of a server. Clones are the same.
+/// The metrics of a server. Clones share the same counters.
 #[derive(Clone, Default)]
 pub struct Metrics {
     shared: Arc<Shared>,
@@ -62,23 +63,22 @@ pub struct Metrics {
 #[derive(Default)]
 struct Shared {
     requests: Family<RequestLabels, Counter>,
-    parts: Mutex<Vec<Part>>,
+    collectors: Mutex<Vec<Collector>>,
 }
 
 impl Metrics {
-    /// Lets another part add its numbers (sessions, decisions): `part` is called whenever somebody asks. Names get the prefix
-    /// `minijob_server_`.
-    pub fn add(&self, part: impl Fn(&mut Registry) + Send + Sync + 'static) {
-        self.shared.parts.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(part));
+    /// Adds a collector that is called on every scrape. Its metric names get the prefix `minijob_server_`.
+    pub fn add(&self, collector: impl Fn(&mut Registry) + Send + Sync + 'static) {
+        self.shared.collectors.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(collector));
     }
 
-    /// Counts an answered request.
+    /// Counts a completed request.
     pub fn count_request(&self, transport: &'static str, status: StatusCode) {
         let labels = RequestLabels { transport, status: u32::from(status.as_u16()) };
         self.shared.requests.get_or_create(&labels).inc();
     }
 
-    /// Writes all numbers in the OpenMetrics text format.
+    /// Renders all metrics in the OpenMetrics text format.
     #[must_use]
     pub fn render(&self, cluster: &Cluster) -> String {
         let mut registry = Registry::with_prefix("minijob_server");
@@ -86,52 +86,56 @@ impl Metrics {
         registry.register("requests", "Requests answered, by transport and HTTP status", requests);
         raft(&mut registry, cluster);
         state(&mut registry, &cluster.snapshot(), cluster.now());
-        for part in self.shared.parts.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-            part(&mut registry);
+        for collector in self.shared.collectors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            collector(&mut registry);
         }
         let mut out = String::new();
-        // Writing into a string cannot fail; a number that cannot be written would only be missing.
+        // Writing to a string cannot fail, and an encoding error only leaves metrics out.
         let written = process::encode(&mut out).and_then(|()| text::encode(&mut out, &registry));
         if let Err(error) = written {
-            tracing::error!(%error, "metrics could not be written");
+            tracing::error!(%error, "cannot encode metrics");
         }
         out
     }
 }
 
-/// Returns what adds the numbers of scheduled snapshots.
-pub fn scheduled_snapshots(counts: Arc<Counts>) -> impl Fn(&mut Registry) + Send + Sync + 'static {
+/// Returns the collector for scheduled snapshots.
+pub fn scheduled_snapshots(counts: Arc<BackupCounters>) -> impl Fn(&mut Registry) + Send + Sync + 'static {
     move |registry| {
         let count = |number: &AtomicU64| {
             let counter: Counter = Counter::default();
             counter.inc_by(number.load(Ordering::Relaxed));
             counter
         };
-        registry.register("snapshots_scheduled", "Scheduled snapshots written here", count(&counts.taken));
+        registry.register(
+            "snapshots_scheduled",
+            "Scheduled snapshots written by this server",
+            count(&counts.taken),
+        );
         registry.register(
             "snapshots_failed",
-            "Scheduled snapshots that could not be written here",
+            "Scheduled snapshots that this server failed to write",
             count(&counts.failed),
         );
         set(
             registry,
             "snapshots_last_timestamp_seconds",
-            "When the last one was written here; 0: none was since the start",
+            "Unix time of the last scheduled snapshot, or 0 if there was none since this server started",
             counts.last_ms.load(Ordering::Relaxed) / 1000,
         );
     }
 }
 
 fn set(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    let amount = Amount::default();
-    amount.set(value);
-    registry.register(name, help, amount);
+    let gauge = UintGauge::default();
+    gauge.set(value);
+    registry.register(name, help, gauge);
 }
 
 fn raft(registry: &mut Registry, cluster: &Cluster) {
     let raft = cluster.raft_metrics();
-    let leading = cluster.leadership().borrow().leading;
-    set(registry, "is_leader", "1 on the server that leads", u64::from(leading));
+    let leading = cluster.leadership().borrow().is_leader;
+    set(registry, "is_leader", "1 if this server is the leader", u64::from(leading));
     set(registry, "raft_term", "The newest term seen", raft.term);
     let index = |index: Option<u64>| index.unwrap_or(0);
     set(registry, "raft_last_log_index", "Index of the last entry in the log", index(raft.last_log));
@@ -143,14 +147,14 @@ fn raft(registry: &mut Registry, cluster: &Cluster) {
         index(raft.snapshot),
     );
     set(registry, "raft_purged_index", "Index of the last entry removed from the log", index(raft.purged));
-    set(registry, "raft_log_bytes", "Bytes of the log", raft.log_bytes);
+    set(registry, "raft_log_bytes", "Size of the Raft log in bytes", raft.log_bytes);
     let syncs: Counter = Counter::default();
     syncs.inc_by(raft.syncs);
-    registry.register("raft_syncs", "Syncs of the log since the start", syncs);
+    registry.register("raft_syncs", "Raft log syncs since this server started", syncs);
     set(
         registry,
         "raft_blob_files",
-        "Files that the store wrote outside its log; anything but 0 is a fault",
+        "Blob files that the log store wrote outside its log; should always be 0",
         raft.blobs,
     );
 }
@@ -158,46 +162,50 @@ fn raft(registry: &mut Registry, cluster: &Cluster) {
 fn state(registry: &mut Registry, state: &State, now: Timestamp) {
     let commands: Counter = Counter::default();
     commands.inc_by(state.revision.0);
-    registry.register("commands", "Commands applied in the life of the cluster: its revision", commands);
-    let jobs: Family<HealthLabels, Amount> = Family::default();
+    registry.register(
+        "fsm_commands_applied",
+        "Commands applied since the cluster was created, equal to the state revision",
+        commands,
+    );
+    let jobs: Family<HealthLabels, UintGauge> = Family::default();
     for health in HEALTHS {
-        drop(jobs.get_or_create(&HealthLabels { health: health_word(health) }));
+        drop(jobs.get_or_create(&HealthLabels { health: health_label(health) }));
     }
     for (_, record) in state.jobs.iter() {
         let health = health::job_health(state, record, &health::group_counts(state, record), now).health;
-        jobs.get_or_create(&HealthLabels { health: health_word(health) }).inc();
+        jobs.get_or_create(&HealthLabels { health: health_label(health) }).inc();
     }
     registry.register("jobs", "Jobs by health", jobs);
-    let allocs: Family<StateLabels, Amount> = Family::default();
+    let allocs: Family<StateLabels, UintGauge> = Family::default();
     for (_, alloc) in state.allocs.iter() {
-        allocs.get_or_create(&StateLabels { state: state_word(alloc.state, alloc.lost) }).inc();
+        allocs.get_or_create(&StateLabels { state: state_label(alloc.state, alloc.lost) }).inc();
     }
-    registry.register("allocations", "Allocations kept, by what their agents saw", allocs);
+    registry.register("allocations", "Allocations by the state that their agents reported", allocs);
     nodes(registry, state);
     channels(registry, state);
     set(
         registry,
-        "requests_kept",
-        "Results of named writes that are kept",
-        state.requests.iter().count() as u64,
+        "idempotency_cache_entries",
+        "Write results cached by request id",
+        state.dedup.iter().count() as u64,
     );
 }
 
 fn channels(registry: &mut Registry, state: &State) {
-    let waiting: Family<ChannelLabels, Amount> = Family::default();
-    let works: Family<ChannelLabels, Amount> = Family::default();
+    let queued: Family<ChannelLabels, UintGauge> = Family::default();
+    let up: Family<ChannelLabels, UintGauge> = Family::default();
     for (channel, outbox) in state.alerts.channels.iter() {
         let labels = ChannelLabels { channel: channel.clone() };
-        waiting.get_or_create(&labels).set(outbox.queue.len() as u64);
-        works.get_or_create(&labels).set(u64::from(outbox.failing.is_none()));
+        queued.get_or_create(&labels).set(outbox.queue.len() as u64);
+        up.get_or_create(&labels).set(u64::from(outbox.failing.is_none()));
     }
-    registry.register("channel_waiting", "Messages to people that a channel has not taken yet", waiting);
-    registry.register("channel_works", "1 while a channel takes messages", works);
-    set(registry, "alerts", "What is wrong and people are to be told of", state.alerts.open.len() as u64);
+    registry.register("notification_queue_length", "Notifications queued for delivery, by channel", queued);
+    registry.register("notification_channel_up", "1 if deliveries to the channel succeed", up);
+    set(registry, "alerts", "Open alerts", state.alerts.open.len() as u64);
 }
 
 fn nodes(registry: &mut Registry, state: &State) {
-    let nodes: Family<NodeLabels, Amount> = Family::default();
+    let nodes: Family<NodeLabels, UintGauge> = Family::default();
     for (_, node) in state.nodes.iter() {
         let liveness = match node.liveness {
             Liveness::Up => "up",
@@ -215,7 +223,7 @@ fn nodes(registry: &mut Registry, state: &State) {
 const HEALTHS: [Health; 6] =
     [Health::Failing, Health::Waiting, Health::Pending, Health::Healthy, Health::Complete, Health::Stopped];
 
-const fn health_word(health: Health) -> &'static str {
+const fn health_label(health: Health) -> &'static str {
     match health {
         Health::Failing => "failing",
         Health::Waiting => "waiting",
@@ -226,6 +234,6 @@ const fn health_word(health: Health) -> &'static str {
     }
 }
 
-const fn state_word(state: AllocState, lost: bool) -> &'static str {
-    if lost && !state.has_ended() { "lost" } else { state.word() }
+const fn state_label(state: AllocState, lost: bool) -> &'static str {
+    if lost && !state.is_terminal() { "lost" } else { state.as_str() }
 }

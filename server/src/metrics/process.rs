@@ -1,9 +1,9 @@
-//! What the kernel says of this process, under the names that Prometheus uses for every program.
+//! Process metrics from `/proc`, under the standard Prometheus names.
 
 use std::fmt::{self, Write};
 use std::fs;
 
-/// Writes memory and open descriptors; what the kernel does not tell is left out.
+/// Writes the resident memory and the number of open file descriptors. Omits values that cannot be read.
 pub(super) fn encode(out: &mut String) -> fmt::Result {
     if let Some(bytes) = resident_bytes() {
         gauge(out, "process_resident_memory_bytes", "Resident memory", bytes)?;
@@ -25,7 +25,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 fn open_descriptors() -> Option<u64> {
-    // One of them is the directory that is being read.
+    // Subtract the descriptor that is used to read the directory.
     fs::read_dir("/proc/self/fd").ok().map(|entries| (entries.count() as u64).saturating_sub(1))
 }
 
@@ -34,9 +34,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_has_memory_and_descriptors() {
+    fn reports_memory_and_open_descriptors() {
         let mut out = String::new();
-        encode(&mut out).expect("a string takes all");
+        encode(&mut out).expect("writing to a string cannot fail");
         let value = |name: &str| {
             let line = out.lines().find(|line| line.starts_with(name)).expect(name);
             line.rsplit(' ').next().and_then(|number| number.parse::<u64>().ok()).expect("a number")

@@ -1,7 +1,7 @@
-//! Entries, votes and memberships as bytes, for the disk and the wire.
+//! Encodes Raft entries, votes and memberships for the disk and the wire.
 //!
-//! Protobuf messages written by hand: an older server ignores fields that it does not know, and `version` is raised
-//! when ignoring them would be wrong.
+//! The protobuf messages are defined by hand. An older server ignores unknown fields, so `version` must be
+//! raised for any change that is not safe to ignore.
 
 use bytes::Bytes;
 use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
@@ -11,17 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::fsm::Fsm;
 use super::types::{Batch, Entry, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Vote};
 
-/// The version of every message here, and the newest that is read.
+/// The version that is written into every message, and the highest that can be decoded.
 pub(crate) const VERSION: u32 = 1;
 
-/// Why bytes could not be read.
+/// An error decoding a Raft message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecodeError {
-    #[error("not a message of minijob")]
+    #[error("not a valid minijob message")]
     Message(#[from] prost::DecodeError),
     #[error("written by a newer minijob: version {found}, this binary reads up to {VERSION}")]
     Newer { found: u32 },
-    #[error("the message lacks its {0}")]
+    #[error("the message has no {0}")]
     Missing(&'static str),
 }
 
@@ -164,7 +164,7 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
     Ok(Vote { leader_id: LeaderId::new(message.term, message.leader), committed: message.committed })
 }
 
-/// A place in the log: how far it is committed or purged.
+/// Encodes a log position, such as the committed or purged log id.
 pub(crate) fn encode_mark(id: Option<LogId>) -> Bytes {
     MarkMessage { version: VERSION, id: id.map(Into::into) }.encode_to_vec().into()
 }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back() {
+    fn entries_round_trip() {
         check_round_trip(EntryPayload::Blank);
         check_round_trip(EntryPayload::Normal(Batch::new(vec![Bytes::new(), Bytes::from_static(b"two")])));
         let peer = Peer { addr: "10.0.0.1:4650".into(), name: "s1".into() };
@@ -281,14 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused_by_name() {
+    fn newer_version_is_rejected() {
         let newer = VoteMessage { version: 7, ..Default::default() }.encode_to_vec();
         let error = decode_vote(&newer).unwrap_err();
         assert_eq!(error.to_string(), "written by a newer minijob: version 7, this binary reads up to 1");
     }
 
     #[test]
-    fn votes_and_marks_come_back() {
+    fn votes_and_marks_round_trip() {
         let vote = Vote { leader_id: LeaderId::new(4, 5), committed: true };
         assert_eq!(decode_vote(&encode_vote(&vote)).unwrap(), vote);
         for mark in [None, Some(id(0, 0, 0)), Some(id(1, 2, 3))] {

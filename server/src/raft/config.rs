@@ -1,4 +1,4 @@
-//! Settings of a server's share of the replicated log.
+//! Configuration of the local Raft node.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use openraft::SnapshotPolicy;
 
 use super::error::StartError;
 use super::snapshot::compaction;
-use super::transport::dial::{Dial, Plain};
+use super::transport::dial::{Dial, PlainDialer};
 use super::transport::route::ClusterId;
 
 /// The most entries in one message to a follower.
@@ -16,61 +16,61 @@ const REPLICATION_ENTRIES_MAX: u64 = 512;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Settings of a server's share of the replicated log.
+/// Configuration of the local Raft node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where log and snapshots are kept, in a folder `raft` of it.
+    /// The data directory. The log and snapshots are stored in its `raft` subdirectory.
     pub data_dir: PathBuf,
-    /// This server's id: random, made once, kept in the data directory by the caller. Never reused with other data.
+    /// This server's random id, which the caller stores in the data directory. It must never be reused with
+    /// different data.
     pub server_id: u64,
-    /// Where this server listens, as others are told.
+    /// The address that this server advertises to its peers.
     pub addr: String,
-    /// What people call it.
     pub name: String,
-    /// Elections and heartbeats.
+    /// Election and heartbeat timings.
     pub timings: Timings,
-    /// When a snapshot is taken.
+    /// The policy for taking snapshots.
     pub snapshots: compaction::Policy,
     /// How long a proposal waits for its outcome. 10 s by default.
     pub propose_timeout: Duration,
-    /// What the first start of a data directory makes.
+    /// The behavior on the first start with an empty data directory.
     pub bootstrap: Bootstrap,
-    /// The cluster, once it is known; messages of another one are refused.
+    /// The cluster id, once it is known. Messages from other clusters are rejected.
     pub cluster: ClusterId,
-    /// How other servers are reached.
+    /// Opens connections to other servers.
     pub dial: Arc<dyn Dial>,
 }
 
-/// What the first start of a data directory makes. Later starts go on as what it was.
+/// The behavior on the first start with an empty data directory. Later starts use the stored membership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// A cluster of this server alone. The default.
+    /// Bootstrap a single-server cluster.
     #[default]
-    Alone,
-    /// Nothing: it waits until [`super::Handle::bootstrap`] makes a cluster, or the leader of one adds it.
+    SingleServer,
+    /// Wait until [`super::Handle::bootstrap`] is called or a leader adds this server.
     Wait,
 }
 
-/// Elections and heartbeats.
+/// Election and heartbeat timings.
 #[derive(Clone, Copy, Debug)]
 pub struct Timings {
-    /// Between two heartbeats of a leader. 200 ms by default; at most half of the shortest silence.
+    /// Interval between leader heartbeats. 200 ms by default, and at most half of `election_min`.
     pub heartbeat: Duration,
-    /// The shortest silence before a server stands for election. 600 ms by default.
+    /// Minimum election timeout. 600 ms by default.
     pub election_min: Duration,
-    /// The longest silence before it does. 900 ms by default.
+    /// Maximum election timeout. 900 ms by default.
     pub election_max: Duration,
 }
 
 impl Timings {
-    /// How long after a sign of life of the leader no vote is given to another one: shorter than the silence, or a server would stand
-    /// before anybody may vote for it.
+    /// Returns how long a follower rejects vote requests after contact with the leader. It is shorter than
+    /// the election timeout, so that followers can vote by the time a candidate appears.
     pub(super) fn lease(&self) -> Duration {
         self.election_min * 5 / 6
     }
 
-    /// How long votes are waited for.
-    pub(super) fn vote_within(&self) -> Duration {
+    /// Returns how long a candidate waits for votes.
+    pub(super) fn vote_timeout(&self) -> Duration {
         self.election_min * 2 / 3
     }
 }
@@ -86,7 +86,7 @@ impl Default for Timings {
 }
 
 impl Config {
-    /// The defaults.
+    /// Creates a configuration with default settings.
     pub fn new(data_dir: impl Into<PathBuf>, server_id: u64, addr: &str, name: &str) -> Self {
         Config {
             data_dir: data_dir.into(),
@@ -98,24 +98,25 @@ impl Config {
             propose_timeout: PROPOSE_TIMEOUT,
             bootstrap: Bootstrap::default(),
             cluster: ClusterId::default(),
-            dial: Arc::new(Plain),
+            dial: Arc::new(PlainDialer),
         }
     }
 }
 
-/// The settings that openraft has to know.
+/// Builds and validates the openraft configuration.
 pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, StartError> {
     let millis = |duration: Duration| duration.as_millis() as u64;
     let openraft = openraft::Config {
         cluster_name: "minijob".into(),
         heartbeat_interval: millis(config.timings.heartbeat),
-        // Elections are ours. To openraft these are how long it waits for votes, and for how long it gives none after a heartbeat.
+        // The `election` module starts elections. openraft uses these two timeouts only as the vote timeout
+        // and the leader lease.
         enable_elect: false,
-        election_timeout_min: millis(config.timings.vote_within()),
+        election_timeout_min: millis(config.timings.vote_timeout()),
         election_timeout_max: millis(config.timings.lease()),
         max_payload_entries: REPLICATION_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
-        // `compaction` says what is purged.
+        // The `compaction` module decides which entries are purged.
         max_in_snapshot_log_to_keep: u64::MAX,
         ..openraft::Config::default()
     };

@@ -33,7 +33,7 @@ pub(crate) use snapshot::free_bytes;
 pub(crate) use storage::durable::sync_parent;
 pub use storage::format::FORMAT as DISK_VERSION;
 pub use transport::auth::require_role;
-pub use transport::dial::{BadAddress, ByKey, Dial, Plain, Purpose, Secured, endpoint};
+pub use transport::dial::{BadAddress, ClusterKeyDialer, Dial, PlainDialer, Purpose, TlsDialer, endpoint};
 pub use transport::route::ClusterId;
 pub(crate) use transport::route::PEER_WIRE_OLDEST;
 pub use transport::service::Service;

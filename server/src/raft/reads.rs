@@ -1,7 +1,7 @@
-//! Reads that see every write that was acknowledged before they began.
+//! Linearizable reads, which see every write that was acknowledged before they started.
 //!
-//! A leader may have been deposed and not know it, so a majority confirms it first. One round answers all readers that were there when it
-//! began; those that come meanwhile share the next.
+//! A leader may have been replaced without noticing, so a quorum must confirm its leadership first. One
+//! confirmation serves all readers that were waiting when it started. Later readers share the next one.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::fsm::Fsm;
-use super::resumed::Resumed;
+use super::resumed::ResumedLeader;
 use super::types::Raft;
 
 /// Readers that can wait for a quorum check. One check serves all of them.
@@ -21,38 +21,43 @@ pub(super) const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why a read may not go on.
+/// The reason that a linearizable read cannot proceed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another server leads, or none does: ask there.
-    #[error("this server does not lead")]
+    /// This server is not the leader.
+    #[error("this server is not the leader")]
     NotLeader {
-        /// Where the leader listens, if one is known.
+        /// The leader's address, if known.
         addr: Option<String>,
     },
-    /// No majority confirmed in time that this server leads.
-    #[error("no majority of the servers confirmed in time that this one leads")]
+    /// No quorum confirmed this server's leadership in time.
+    #[error("timed out waiting for a quorum to confirm the leader")]
     Unconfirmed,
     /// The server is stopping or has failed.
     #[error("the server is stopping")]
     Stopped,
 }
 
-/// What a reader waits for: the index that its state holds at least.
+/// Sends a waiting reader its read index, which the local state has reached.
 pub(super) type Reader = oneshot::Sender<Result<u64, ReadError>>;
 
-/// Answers readers until nobody can come any more.
-pub(super) async fn run<M: Fsm>(raft: Raft<M>, resumed: Option<Resumed>, mut queue: mpsc::Receiver<Reader>) {
+/// Serves readers until the queue is closed.
+pub(super) async fn run<M: Fsm>(
+    raft: Raft<M>,
+    resumed: Option<ResumedLeader>,
+    mut queue: mpsc::Receiver<Reader>,
+) {
     let mut readers = Vec::new();
     while queue.recv_many(&mut readers, READERS_QUEUED).await > 0 {
         let confirmed = confirm(&raft, resumed).await;
-        // A reader that has stopped waiting does not need its answer.
+        // Ignore readers that have stopped waiting.
         readers.drain(..).for_each(|reader| drop(reader.send(confirmed.clone())));
     }
 }
 
-/// Waits until a majority has confirmed that we lead and all that was committed before is applied; returns the index of that.
-async fn confirm<M: Fsm>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result<u64, ReadError> {
+/// Waits until a quorum confirms this server's leadership and all earlier commits are applied. Returns the
+/// read index.
+async fn confirm<M: Fsm>(raft: &Raft<M>, resumed: Option<ResumedLeader>) -> Result<u64, ReadError> {
     let deadline = Instant::now() + READ_INDEX_TIMEOUT;
     loop {
         let Ok(confirmed) = timeout_at(deadline, raft.ensure_linearizable()).await else {
@@ -61,7 +66,7 @@ async fn confirm<M: Fsm>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result<u64
         match confirmed {
             Ok(id) => {
                 if let Some(resumed) = resumed {
-                    resumed.over(raft, deadline).await?;
+                    resumed.wait_caught_up(raft, deadline).await?;
                 }
                 return Ok(id.map_or(0, |id| id.index));
             }
@@ -69,7 +74,7 @@ async fn confirm<M: Fsm>(raft: &Raft<M>, resumed: Option<Resumed>) -> Result<u64
                 leader_node,
                 ..
             }))) => return Err(ReadError::NotLeader { addr: leader_node.map(|peer| peer.addr) }),
-            // One lost message is no lost majority.
+            // Retry, because one lost message does not mean that the quorum is lost.
             Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {}
             Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
         }

@@ -1,4 +1,4 @@
-//! A machine for tests: it adds numbers and refuses everything else.
+//! A state machine for tests. It sums numbers and rejects all other commands.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::fsm::{Fsm, FsmSnapshot, RestoreError};
 
-/// What the machine knows.
+/// The state of an `Adder`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sum {
     pub(crate) total: u64,
@@ -15,19 +15,19 @@ pub(crate) struct Sum {
     pub(crate) index: u64,
 }
 
-/// The machine; `published` is what a reader sees.
+/// The test state machine. Readers see `published`.
 #[derive(Debug, Default)]
 pub(crate) struct Adder {
     sum: Sum,
     pub(crate) published: Arc<Mutex<Sum>>,
-    /// Bytes that its snapshots carry for nothing.
-    pub(crate) ballast: usize,
+    /// Number of filler bytes appended to each snapshot.
+    pub(crate) padding: usize,
 }
 
-/// A sum with its ballast.
-struct Heavy(Sum, usize);
+/// A snapshot of a sum, with the number of filler bytes.
+struct PaddedSum(Sum, usize);
 
-/// The command that adds a number.
+/// Encodes a command that adds a number.
 pub(crate) fn add(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
@@ -49,7 +49,7 @@ impl Fsm for Adder {
     }
 
     fn snapshot(&self) -> Box<dyn FsmSnapshot> {
-        Box::new(Heavy(self.sum, self.ballast))
+        Box::new(PaddedSum(self.sum, self.padding))
     }
 
     fn restore(&mut self, _: u64, content: &mut dyn Read) -> Result<(), RestoreError> {
@@ -70,7 +70,7 @@ impl FsmSnapshot for Sum {
     }
 }
 
-impl FsmSnapshot for Heavy {
+impl FsmSnapshot for PaddedSum {
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.0.write(out)?;
         io::copy(&mut io::repeat(7).take(self.1 as u64), out).map(drop)

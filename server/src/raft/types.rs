@@ -1,4 +1,4 @@
-//! What openraft is told about our types.
+//! The type configuration for openraft.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::fsm::Fsm;
 
-/// openraft's view of a machine. The outcomes of a batch travel back through openraft's own response, so the machine
-/// is a parameter here: a side channel would have to guess which outcomes are still waited for.
+/// The openraft type configuration for state machine `M`. It is generic so that outcomes can be returned in
+/// openraft's own response. A side channel could not tell which outcomes are still awaited.
 pub(crate) struct TypeConfig<M>(PhantomData<fn() -> M>);
 
 impl<M: Fsm> RaftTypeConfig for TypeConfig<M> {
@@ -36,24 +36,24 @@ pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
 
-/// Another server, or this one.
+/// A server in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
-    /// Where it listens.
+    /// The advertised address.
     pub(crate) addr: String,
-    /// What people call it.
     pub(crate) name: String,
 }
 
-/// The content of an entry: commands that nobody here can read. Cheap to clone.
+/// The payload of a log entry: a list of commands that are opaque to Raft. Cheap to clone.
 ///
-/// openraft wants its types to be serde's; on disk and on the wire they are what `codec` makes of them.
+/// The serde implementations exist only because openraft requires them. `codec` defines the disk and wire
+/// formats.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Batch {
     #[serde(with = "as_vecs")]
     pub(crate) commands: Arc<[Bytes]>,
-    /// Set when the batch enters a log. Until then a refusal is certain; after it an entry may be committed later
-    /// even though this server was deposed and has forgotten it.
+    /// Set when the batch is appended to the log. A failure before that is final. Afterward, the entry may
+    /// still be committed even if this server loses leadership and discards it.
     #[serde(skip)]
     pub(crate) appended: Arc<AtomicBool>,
 }
@@ -83,8 +83,8 @@ impl<O> fmt::Debug for Outcomes<O> {
     }
 }
 
-/// openraft asks for serde on every type. Outcomes go from the applier to the proposer in one process, so both
-/// directions refuse.
+/// openraft requires serde on every type. Outcomes never leave the process, so both implementations return an
+/// error.
 impl<O> Serialize for Outcomes<O> {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(serde::ser::Error::custom("outcomes do not leave the process"))
@@ -97,7 +97,7 @@ impl<'de, O> Deserialize<'de> for Outcomes<O> {
     }
 }
 
-/// A snapshot: a file, and whether it was received and is ours to rename.
+/// The path of a snapshot file.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
@@ -118,7 +118,7 @@ mod as_vecs {
     }
 }
 
-// Derives would ask the same of the machine, which is only a name here.
+// Implemented by hand, because deriving would require the same traits of `M`, which is only a marker.
 impl<M> Clone for TypeConfig<M> {
     fn clone(&self) -> Self {
         *self

@@ -1,4 +1,4 @@
-//! Assembles a server: identity, log, state, leader loops, sessions, and the port they are all reached at.
+//! Starts and stops a server: its identity, Raft node, leader loops, agent sessions and API listener.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -18,45 +18,46 @@ use tonic::service::interceptor::InterceptedService;
 use crate::alerts::secrets::SecretStore;
 use crate::alerts::{Alerting, notify_when_leaderless};
 use crate::api;
-use crate::backup::scheduled::Scheduled;
+use crate::backup::scheduled::ScheduledBackups;
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
-use crate::leader::{self, Duties, Overrides};
+use crate::leader::{self, LeaderContext, Overrides};
 use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
-use crate::raft::{self, Bootstrap, ByKey, ClusterId, Dial, Plain, Secured, Timings};
+use crate::raft::{self, Bootstrap, ClusterId, ClusterKeyDialer, Dial, PlainDialer, Timings, TlsDialer};
 use crate::sessions::{Hub, LeaseTable};
 
-/// What a server is given.
+/// The configuration of a server.
 #[derive(Debug)]
 pub struct Config {
-    /// Where everything is kept; made if it is missing.
+    /// The data directory. It is created if it is missing.
     pub data_dir: PathBuf,
-    /// What people call it.
     pub name: String,
-    /// Where it listens. Bound by the caller, so that a taken port is found before anything is touched.
+    /// The bound listener. The caller binds it, so that a port conflict fails before any file is changed.
     pub listener: TcpListener,
-    /// Where others reach it, if not where it listens.
+    /// The address to advertise to other members. Defaults to the listen address.
     pub advertise: Option<String>,
-    /// Elections.
+    /// Raft election and heartbeat timings.
     pub timings: Timings,
-    /// Settings that it puts into the state when it begins to lead.
+    /// Cluster settings to apply when this server becomes the leader.
     pub overrides: Overrides,
-    /// The cluster's key: with it the port speaks TLS alone. Without one no other server can call it, and it calls none.
+    /// The cluster key. With a key, the server accepts only TLS. Without one, it cannot connect to other
+    /// servers.
     pub key: Option<ClusterKey>,
-    /// The key before it, which holds beside it while the key is changed.
+    /// The previous cluster key, which is also accepted during a key rotation.
     pub old_key: Option<ClusterKey>,
-    /// Addresses of other servers, host:port, and maybe its own. None: it is a cluster of its own, unless it belongs to one.
+    /// Addresses of other servers as `host:port`, possibly including this one. If empty, a new server
+    /// bootstraps a single-server cluster.
     pub join: Vec<String>,
-    /// How many servers make a new cluster; 0: those that it joins belong to one, or it is alone.
+    /// Number of servers that bootstrap a new cluster. With 0, the server joins an existing cluster or runs
+    /// standalone.
     pub expect: u32,
-    /// Snapshots that it takes by itself while it leads.
-    pub snapshots: Option<Scheduled>,
+    /// Scheduled backups, which this server writes while it is the leader.
+    pub snapshots: Option<ScheduledBackups>,
 }
 
 impl Config {
-    /// The defaults.
     #[must_use]
     pub fn new(data_dir: impl Into<PathBuf>, name: impl Into<String>, listener: TcpListener) -> Self {
         Self {
@@ -75,152 +76,161 @@ impl Config {
     }
 }
 
-/// Why a server did not start. Nothing of it runs then.
+/// An error starting a server.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data directory cannot be used.
     #[error("cannot use the data directory")]
     Identity(#[source] identity::Error),
-    /// The log or the state cannot be opened.
     #[error("cannot open the replicated log")]
     Raft(#[source] raft::StartError),
-    /// The listener cannot be used.
     #[error("cannot listen")]
     Listen(#[source] std::io::Error),
-    /// Several servers are wanted, and there is no key.
+    /// The configuration has several servers but no cluster key.
     #[error(
-        "a cluster of several servers needs a key, the same file on each of them: `minijob operator key FILE` makes one, --key-file names it"
+        "a cluster of several servers needs the same key file on every server; create one with `minijob operator key FILE` and pass it with --key-file"
     )]
     NoKey,
-    /// What the server has agreed to cannot be read.
-    #[error("cannot tell which cluster this server belongs to")]
-    Membership(#[source] membership::Unreadable),
-    /// The certificates in the data directory cannot be used, or none can be made.
+    /// The bootstrap intent cannot be read.
+    #[error("cannot determine which cluster this server belongs to")]
+    Membership(#[source] membership::IntentError),
+    /// The certificates in the data directory are unusable, or a new one cannot be created.
     #[error("cannot use this server's certificates")]
     Certificates(#[source] certificates::Error),
-    /// The token in the data directory is none.
+    /// The token file is invalid.
     #[error(
-        "the file `token` in the data directory holds no token: put one there, or remove it to have a new one made"
+        "the file `token` in the data directory does not contain a valid token; fix it, or remove it to generate a new one"
     )]
-    Token(#[source] api::BadToken),
+    Token(#[source] api::InvalidToken),
 }
 
-/// A server that runs. It must be stopped with [`Handle::stop`]; dropping it leaves its tasks to the runtime.
+/// A running server. Stop it with [`Handle::stop`]; dropping the handle leaves its tasks running.
 pub struct Handle {
     cluster: Cluster,
     hub: Hub,
     addr: SocketAddr,
     identity: Identity,
-    enrolment: Option<Certificates>,
+    certificates: Option<Certificates>,
     stop: CancellationToken,
     tasks: TaskTracker,
     fatal: watch::Receiver<Option<String>>,
 }
 
-/// Starts a server. When this returns it listens; it leads, and serves agents, a moment later.
+/// Starts a server and returns once it is listening. It becomes the leader and serves agents later, after an
+/// election.
 ///
 /// # Errors
 /// See [`StartError`].
 pub async fn start(config: Config) -> Result<Handle, StartError> {
     let Config { data_dir, name, listener, advertise, timings, .. } = config;
     let Config { overrides, key, old_key, join, expect, snapshots, .. } = config;
-    let is_one_of_several = !join.is_empty() || expect > 1;
-    needs_key(is_one_of_several, key.as_ref())?;
-    let (listener, addr) = bound(listener).map_err(StartError::Listen)?;
-    let shared_token = key.as_ref().map(api::Token::of_key);
+    let is_multi_server = !join.is_empty() || expect > 1;
+    require_key(is_multi_server, key.as_ref())?;
+    let (listener, addr) = into_async_listener(listener).map_err(StartError::Listen)?;
+    let shared_token = key.as_ref().map(api::Token::from_key);
     let shared = shared_token.as_ref().map(api::Token::reveal);
     let identity = Identity::open_with(&data_dir, shared).map_err(StartError::Identity)?;
     let token = api::Token::parse(&identity.token).map_err(StartError::Token)?;
-    let reached_at = advertise.unwrap_or_else(|| addr.to_string());
-    let waits =
-        is_one_of_several || membership::has_bootstrap_intent(&data_dir).map_err(StartError::Membership)?;
-    let own = Server { id: identity.member.server.0, addr: reached_at.clone(), name: name.clone() };
+    let advertised = advertise.unwrap_or_else(|| addr.to_string());
+    let waits_for_peers =
+        is_multi_server || membership::has_bootstrap_intent(&data_dir).map_err(StartError::Membership)?;
+    let own = Server { id: identity.member.server.0, addr: advertised.clone(), name: name.clone() };
     let keys = key.into_iter().chain(old_key).collect();
-    let enrolment = enrolment(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
-    let (dialers, cluster_id) = (Dialers::of(enrolment.as_ref()), ClusterId::default());
+    let certificates = open_certificates(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
+    let (dialers, cluster_id) = (Dialers::new(certificates.as_ref()), ClusterId::default());
     let log = raft::Config {
         timings,
-        bootstrap: if waits { Bootstrap::Wait } else { Bootstrap::Alone },
+        bootstrap: if waits_for_peers { Bootstrap::Wait } else { Bootstrap::SingleServer },
         cluster: cluster_id.clone(),
         dial: dialers.members.clone(),
-        ..raft::Config::new(&data_dir, identity.member.server.0, &reached_at, &name)
+        ..raft::Config::new(&data_dir, identity.member.server.0, &advertised, &name)
     };
     let cluster = Cluster::start(log, identity.member).await.map_err(StartError::Raft)?;
-    found_alone(enrolment.as_ref(), waits).map_err(StartError::Certificates)?;
-    let forming = membership::Config {
+    bootstrap_single_server_ca(certificates.as_ref(), waits_for_peers).map_err(StartError::Certificates)?;
+    let membership = membership::Config {
         data_dir,
         own,
         join,
         expect,
-        dial: dialers.unauthenticated,
-        enrolment: enrolment.clone(),
+        dial: dialers.by_key,
+        certificates: certificates.clone(),
         cluster: cluster_id,
     };
-    let forming = Membership::new(forming, cluster.clone()).map_err(StartError::Membership)?;
+    let membership = Membership::new(membership, cluster.clone()).map_err(StartError::Membership)?;
     let leases = LeaseTable::default();
     let hub = Hub::new(cluster.clone(), leases.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let metrics = new_metrics(snapshots.as_ref());
-    let (turns, neighbours) = (hub.turns().clone(), hub.neighbours().clone());
-    let vault = SecretStore::new(enrolment.clone(), &identity.token);
-    let alerts = Alerting::new(cluster.clone(), vault.clone(), Some(forming.clone()), &name);
+    let (pending_restarts, monitored) = (hub.pending_restarts().clone(), hub.monitored().clone());
+    let secret_store = SecretStore::new(certificates.clone(), &identity.token);
+    let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
-    let duties = Duties { cluster: cluster.clone(), leases, turns, neighbours, overrides, snapshots, alerts };
-    tasks.spawn(leader::run(duties, cluster.leadership(), stop.clone()));
-    spawn_background_tasks((&tasks, &stop), &cluster, &hub, &forming, enrolment.clone());
-    let services = services(&hub, &forming, enrolment.as_ref(), &cluster);
+    let leader_context = LeaderContext {
+        cluster: cluster.clone(),
+        leases,
+        pending_restarts,
+        monitored,
+        overrides,
+        snapshots,
+        alerts,
+    };
+    tasks.spawn(leader::run(leader_context, cluster.leadership(), stop.clone()));
+    spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());
+    let services = services(&hub, &membership, certificates.as_ref(), &cluster);
     let context = api::Context {
         cluster: cluster.clone(),
         sources: Arc::new(hub.clone()),
         hub: hub.clone(),
         token: Arc::new(token),
-        enrolment: enrolment.clone(),
-        members: enrolment.as_ref().map(|enrolment| enrolment.credentials().clone()),
-        forward: api::Forward::new(dialers.members),
-        forming: enrolment.is_some().then(|| forming.clone()),
-        vault,
-        hosts: [reached_at.as_str(), name.as_str()].iter().map(|host| host_of(host)).collect(),
+        enrollment: certificates.clone(),
+        members: certificates.as_ref().map(|certificates| certificates.credentials().clone()),
+        forward: api::Forwarder::new(dialers.members),
+        membership: certificates.is_some().then(|| membership.clone()),
+        secret_store,
+        hosts: [advertised.as_str(), name.as_str()].iter().map(|host| host_of(host)).collect(),
         name: name.as_str().into(),
-        address: reached_at.as_str().into(),
+        address: advertised.as_str().into(),
         metrics,
     };
-    let tls = enrolment.as_ref().map(Certificates::acceptor);
+    let tls = certificates.as_ref().map(Certificates::acceptor);
     tasks.spawn(api::serve(listener, api::router(context, services), tls, stop.clone()));
-    let (died, fatal) = watch::channel(None);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(watch_for_failure(cluster.clone(), died)));
-    Ok(Handle { cluster, hub, addr, identity, enrolment, stop, tasks, fatal })
+    let (fatal_tx, fatal) = watch::channel(None);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(watch_for_failure(cluster.clone(), fatal_tx)));
+    Ok(Handle { cluster, hub, addr, identity, certificates, stop, tasks, fatal })
 }
 
-/// Begins what has to do with other machines: agents, servers, certificates.
+/// Spawns the tasks for agent sessions, membership and certificates.
 fn spawn_background_tasks(
     (tasks, stop): (&TaskTracker, &CancellationToken),
     cluster: &Cluster,
     hub: &Hub,
-    forming: &Membership,
-    enrolment: Option<Certificates>,
+    membership: &Membership,
+    certificates: Option<Certificates>,
 ) {
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(forming.clone().run()));
-    if let Some(enrolment) = enrolment {
-        tasks.spawn(stop.clone().run_until_cancelled_owned(enrolment.run(cluster.clone())));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(membership.clone().run()));
+    if let Some(certificates) = certificates {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(cluster.clone())));
     }
 }
 
-/// Servers that are several know each other by the key.
-fn needs_key(is_one_of_several: bool, key: Option<&ClusterKey>) -> Result<(), StartError> {
-    if is_one_of_several && key.is_none() { Err(StartError::NoKey) } else { Ok(()) }
+/// Servers authenticate each other with the cluster key, so a multi-server cluster requires one.
+fn require_key(is_multi_server: bool, key: Option<&ClusterKey>) -> Result<(), StartError> {
+    if is_multi_server && key.is_none() { Err(StartError::NoKey) } else { Ok(()) }
 }
 
-/// Makes the CA of a server that waits for no others: it is reached with a certificate from the first moment on.
-fn found_alone(enrolment: Option<&Certificates>, waits: bool) -> Result<(), certificates::Error> {
-    match enrolment.filter(|one| !waits && !one.credentials().is_enrolled()) {
-        Some(enrolment) => enrolment.found("", now()),
+/// Creates the CA of a single-server cluster, so that the server has a certificate before it accepts
+/// connections.
+fn bootstrap_single_server_ca(
+    certificates: Option<&Certificates>,
+    waits_for_peers: bool,
+) -> Result<(), certificates::Error> {
+    match certificates.filter(|one| !waits_for_peers && !one.credentials().is_enrolled()) {
+        Some(certificates) => certificates.bootstrap_ca("", now()),
         None => Ok(()),
     }
 }
 
-/// The numbers of this server.
-fn new_metrics(snapshots: Option<&Scheduled>) -> Metrics {
+fn new_metrics(snapshots: Option<&ScheduledBackups>) -> Metrics {
     let metrics = Metrics::default();
     if let Some(scheduled) = snapshots {
         metrics.add(metrics::scheduled_snapshots(scheduled.counts.clone()));
@@ -228,75 +238,84 @@ fn new_metrics(snapshots: Option<&Scheduled>) -> Metrics {
     metrics
 }
 
-/// Reads this server's certificates; none without a key.
-fn enrolment(
+/// Loads this server's certificates. Returns `None` if there is no cluster key.
+fn open_certificates(
     keys: Vec<ClusterKey>,
     data_dir: &Path,
     own: &Server,
-    listens: SocketAddr,
+    listen_addr: SocketAddr,
 ) -> Result<Option<Certificates>, certificates::Error> {
     let config = (!keys.is_empty()).then(|| certificates::Config {
         data_dir: data_dir.to_owned(),
         own: Member { role: Role::Server, name: own.name.clone(), id: own.id },
-        hosts: hosts(&own.addr, listens),
+        hosts: hosts(&own.addr, listen_addr),
         keys,
     });
     config.map(|config| Certificates::open(config, now())).transpose()
 }
 
-fn bound(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, SocketAddr)> {
+fn into_async_listener(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, SocketAddr)> {
     listener.set_nonblocking(true)?;
     let addr = listener.local_addr()?;
     Ok((tokio::net::TcpListener::from_std(listener)?, addr))
 }
 
-/// What other parts answer on the port. Without certificates there are no other servers, and nobody enrols.
-fn services(hub: &Hub, forming: &Membership, enrolment: Option<&Certificates>, cluster: &Cluster) -> Routes {
+/// Returns the gRPC services for agents and servers. The Raft, peer and enrollment services require
+/// certificates.
+fn services(
+    hub: &Hub,
+    membership: &Membership,
+    certificates: Option<&Certificates>,
+    cluster: &Cluster,
+) -> Routes {
     let services = Routes::new(hub.service());
-    let Some(enrolment) = enrolment else { return services };
+    let Some(certificates) = certificates else { return services };
     let raft = InterceptedService::new(cluster.raft().service(), raft::require_role(Role::Server));
-    services.add_service(raft).add_service(forming.service()).add_service(enrolment.service(cluster.clone()))
+    services
+        .add_service(raft)
+        .add_service(membership.service())
+        .add_service(certificates.service(cluster.clone()))
 }
 
-/// How other servers are reached.
+/// The dialers for connecting to other servers.
 struct Dialers {
-    /// Those that are members: by certificates.
+    /// For members, authenticated by certificates.
     members: Arc<dyn Dial>,
-    /// Those that may become members: by the key.
-    unauthenticated: Arc<dyn Dial>,
+    /// For servers that are not members yet, authenticated by the cluster key.
+    by_key: Arc<dyn Dial>,
 }
 
 impl Dialers {
-    /// Without certificates there are no others.
-    fn of(enrolment: Option<&Certificates>) -> Self {
-        match enrolment {
-            Some(enrolment) => Self {
-                members: Arc::new(Secured::new(enrolment.credentials().clone())),
-                unauthenticated: Arc::new(ByKey::new(enrolment.keys().clone())),
+    /// Without certificates the server has no peers, so the plain dialers are never used.
+    fn new(certificates: Option<&Certificates>) -> Self {
+        match certificates {
+            Some(certificates) => Self {
+                members: Arc::new(TlsDialer::new(certificates.credentials().clone())),
+                by_key: Arc::new(ClusterKeyDialer::new(certificates.keys().clone())),
             },
-            None => Self { members: Arc::new(Plain), unauthenticated: Arc::new(Plain) },
+            None => Self { members: Arc::new(PlainDialer), by_key: Arc::new(PlainDialer) },
         }
     }
 }
 
-/// Names and addresses for programs that look for them in its certificate, such as curl: where it is reached, and this machine.
-fn hosts(reached_at: &str, listens: SocketAddr) -> Vec<String> {
-    let mut hosts = vec![host_of(reached_at), "localhost".into(), "127.0.0.1".into()];
-    if !listens.ip().is_unspecified() {
-        hosts.push(listens.ip().to_string());
+/// Returns the host names and addresses for the server's certificate, which clients such as curl verify.
+fn hosts(advertised: &str, listen_addr: SocketAddr) -> Vec<String> {
+    let mut hosts = vec![host_of(advertised), "localhost".into(), "127.0.0.1".into()];
+    if !listen_addr.ip().is_unspecified() {
+        hosts.push(listen_addr.ip().to_string());
     }
     hosts.dedup();
     hosts
 }
 
 impl Handle {
-    /// Returns where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Returns what requests must bring.
+    /// Returns the API token from the data directory.
     #[must_use]
     pub fn token(&self) -> &str {
         &self.identity.token
@@ -308,43 +327,43 @@ impl Handle {
         self.identity.token_is_new
     }
 
-    /// Returns what this server shows and believes; none: it has no key, and speaks without TLS.
+    /// Returns this server's certificate and trusted CAs, or `None` if it runs without a cluster key and TLS.
     #[must_use]
     pub fn credentials(&self) -> Option<&Credentials> {
-        self.enrolment.as_ref().map(Certificates::credentials)
+        self.certificates.as_ref().map(Certificates::credentials)
     }
 
-    /// Goes by these keys of the cluster from now on, the newest first; nothing for a server that was started without one.
+    /// Replaces the cluster keys, given newest first. Does nothing if the server was started without a key.
     pub fn rekey(&self, keys: &[ClusterKey]) {
-        if let Some(enrolment) = &self.enrolment {
-            enrolment.rekey(keys);
+        if let Some(certificates) = &self.certificates {
+            certificates.rekey(keys);
         }
     }
 
-    /// Returns the cluster as this server sees it.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Returns the agents that are connected here.
+    /// Returns the registry of connected agents.
     #[must_use]
     pub fn hub(&self) -> &Hub {
         &self.hub
     }
 
-    /// Becomes `Some`, with the reason, when the server cannot go on; the process must then end.
+    /// Becomes `Some` with the cause after a fatal error. The process must then exit.
     #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.fatal.clone()
     }
 
-    /// Stops: sessions are closed, another server leads if there is one, open requests end, the log is synced and closed. When it returns the data directory may be
-    /// opened again.
+    /// Closes agent sessions, transfers leadership, ends open requests, and syncs and closes the log. The
+    /// data directory can be reopened when this returns.
     pub async fn stop(self) {
-        // Agents first: they look for another server while this one still answers.
+        // Close agent sessions first, so that agents can look for another server while this one still
+        // responds.
         self.hub.close();
-        // The port stays open until another server leads: it asks for this one's vote.
+        // Keep listening during the transfer, because the successor needs this server's vote.
         self.cluster.transfer_leadership().await;
         self.stop.cancel();
         self.tasks.close();
@@ -353,8 +372,8 @@ impl Handle {
     }
 }
 
-/// Says why the server cannot go on, once.
-async fn watch_for_failure(cluster: Cluster, died: watch::Sender<Option<String>>) {
+/// Reports the first fatal error of Raft or the state machine.
+async fn watch_for_failure(cluster: Cluster, fatal_tx: watch::Sender<Option<String>>) {
     let (mut log, mut state) = (cluster.raft_failure(), cluster.view().broken());
     let reason = tokio::select! {
         Ok(reason) = log.wait_for(Option::is_some) => reason.clone(),
@@ -362,9 +381,9 @@ async fn watch_for_failure(cluster: Cluster, died: watch::Sender<Option<String>>
         else => None,
     };
     if let Some(reason) = &reason {
-        tracing::error!(reason, "this server cannot go on");
+        tracing::error!(reason, "fatal error; this server must stop");
     }
-    died.send_replace(reason);
+    fatal_tx.send_replace(reason);
 }
 
 /// Returns the host of `host:port`, as a `Host` header has it.

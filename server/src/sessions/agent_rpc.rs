@@ -5,50 +5,48 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, Generation, NodeId, RequestId, random_u64};
-use proto::wire::v1::{self, answer, ask};
+use proto::wire::v1::{self, agent_request, agent_response};
 use tokio::sync::oneshot;
 
 /// Maximum calls that wait for a response, across all agents.
 const MAX_PENDING_CALLS: usize = 1000;
 
-/// What is asked about one allocation.
+/// A request to an agent about one allocation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentRequest {
-    /// About which.
     pub alloc: AllocId,
-    /// The same id twice is done once by the agent; the default one names nothing.
+    /// The idempotency key. The agent executes a repeated id only once. The default id disables this.
     pub request: RequestId,
-    /// What.
-    pub kind: ask::Kind,
+    pub kind: agent_request::Kind,
 }
 
 impl AgentRequest {
-    pub(super) fn to_wire(&self, number: u64) -> v1::Ask {
+    pub(super) fn to_wire(&self, number: u64) -> v1::AgentRequest {
         let request_id = match self.request {
             id if id == RequestId::default() => bytes::Bytes::new(),
             RequestId(id) => bytes::Bytes::copy_from_slice(&id.to_be_bytes()),
         };
-        v1::Ask { number, request_id, alloc_id: self.alloc.0, kind: Some(self.kind.clone()) }
+        v1::AgentRequest { number, request_id, alloc_id: self.alloc.0, kind: Some(self.kind.clone()) }
     }
 }
 
-/// Questions that wait for their answers. Clones are the same.
+/// Calls that are waiting for an agent's response. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct PendingCalls {
-    waiting: Arc<Mutex<HashMap<u64, Waiting>>>,
+    waiting: Arc<Mutex<HashMap<u64, Waiter>>>,
 }
 
-struct Waiting {
+struct Waiter {
     node: NodeId,
-    /// The session that it went out on, the only one that may answer it.
+    /// The session on which the request was sent. Only that session may respond.
     generation: Generation,
-    answer: oneshot::Sender<answer::Kind>,
+    response: oneshot::Sender<agent_response::Kind>,
 }
 
-/// A question that is out. Dropping it forgets it.
+/// An outstanding call. Dropping it unregisters the call.
 pub(super) struct PendingCall {
     pub(super) number: u64,
-    pub(super) answer: oneshot::Receiver<answer::Kind>,
+    pub(super) response: oneshot::Receiver<agent_response::Kind>,
     calls: PendingCalls,
 }
 
@@ -59,49 +57,50 @@ impl Drop for PendingCall {
 }
 
 impl PendingCalls {
-    /// Numbers a question to a session of a node.
+    /// Registers a call to a node's session and assigns it a random number.
     ///
     /// # Errors
-    /// `unavailable` when too many wait.
-    pub(super) fn expect(&self, node: NodeId, generation: Generation) -> Result<PendingCall, Error> {
-        let (answer_in, answer) = oneshot::channel();
+    /// `unavailable` if `MAX_PENDING_CALLS` calls are already pending.
+    pub(super) fn register(&self, node: NodeId, generation: Generation) -> Result<PendingCall, Error> {
+        let (response_tx, response) = oneshot::channel();
         let number = random_u64();
         let mut waiting = self.lock();
         if waiting.len() >= MAX_PENDING_CALLS {
-            return Err(Error::new(ErrorKind::Unavailable, "too many questions wait for agents to answer"));
+            return Err(Error::new(ErrorKind::Unavailable, "too many requests are waiting for agents"));
         }
-        waiting.insert(number, Waiting { node, generation, answer: answer_in });
+        waiting.insert(number, Waiter { node, generation, response: response_tx });
         drop(waiting);
-        Ok(PendingCall { number, answer, calls: self.clone() })
+        Ok(PendingCall { number, response, calls: self.clone() })
     }
 
-    /// Hands an answer to who waits for it. One that nobody waits for, or of another session, means nothing.
-    pub(super) fn settle(&self, node: NodeId, generation: Generation, answer: v1::Answer) {
+    /// Passes a response to the waiting caller. Ignores it if the call is unknown or belongs to another
+    /// session.
+    pub(super) fn complete(&self, node: NodeId, generation: Generation, answer: v1::AgentResponse) {
         let mut waiting = self.lock();
         let expected =
             waiting.get(&answer.number).is_some_and(|one| one.node == node && one.generation == generation);
         if let (true, Some(kind)) = (expected, answer.kind)
             && let Some(one) = waiting.remove(&answer.number)
         {
-            // Who asked may have gone.
-            one.answer.send(kind).ok();
+            // The caller may have stopped waiting.
+            one.response.send(kind).ok();
         }
     }
 
-    /// Lets those who wait for a session know that it has ended.
+    /// Fails all pending calls of a session that has ended.
     pub(super) fn abandon(&self, node: NodeId, generation: Generation) {
         self.lock().retain(|_, one| (one.node, one.generation) != (node, generation));
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Waiting>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Waiter>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reads what an agent would not do.
-pub(super) fn refusal(refused: v1::Refused) -> Error {
-    // A newer agent may have a kind that this version does not know.
-    let kind = ErrorKind::from_word(&refused.kind).unwrap_or(ErrorKind::Refused);
+/// Converts an agent's rejection into an API error.
+pub(super) fn to_api_error(refused: v1::AgentError) -> Error {
+    // A newer agent may send an error kind that this version does not know.
+    let kind = ErrorKind::from_name(&refused.kind).unwrap_or(ErrorKind::Refused);
     Error::new(kind, refused.message).hint(refused.hint)
 }
 
@@ -109,41 +108,41 @@ pub(super) fn refusal(refused: v1::Refused) -> Error {
 mod tests {
     use super::*;
 
-    const ASKED: (NodeId, Generation) = (NodeId(1), Generation(5));
+    const SESSION: (NodeId, Generation) = (NodeId(1), Generation(5));
 
-    fn answer(number: u64) -> v1::Answer {
-        v1::Answer { number, kind: Some(answer::Kind::Signalled(v1::Signalled {})) }
+    fn answer(number: u64) -> v1::AgentResponse {
+        v1::AgentResponse { number, kind: Some(agent_response::Kind::SignalSent(v1::SignalSent {})) }
     }
 
     #[test]
-    fn only_the_session_that_was_asked_answers_and_once() {
+    fn only_the_called_session_can_respond() {
         let calls = PendingCalls::default();
-        let mut asked = calls.expect(ASKED.0, ASKED.1).expect("there is room");
-        calls.settle(NodeId(2), ASKED.1, answer(asked.number));
-        calls.settle(ASKED.0, Generation(4), answer(asked.number));
-        assert!(asked.answer.try_recv().is_err(), "others do not answer for it");
-        calls.settle(ASKED.0, ASKED.1, answer(asked.number));
-        assert!(asked.answer.try_recv().is_ok());
-        calls.settle(ASKED.0, ASKED.1, answer(asked.number));
+        let mut call = calls.register(SESSION.0, SESSION.1).expect("the limit is not reached");
+        calls.complete(NodeId(2), SESSION.1, answer(call.number));
+        calls.complete(SESSION.0, Generation(4), answer(call.number));
+        assert!(call.response.try_recv().is_err(), "responses of other sessions are ignored");
+        calls.complete(SESSION.0, SESSION.1, answer(call.number));
+        assert!(call.response.try_recv().is_ok());
+        calls.complete(SESSION.0, SESSION.1, answer(call.number));
     }
 
     #[test]
-    fn a_session_that_ends_lets_go_of_who_waits_for_it_and_of_nobody_else() {
+    fn ended_session_fails_only_its_own_calls() {
         let calls = PendingCalls::default();
-        let mut asked = calls.expect(ASKED.0, ASKED.1).expect("there is room");
-        let mut other = calls.expect(NodeId(2), Generation(1)).expect("there is room");
-        calls.abandon(ASKED.0, ASKED.1);
-        assert_eq!(asked.answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert_eq!(other.answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        let mut call = calls.register(SESSION.0, SESSION.1).expect("the limit is not reached");
+        let mut other = calls.register(NodeId(2), Generation(1)).expect("the limit is not reached");
+        calls.abandon(SESSION.0, SESSION.1);
+        assert_eq!(call.response.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(other.response.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 
     #[test]
-    fn those_who_wait_are_bounded() {
+    fn pending_calls_are_bounded() {
         let calls = PendingCalls::default();
-        let all: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| calls.expect(ASKED.0, ASKED.1)).collect();
+        let all: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| calls.register(SESSION.0, SESSION.1)).collect();
         assert!(all.iter().all(Result::is_ok));
-        assert!(calls.expect(ASKED.0, ASKED.1).is_err());
+        assert!(calls.register(SESSION.0, SESSION.1).is_err());
         drop(all);
-        assert!(calls.expect(ASKED.0, ASKED.1).is_ok());
+        assert!(calls.register(SESSION.0, SESSION.1).is_ok());
     }
 }

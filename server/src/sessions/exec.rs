@@ -9,81 +9,78 @@ use tonic::{Status, Streaming};
 use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
 
-/// Which command to run beside which task.
+/// A request to run a command in a task's environment.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ExecSpec {
-    /// Whose task.
     pub alloc: AllocId,
-    /// Which.
     pub task: String,
-    /// What to run.
     pub command: v1::ExecCommand,
 }
 
 impl ExecSpec {
-    pub(super) fn ask(self, ticket: u64) -> v1::OpenExec {
+    pub(super) fn message(self, ticket: u64) -> v1::OpenExec {
         v1::OpenExec { ticket, alloc_id: self.alloc.0, task: self.task, command: Some(self.command) }
     }
 }
 
-/// Both ways to a command. Dropping either end hangs it up.
+/// The input and output of a running command. Dropping either channel hangs up the command.
 #[derive(Debug)]
 pub struct ExecChannels {
-    /// What it is to read, and the size of its window.
+    /// Standard input and terminal size changes.
     pub input: mpsc::Sender<Result<v1::ExecInput, Status>>,
-    /// What it says; the last message is its end, if the agent could still tell.
+    /// The command's output. The last message reports its exit, unless the agent could not send it.
     pub output: mpsc::Receiver<v1::ExecOutput>,
 }
 
-/// What an agent's connection is joined to.
+/// The channel ends that are attached to the agent's connection.
 pub(super) struct ExecAgentSide {
     pub(super) output: mpsc::Sender<v1::ExecOutput>,
     pub(super) input: mpsc::Receiver<Result<v1::ExecInput, Status>>,
 }
 
-/// Reads the ticket of a connection and returns what it is joined to.
+/// Reads the ticket from a new connection and returns the channels that wait for it.
 ///
 /// # Errors
-/// When no ticket comes, or nobody waits with it.
+/// Fails if no ticket arrives in time or the ticket is unknown.
 pub(super) async fn admit(
     conns: &ReverseConns<ExecAgentSide>,
     up: &mut Streaming<v1::ExecUp>,
 ) -> Result<ExecAgentSide, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, up.message()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("no ticket came"))??;
+    let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for a ticket"))??;
     let Some(exec_up::Kind::Ticket(ticket)) = first.and_then(|first| first.kind) else {
-        return Err(Status::invalid_argument("no ticket came"));
+        return Err(Status::invalid_argument("the first message has no ticket"));
     };
-    conns.take(ticket).ok_or_else(|| Status::not_found("nobody waits with this ticket"))
+    conns.take(ticket).ok_or_else(|| Status::not_found("unknown or expired ticket"))
 }
 
-/// Hands on what a command says until its end, or until nobody listens any more.
-pub(super) async fn hand_on(mut up: Streaming<v1::ExecUp>, output: mpsc::Sender<v1::ExecOutput>) {
+/// Forwards a command's output until it exits or the receiver is dropped.
+pub(super) async fn forward_output(mut up: Streaming<v1::ExecUp>, output: mpsc::Sender<v1::ExecOutput>) {
     loop {
         let message = tokio::select! {
             message = up.message() => message,
             () = output.closed() => return,
         };
-        let said = match message {
-            Ok(Some(v1::ExecUp { kind: Some(exec_up::Kind::Output(said)) })) => said,
-            // A newer agent may say what this version does not know.
+        let chunk = match message {
+            Ok(Some(v1::ExecUp { kind: Some(exec_up::Kind::Output(chunk)) })) => chunk,
+            // Skip messages of a newer agent that this version does not know.
             Ok(Some(_)) => continue,
             Ok(None) => return,
-            Err(status) => broken(&status),
+            Err(status) => connection_lost(&status),
         };
-        let is_last = matches!(said.kind, Some(exec_output::Kind::End(_)));
-        if output.send(said).await.is_err() || is_last {
+        let is_last = matches!(chunk.kind, Some(exec_output::Kind::End(_)));
+        if output.send(chunk).await.is_err() || is_last {
             return;
         }
     }
 }
 
-fn broken(status: &Status) -> v1::ExecOutput {
-    let refusal = v1::Refused {
+fn connection_lost(status: &Status) -> v1::ExecOutput {
+    let refusal = v1::AgentError {
         kind: "unavailable".to_owned(),
         message: format!("the connection to the agent broke: {}", status.message()),
-        hint: "the command is hung up when its agent notices".to_owned(),
+        hint: "the agent hangs up the command once it notices the broken connection".to_owned(),
     };
-    let end = v1::ExecEnd { kind: Some(v1::exec_end::Kind::Broken(refusal)) };
+    let end = v1::ExecEnd { kind: Some(v1::exec_end::Kind::Aborted(refusal)) };
     v1::ExecOutput { kind: Some(exec_output::Kind::End(end)) }
 }

@@ -8,7 +8,7 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Generation, NodeId};
 use proto::model::Liveness;
 use proto::wire::MESSAGE_BYTES;
-use proto::wire::v1::{self, agent_server::AgentServer, answer, server_message};
+use proto::wire::v1::{self, agent_response, agent_server::AgentServer, server_message};
 use server_core::state::NodeRecord;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
@@ -34,10 +34,10 @@ const EXEC_QUEUED: usize = 8;
 /// Queued log chunks per reader. A full queue slows the agent down.
 const LOG_CHUNKS_QUEUED: usize = 16;
 
-/// What waits for one agent.
+/// The queue of messages to one agent.
 pub(super) type Outgoing = mpsc::Sender<Result<v1::ServerMessage, Status>>;
 
-/// The sessions of this server. Clones are the same hub.
+/// The agent sessions of this server. Cheap to clone.
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<Shared>,
@@ -46,10 +46,10 @@ pub struct Hub {
 struct Shared {
     cluster: Cluster,
     leases: LeaseTable,
-    turns: PendingRestarts,
-    neighbours: ExternalServiceReports,
+    pending_restarts: PendingRestarts,
+    monitored: ExternalServiceReports,
     sessions: Mutex<HashMap<NodeId, SessionHandle>>,
-    /// Told whenever a session is open to requests.
+    /// Notified whenever a session becomes ready for requests.
     arrivals: Notify,
     calls: PendingCalls,
     log_conns: ReverseConns<logs::Reader>,
@@ -57,27 +57,28 @@ struct Shared {
     closing: CancellationToken,
 }
 
-/// A session's place in the hub.
+/// The hub's entry for a session.
 #[derive(Clone)]
 pub(super) struct SessionHandle {
     pub(super) generation: Generation,
-    /// The state may want something else of the node.
+    /// State changes that affect this node.
     pub(super) changes: Arc<PendingChanges>,
-    /// A newer session has taken the place.
+    /// Canceled when a newer session replaces this one.
     pub(super) close: CancellationToken,
-    /// The way for requests; none until the agent has the answer to its registration, before which it takes nothing else.
+    /// The queue for requests. `None` until the registration response is queued, because the agent must
+    /// receive that first.
     out: Option<Outgoing>,
 }
 
 impl Hub {
-    /// Makes a hub without sessions. [`Hub::run`] must be driven.
+    /// Creates an empty hub. The caller must then run [`Hub::run`].
     #[must_use]
     pub fn new(cluster: Cluster, leases: LeaseTable) -> Self {
         let shared = Shared {
             cluster,
             leases,
-            turns: PendingRestarts::default(),
-            neighbours: ExternalServiceReports::default(),
+            pending_restarts: PendingRestarts::default(),
+            monitored: ExternalServiceReports::default(),
             sessions: Mutex::default(),
             arrivals: Notify::new(),
             calls: PendingCalls::default(),
@@ -88,7 +89,7 @@ impl Hub {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Wakes the sessions of nodes whose agent must be told something, until it is dropped.
+    /// Passes state changes to the sessions of the affected nodes. Runs until canceled.
     pub async fn run(self) {
         loop {
             let (touches, state) = self.shared.cluster.view().changed_nodes().await;
@@ -101,95 +102,98 @@ impl Hub {
         }
     }
 
-    /// Returns the gRPC service that agents dial.
+    /// Returns the gRPC service for agents.
     #[must_use]
     pub fn service(&self) -> AgentServer<Service> {
         AgentServer::new(Service::new(self.clone())).max_decoding_message_size(MESSAGE_BYTES)
     }
 
-    /// Returns how many agents are connected here.
+    /// Returns the number of agents connected to this server.
     #[must_use]
     pub fn connected(&self) -> usize {
         self.sessions().len()
     }
 
-    /// Ends all sessions, and those that begin from here on.
+    /// Ends all current and future sessions.
     pub fn close(&self) {
         self.shared.closing.cancel();
     }
 
-    /// Asks an agent for the output of a task and returns it chunk by chunk, as soon as the agent has dialled. The last chunk
-    /// may carry an error; dropping the receiver ends the reading on the agent too.
+    /// Streams a task's output from its agent. Returns once the agent has connected. The last chunk may carry
+    /// an error. Dropping the receiver also stops the agent's reader.
     ///
     /// # Errors
-    /// `unavailable` when the agent is not connected here, does not dial within 10 s, or too many readers wait.
+    /// `unavailable` if the agent has no session here, does not connect within 10 s, or too many requests are
+    /// pending.
     pub async fn open_logs(&self, node: NodeId, spec: LogsSpec) -> Result<mpsc::Receiver<v1::LogsUp>, Error> {
         let (reader, chunks) = mpsc::channel(LOG_CHUNKS_QUEUED);
-        let dial = self.shared.log_conns.expect(reader)?;
-        let ask = server_message::Kind::OpenLogs(spec.ask(dial.ticket));
-        self.dialled(node, dial, ask).await?;
+        let conn = self.shared.log_conns.register(reader)?;
+        let message = server_message::Kind::OpenLogs(spec.to_request(conn.ticket));
+        self.open_reverse_conn(node, conn, message).await?;
         Ok(chunks)
     }
 
-    /// Asks an agent to run a command beside a task, and returns the way to it as soon as the agent has dialled. Whether it began
-    /// is the first thing that the command's output says. A second call runs it a second time.
+    /// Runs a command in a task's environment. Returns its channels once the agent has connected. The first
+    /// output message reports whether the command started. Not idempotent.
     ///
     /// # Errors
-    /// `unavailable` when the agent is not connected here, does not dial within 10 s, or too many wait.
+    /// `unavailable` if the agent has no session here, does not connect within 10 s, or too many requests are
+    /// pending.
     pub async fn open_exec(&self, node: NodeId, spec: ExecSpec) -> Result<ExecChannels, Error> {
         let (output_in, output) = mpsc::channel(EXEC_QUEUED);
         let (input, input_out) = mpsc::channel(EXEC_QUEUED);
-        let dial = self.shared.exec_conns.expect(ExecAgentSide { output: output_in, input: input_out })?;
-        let ask = server_message::Kind::OpenExec(spec.ask(dial.ticket));
-        self.dialled(node, dial, ask).await?;
+        let conn = self.shared.exec_conns.register(ExecAgentSide { output: output_in, input: input_out })?;
+        let message = server_message::Kind::OpenExec(spec.message(conn.ticket));
+        self.open_reverse_conn(node, conn, message).await?;
         Ok(ExecChannels { input, output })
     }
 
-    /// Asks an agent something and returns what it answers.
+    /// Sends a request to an agent and returns its response.
     ///
     /// # Errors
-    /// The agent's refusal; `unavailable` when it is not connected here, goes away, or does not answer within `within`: what was
-    /// asked may be done all the same, and the same request id asks for the same thing.
-    pub async fn ask(
+    /// The agent's error, or `unavailable` if the agent is not connected, disconnects or exceeds
+    /// `time_limit`. The request may still have been executed, so retry with the same request id.
+    pub async fn call(
         &self,
         node: NodeId,
-        question: &AgentRequest,
-        within: Duration,
-    ) -> Result<answer::Kind, Error> {
-        let (generation, out) = self.wait_for_session(node, within).await?;
-        let mut asked = self.shared.calls.expect(node, generation)?;
-        let ask = server_message::Kind::Ask(question.to_wire(asked.number));
-        self.send(node, &out, ask)?;
-        match timeout(within, &mut asked.answer).await {
-            Ok(Ok(answer::Kind::Refused(refused))) => Err(agent_rpc::refusal(refused)),
+        request: &AgentRequest,
+        time_limit: Duration,
+    ) -> Result<agent_response::Kind, Error> {
+        let (generation, out) = self.wait_for_session(node, time_limit).await?;
+        let mut pending = self.shared.calls.register(node, generation)?;
+        let message = server_message::Kind::Request(request.to_wire(pending.number));
+        self.send(node, &out, message)?;
+        match timeout(time_limit, &mut pending.response).await {
+            Ok(Ok(agent_response::Kind::Error(refused))) => Err(agent_rpc::to_api_error(refused)),
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err(self.unavailable(node, "went away before it answered")),
-            Err(_) => Err(self.unavailable(node, "did not answer in time")),
+            Ok(Err(_)) => Err(self.unavailable(node, "disconnected before it responded")),
+            Err(_) => Err(self.unavailable(node, "did not respond in time")),
         }
     }
 
-    /// Sends what makes an agent dial, and waits until it has.
-    async fn dialled<T>(
+    /// Asks an agent to open a reverse connection and waits until it has.
+    async fn open_reverse_conn<T>(
         &self,
         node: NodeId,
-        mut dial: PendingConn<T>,
-        ask: server_message::Kind,
+        mut conn: PendingConn<T>,
+        message: server_message::Kind,
     ) -> Result<(), Error> {
         let (_, out) = self.wait_for_session(node, RECONNECT_TIMEOUT).await?;
-        self.send(node, &out, ask)?;
-        match timeout(REVERSE_CONN_TIMEOUT, &mut dial.dialled).await {
+        self.send(node, &out, message)?;
+        match timeout(REVERSE_CONN_TIMEOUT, &mut conn.connected).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not answer in time")),
+            Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not respond in time")),
         }
     }
 
-    /// Returns a node's session and its queue. As long as its lease holds its agent is on its way: it was started again, or looks for the server that leads.
+    /// Returns the generation and queue of a node's session. If the node is up but has no session, waits
+    /// briefly, because its agent may be restarting or looking for the leader.
     async fn wait_for_session(
         &self,
         node: NodeId,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<(Generation, Outgoing), Error> {
-        let seated = async {
+        let connected = async {
             loop {
                 let arrival = self.shared.arrivals.notified();
                 tokio::pin!(arrival);
@@ -201,15 +205,15 @@ impl Hub {
             }
         };
         let is_up = |node: &NodeRecord| node.liveness == Liveness::Up;
-        let comes = self.shared.cluster.snapshot().nodes.get(&node).is_some_and(|node| is_up(node));
-        let within = if comes { within.min(RECONNECT_TIMEOUT) } else { Duration::ZERO };
-        timeout(within, seated).await.map_err(|_| {
+        let may_reconnect = self.shared.cluster.snapshot().nodes.get(&node).is_some_and(|node| is_up(node));
+        let time_limit = if may_reconnect { time_limit.min(RECONNECT_TIMEOUT) } else { Duration::ZERO };
+        timeout(time_limit, connected).await.map_err(|_| {
             self.unavailable(node, "is not connected")
-                .hint("`minijob status` shows the nodes; its agent comes back by itself if it can")
+                .hint("check the node with `minijob status`; its agent reconnects automatically when it can")
         })
     }
 
-    /// Takes a node's place for a session; an older session of the node is closed. None when a newer one has the place.
+    /// Adds a session and closes any older session of the node. Returns `None` if a newer session exists.
     pub(super) fn insert_session(&self, node: NodeId, generation: Generation) -> Option<SessionHandle> {
         let mut sessions = self.sessions();
         if sessions.get(&node).is_some_and(|entry| entry.generation > generation) {
@@ -223,7 +227,7 @@ impl Hub {
         Some(entry)
     }
 
-    /// Lets requests reach the agent of a session, unless a newer one has its place.
+    /// Makes a session available for requests, unless a newer one has replaced it.
     pub(super) fn mark_registered(&self, node: NodeId, generation: Generation, out: Outgoing) {
         if let Some(entry) = self.sessions().get_mut(&node).filter(|entry| entry.generation == generation) {
             entry.out = Some(out);
@@ -231,15 +235,15 @@ impl Hub {
         self.shared.arrivals.notify_waiters();
     }
 
-    /// Gives a place back, unless another session has it.
+    /// Removes a session and its reports and pending calls. Leaves a newer session of the node untouched.
     pub(super) fn remove_session(&self, node: NodeId, generation: Generation) {
         let mut sessions = self.sessions();
         if sessions.get(&node).is_some_and(|entry| entry.generation == generation) {
             sessions.remove(&node);
         }
         drop(sessions);
-        self.shared.turns.forget(node, generation);
-        self.shared.neighbours.forget(node, generation);
+        self.shared.pending_restarts.remove(node, generation);
+        self.shared.monitored.remove(node, generation);
         self.shared.calls.abandon(node, generation);
     }
 
@@ -251,16 +255,16 @@ impl Hub {
         &self.shared.leases
     }
 
-    /// Returns who waits for a restart, by the word of the agents here.
+    /// Returns the allocations that agents have reported as waiting for a template restart.
     #[must_use]
-    pub fn turns(&self) -> &PendingRestarts {
-        &self.shared.turns
+    pub fn pending_restarts(&self) -> &PendingRestarts {
+        &self.shared.pending_restarts
     }
 
-    /// Returns what the nodes of the agents here run beside the servers' work.
+    /// Returns the external services and node conditions that agents have reported.
     #[must_use]
-    pub fn neighbours(&self) -> &ExternalServiceReports {
-        &self.shared.neighbours
+    pub fn monitored(&self) -> &ExternalServiceReports {
+        &self.shared.monitored
     }
 
     pub(super) fn calls(&self) -> &PendingCalls {
@@ -285,14 +289,14 @@ impl Hub {
 
     fn send(&self, node: NodeId, out: &Outgoing, kind: server_message::Kind) -> Result<(), Error> {
         let sent = out.try_send(Ok(v1::ServerMessage { kind: Some(kind) }));
-        sent.map_err(|_| self.unavailable(node, "does not read what it is sent"))
+        sent.map_err(|_| self.unavailable(node, "is not reading messages from the server"))
     }
 
-    fn unavailable(&self, node: NodeId, what: &str) -> Error {
+    fn unavailable(&self, node: NodeId, problem: &str) -> Error {
         let state = self.shared.cluster.snapshot();
-        let known = state.nodes.get(&node).map(|record| record.identity.name.clone());
-        let name = known.unwrap_or_else(|| node.to_string());
-        Error::new(ErrorKind::Unavailable, format!("node {name} {what}"))
+        let stored = state.nodes.get(&node).map(|record| record.identity.name.clone());
+        let name = stored.unwrap_or_else(|| node.to_string());
+        Error::new(ErrorKind::Unavailable, format!("node {name} {problem}"))
     }
 }
 
@@ -305,7 +309,7 @@ mod tests {
     use crate::raft::Config;
 
     #[tokio::test]
-    async fn no_request_overtakes_the_answer_to_a_registration() {
+    async fn requests_wait_until_registration_is_answered() {
         let dir = tempfile::tempdir().unwrap();
         let member = Member { server: ServerId(1), boot_nonce: 1 };
         let cluster = Cluster::start(Config::new(dir.path(), 1, "127.0.0.1:1", "s1"), member).await.unwrap();
@@ -316,7 +320,7 @@ mod tests {
         hub.insert_session(node, Generation(2)).unwrap();
         assert_eq!(reached().await, None);
         hub.mark_registered(node, Generation(1), out.clone());
-        assert_eq!(reached().await, None, "that was the session before");
+        assert_eq!(reached().await, None, "an older generation does not make the session ready");
         hub.mark_registered(node, Generation(2), out);
         assert_eq!(reached().await, Some(Generation(2)));
     }

@@ -10,10 +10,10 @@ use server_core::controllers::mass_loss::mass_loss;
 use server_core::fence::Fences;
 use server_core::state::{Kind, State};
 
-/// How long the loop waits where there is nothing to look at: it is about to be dropped.
-const BETWEEN_REIGNS: Duration = Duration::from_millis(100);
+/// The check interval when there is no leader epoch. The loop is about to be canceled in that case.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The leases of the present reign; empty on a server that does not lead.
+/// The node leases of the current leader epoch. Empty on a follower.
 #[derive(Clone, Default)]
 pub struct LeaseTable {
     leases: Arc<Mutex<Option<Leases>>>,
@@ -21,41 +21,44 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// Renews the lease of a node's session from now on; nothing happens when this server does not lead.
+    /// Renews the lease of a node's session. Does nothing on a follower.
     pub fn renew(&self, state: &State, node: NodeId, generation: Generation) {
         if let Some(leases) = &mut *self.leases.lock().unwrap_or_else(PoisonError::into_inner) {
             leases.renew(node, generation, boottime(), state.settings.node_timeout);
         }
     }
 
-    /// Notes that a heartbeat which arrived then is acknowledged for fences, if `is_current` says that the session still is the node's;
-    /// returns whether it is. Who sees the node down and asks for the fences after that sees every acknowledgement: `is_current` looks at
-    /// the state while nobody can ask.
+    /// Records a fence renewal for a heartbeat that arrived at `arrived`, if `is_current` confirms that the
+    /// session is still valid. Returns whether it was recorded.
+    ///
+    /// `is_current` runs under the fence lock. A caller that sees the node down and then reads the fences
+    /// therefore sees every renewal.
     pub fn acknowledge(&self, node: NodeId, arrived: BootTime, is_current: impl FnOnce() -> bool) -> bool {
         let mut fences = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
-        let may = is_current();
-        if may {
-            let heard = fences.heard.entry(node).or_insert(arrived);
-            *heard = arrived.max(*heard);
+        let is_valid = is_current();
+        if is_valid {
+            let renewed_at = fences.last_heartbeat.entry(node).or_insert(arrived);
+            *renewed_at = arrived.max(*renewed_at);
         }
-        may
+        is_valid
     }
 
-    /// Returns which fences may hold now. To be asked after the state was looked at, see [`LeaseTable::acknowledge`].
+    /// Returns the fence renewals and the current time. Call it after reading the state; see
+    /// [`LeaseTable::acknowledge`].
     #[must_use]
     pub fn fences(&self) -> Fences {
         let fences = self.fences.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Fences { now: Some(boottime()), ..fences }
     }
 
-    /// Begins a reign: one fresh lease for every node that is up.
+    /// Starts a leader epoch by granting a fresh lease to every node that is up.
     pub(crate) fn begin(&self, state: &State) {
-        let fences = Fences { begun: boottime(), ..Fences::default() };
+        let fences = Fences { epoch_start: boottime(), ..Fences::default() };
         *self.fences.lock().unwrap_or_else(PoisonError::into_inner) = fences;
         self.put(Some(Leases::begin(state, boottime())));
     }
 
-    /// Ends it.
+    /// Discards all leases at the end of a leader epoch.
     pub(crate) fn end(&self) {
         self.put(None);
     }
@@ -64,18 +67,18 @@ impl LeaseTable {
         *self.leases.lock().unwrap_or_else(PoisonError::into_inner) = leases;
     }
 
-    /// Looks at all leases; returns what to propose, in this order, if one has run out, and how long to wait before the next look. The
-    /// brake comes before the loss that it is for.
+    /// Checks all leases. Returns the commands to propose, in order, and the delay until the next check. A
+    /// reschedule pause comes before the node losses that cause it.
     pub(crate) fn decide(&self, state: &State, time: Timestamp) -> (Vec<Kind>, Duration) {
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(leases) = leases.as_mut() else { return (Vec::new(), BETWEEN_REIGNS) };
+        let Some(leases) = leases.as_mut() else { return (Vec::new(), IDLE_INTERVAL) };
         let now = boottime();
-        let ended = leases.decide(state, now);
-        let pause = leases.next_look().since(now);
-        if ended.is_empty() {
+        let expired = leases.decide(state, now);
+        let pause = leases.next_check().since(now);
+        if expired.is_empty() {
             return (Vec::new(), pause);
         }
-        let brake = mass_loss(state, &leases.silent(state, now), time).map(Kind::HoldLost);
-        (brake.into_iter().chain([Kind::NodeLiveness(ended)]).collect(), pause)
+        let mass_loss_pause = mass_loss(state, &leases.silent(state, now), time).map(Kind::PauseRescheduling);
+        (mass_loss_pause.into_iter().chain([Kind::NodeLiveness(expired)]).collect(), pause)
     }
 }

@@ -12,29 +12,27 @@ use tonic::{Status, Streaming};
 use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
 
-/// Which output to read.
+/// A request for a task's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogsSpec {
-    /// Whose.
     pub alloc: AllocId,
-    /// Of which task.
     pub task: String,
     /// Merge both streams and ignore `stderr`.
     pub both: bool,
-    /// Standard error, not standard output.
+    /// Read stderr instead of stdout.
     pub stderr: bool,
-    /// Go on when the end is reached.
+    /// Keep streaming new output.
     pub follow: bool,
-    /// Lines from the end; none: all that is kept.
+    /// Number of lines from the end. `None` means all retained lines.
     pub tail: Option<u32>,
-    /// Only what was printed in this time before now; none: all that is kept.
+    /// Only output from this recent period. `None` means all retained output.
     pub last: Option<Duration>,
-    /// Only what was printed at this time of the node's clock or later.
+    /// Only output from this time on, by the node's clock.
     pub since: Option<Timestamp>,
 }
 
 impl LogsSpec {
-    pub(super) fn ask(&self, ticket: u64) -> v1::OpenLogs {
+    pub(super) fn to_request(&self, ticket: u64) -> v1::OpenLogs {
         v1::OpenLogs {
             ticket,
             alloc_id: self.alloc.0,
@@ -49,21 +47,21 @@ impl LogsSpec {
     }
 }
 
-/// Where the output goes that an agent brings.
+/// The channel that receives an agent's log chunks.
 pub(super) type Reader = mpsc::Sender<v1::LogsUp>;
 
-/// Takes what an agent sends on a connection that it dialled, until it ends or its reader goes away.
+/// Forwards log chunks from an agent's connection until it ends or the reader is dropped.
 pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::LogsUp>) -> Result<(), Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, up.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("no ticket came"))??
-        .ok_or_else(|| Status::invalid_argument("no ticket came"))?;
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for a ticket"))??
+        .ok_or_else(|| Status::invalid_argument("the stream ended before a ticket arrived"))?;
     let reader = conns.take(first.ticket);
-    let chunks = reader.ok_or_else(|| Status::not_found("nobody waits with this ticket"))?;
+    let chunks = reader.ok_or_else(|| Status::not_found("unknown or expired ticket"))?;
     let mut next = Some(v1::LogsUp { ticket: 0, ..first });
     while let Some(chunk) = next {
-        let says_something = !chunk.data.is_empty() || !chunk.error.is_empty();
-        if says_something && chunks.send(chunk).await.is_err() {
+        let has_content = !chunk.data.is_empty() || !chunk.error.is_empty();
+        if has_content && chunks.send(chunk).await.is_err() {
             return Ok(());
         }
         let message = tokio::select! {
@@ -73,7 +71,7 @@ pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::Lo
         next = match message {
             Ok(message) => message,
             Err(status) => {
-                tracing::debug!(%status, "the connection broke on which an agent brings output");
+                tracing::debug!(%status, "the agent's log connection broke");
                 let error = "the connection broke".to_owned();
                 chunks.send(v1::LogsUp { error, ..Default::default() }).await.ok();
                 None

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proto::ids::{AllocId, Generation, NodeId};
-use proto::model::Neighbour;
+use proto::model::MonitoredResource;
 use tokio::sync::watch;
 
-/// What each node has said last, and in which session. Clones are the same.
+/// The latest report of each node and the session that sent it. Clones share the reports.
 #[derive(Clone)]
 pub struct NodeReports<T>(Arc<watch::Sender<ByNode<T>>>);
 
-/// What was said, by node.
+/// Reports and their session generations, by node.
 pub type ByNode<T> = BTreeMap<NodeId, (Generation, T)>;
 
-/// Which allocations wait for a restart.
+/// The allocations that wait for a template restart, by node.
 pub type PendingRestarts = NodeReports<BTreeSet<AllocId>>;
 
-/// What nodes run beside the servers' work.
-pub type ExternalServiceReports = NodeReports<Vec<Neighbour>>;
+/// The external services and node conditions, by node.
+pub type ExternalServiceReports = NodeReports<Vec<MonitoredResource>>;
 
 impl<T> Default for NodeReports<T> {
     fn default() -> Self {
@@ -27,28 +27,28 @@ impl<T> Default for NodeReports<T> {
 }
 
 impl<T: PartialEq> NodeReports<T> {
-    /// Takes over what a session says; that is all of its node.
-    pub(super) fn put(&self, node: NodeId, generation: Generation, said: T) {
+    /// Replaces a node's report, unless the stored one is from a newer session.
+    pub(super) fn put(&self, node: NodeId, generation: Generation, report: T) {
         self.0.send_if_modified(|by_node| {
             let before = by_node.get(&node);
-            if before.is_some_and(|(known, _)| *known > generation) {
+            if before.is_some_and(|(stored, _)| *stored > generation) {
                 return false;
             }
-            let is_news = before.is_none_or(|(_, before)| *before != said);
-            by_node.insert(node, (generation, said));
-            is_news
+            let changed = before.is_none_or(|(_, before)| *before != report);
+            by_node.insert(node, (generation, report));
+            changed
         });
     }
 
-    /// Forgets what a session has said that is over.
-    pub(super) fn forget(&self, node: NodeId, generation: Generation) {
+    /// Removes the report of a session that has ended.
+    pub(super) fn remove(&self, node: NodeId, generation: Generation) {
         self.0.send_if_modified(|by_node| {
-            let is_known = by_node.get(&node).is_some_and(|(known, _)| *known == generation);
+            let is_known = by_node.get(&node).is_some_and(|(stored, _)| *stored == generation);
             is_known && by_node.remove(&node).is_some()
         });
     }
 
-    /// Returns all of it, as that changes.
+    /// Subscribes to all reports.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<ByNode<T>> {
         self.0.subscribe()

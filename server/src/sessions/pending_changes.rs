@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use server_core::state::{State, Touched};
 use tokio::sync::Notify;
 
-/// News of one node. Whoever reads late reads once: what was touched meanwhile, by the newest snapshot.
+/// The unsent changes of one node. Successive changes are merged and paired with the newest snapshot.
 #[derive(Default)]
 pub(super) struct PendingChanges {
     pending: Mutex<Option<(Touched, Arc<State>)>>,
@@ -13,12 +13,12 @@ pub(super) struct PendingChanges {
 }
 
 impl PendingChanges {
-    /// Adds what was touched until that snapshot, which is newer than the ones before.
+    /// Merges in the changes up to `state`, which must be newer than all earlier snapshots.
     pub(super) fn add(&self, touched: Touched, state: &Arc<State>) {
         let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *pending {
-            Some((known, newest)) => {
-                known.absorb(touched);
+            Some((stored, newest)) => {
+                stored.merge(touched);
                 newest.clone_from(state);
             }
             None => *pending = Some((touched, state.clone())),
@@ -27,8 +27,8 @@ impl PendingChanges {
         self.wake.notify_one();
     }
 
-    /// Waits until there are news and takes them. For one caller.
-    pub(super) async fn taken(&self) -> (Touched, Arc<State>) {
+    /// Waits for changes and takes them. Supports only one caller.
+    pub(super) async fn take(&self) -> (Touched, Arc<State>) {
         loop {
             let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(changes) = pending {
@@ -50,13 +50,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_read_late_is_read_once_by_the_newest_snapshot() {
+    async fn changes_are_merged_with_the_newest_snapshot() {
         let changes = PendingChanges::default();
         changes.add(Touched::One(AllocId(1)), &at(1));
         changes.add(Touched::One(AllocId(2)), &at(2));
-        let (touched, state) = changes.taken().await;
+        let (touched, state) = changes.take().await;
         assert_eq!((touched, state.revision), (Touched::Some(vec![AllocId(1), AllocId(2)]), Revision(2)));
-        let again = tokio::time::timeout(std::time::Duration::from_millis(20), changes.taken()).await;
+        let again = tokio::time::timeout(std::time::Duration::from_millis(20), changes.take()).await;
         assert!(again.is_err(), "nothing is left");
     }
 }

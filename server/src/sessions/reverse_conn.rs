@@ -11,20 +11,20 @@ use tokio::sync::oneshot;
 /// Maximum requests that wait for a reverse connection.
 const MAX_PENDING_CONNS: usize = 1000;
 
-/// Those who wait for an agent to dial, each with what its connection is to be joined to. Clones are the same.
+/// Requests that wait for a reverse connection, each with the payload to attach to it. Clones share them.
 pub(super) struct ReverseConns<T> {
-    waiting: Arc<Mutex<HashMap<u64, Waiting<T>>>>,
+    waiting: Arc<Mutex<HashMap<u64, Waiter<T>>>>,
 }
 
-struct Waiting<T> {
-    wires: T,
-    dialled: oneshot::Sender<()>,
+struct Waiter<T> {
+    payload: T,
+    connected: oneshot::Sender<()>,
 }
 
-/// The waiting side of a dial. Dropping it gives the ticket back.
+/// A pending reverse connection. Dropping it invalidates the ticket.
 pub(super) struct PendingConn<T> {
     pub(super) ticket: u64,
-    pub(super) dialled: oneshot::Receiver<()>,
+    pub(super) connected: oneshot::Receiver<()>,
     conns: ReverseConns<T>,
 }
 
@@ -47,29 +47,30 @@ impl<T> Default for ReverseConns<T> {
 }
 
 impl<T> ReverseConns<T> {
-    /// Issues a ticket; a random one, because it is what lets a connection in.
+    /// Issues a ticket for a connection. The ticket is random because it authorizes the connection.
     ///
     /// # Errors
-    /// `unavailable` when too many wait.
-    pub(super) fn expect(&self, wires: T) -> Result<PendingConn<T>, Error> {
-        let (dialled_in, dialled) = oneshot::channel();
+    /// `unavailable` if `MAX_PENDING_CONNS` connections are already pending.
+    pub(super) fn register(&self, payload: T) -> Result<PendingConn<T>, Error> {
+        let (connected_tx, connected) = oneshot::channel();
         let ticket = random_u64();
         let mut waiting = self.lock();
         if waiting.len() >= MAX_PENDING_CONNS {
-            return Err(Error::new(ErrorKind::Unavailable, "too many requests wait for agents to answer"));
+            return Err(Error::new(ErrorKind::Unavailable, "too many requests are waiting for agents"));
         }
-        waiting.insert(ticket, Waiting { wires, dialled: dialled_in });
+        waiting.insert(ticket, Waiter { payload, connected: connected_tx });
         drop(waiting);
-        Ok(PendingConn { ticket, dialled, conns: self.clone() })
+        Ok(PendingConn { ticket, connected, conns: self.clone() })
     }
 
-    /// Takes what a ticket stands for, and lets who waits know; none when nobody waits with it (any more).
+    /// Redeems a ticket: wakes the waiting request and returns its payload. Returns `None` if the ticket is
+    /// unknown or abandoned.
     pub(super) fn take(&self, ticket: u64) -> Option<T> {
-        let Waiting { wires, dialled } = self.lock().remove(&ticket)?;
-        dialled.send(()).ok().map(|()| wires)
+        let Waiter { payload, connected } = self.lock().remove(&ticket)?;
+        connected.send(()).ok().map(|()| payload)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Waiting<T>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Waiter<T>>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -79,23 +80,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_good_once_and_as_long_as_somebody_waits() {
+    fn ticket_is_valid_once_and_only_while_pending() {
         let conns = ReverseConns::default();
-        let dial = conns.expect("wires").expect("a ticket");
-        assert_eq!(conns.take(dial.ticket.wrapping_add(1)), None, "a guess");
-        assert_eq!((conns.take(dial.ticket), conns.take(dial.ticket)), (Some("wires"), None));
-        let gone = conns.expect("wires").expect("a ticket");
+        let conn = conns.register("wires").expect("a ticket");
+        assert_eq!(conns.take(conn.ticket.wrapping_add(1)), None, "a guess");
+        assert_eq!((conns.take(conn.ticket), conns.take(conn.ticket)), (Some("wires"), None));
+        let gone = conns.register("wires").expect("a ticket");
         let ticket = gone.ticket;
         drop(gone);
         assert_eq!(conns.take(ticket), None);
     }
 
     #[test]
-    fn those_who_wait_are_bounded() {
+    fn pending_connections_are_bounded() {
         let conns = ReverseConns::default();
-        let all: Vec<_> = (0..MAX_PENDING_CONNS).map(|_| conns.expect(()).expect("there is room")).collect();
-        assert_eq!(conns.expect(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
+        let all: Vec<_> =
+            (0..MAX_PENDING_CONNS).map(|_| conns.register(()).expect("the limit is not reached")).collect();
+        assert_eq!(conns.register(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
         drop(all);
-        assert!(conns.expect(()).is_ok());
+        assert!(conns.register(()).is_ok());
     }
 }

@@ -12,7 +12,7 @@ use super::{Hub, exec, logs, session};
 /// reconnects.
 const SESSION_MESSAGES_QUEUED: usize = 128;
 
-/// See the module.
+/// The gRPC service for agents.
 pub struct Service {
     hub: Hub,
 }
@@ -34,9 +34,9 @@ impl v1::agent_server::Agent for Service {
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (out, messages) = mpsc::channel(SESSION_MESSAGES_QUEUED);
-        let shown = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
-        let shown = shown.map(|identity| identity.member.clone());
-        tokio::spawn(session::run(self.hub.clone(), shown, request.into_inner(), out));
+        let member_identity = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
+        let member_identity = member_identity.map(|identity| identity.member.clone());
+        tokio::spawn(session::run(self.hub.clone(), member_identity, request.into_inner(), out));
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 
@@ -45,7 +45,7 @@ impl v1::agent_server::Agent for Service {
         request: Request<Streaming<v1::LogsUp>>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let hub = self.hub.clone();
-        // One message at most: why it ended.
+        // The only message on this stream is a final error.
         let (end, down) = mpsc::channel(1);
         tokio::spawn(async move {
             let served = tokio::select! {
@@ -67,9 +67,9 @@ impl v1::agent_server::Agent for Service {
         let exec::ExecAgentSide { output, input } = exec::admit(self.hub.exec_conns(), &mut up).await?;
         let hub = self.hub.clone();
         tokio::spawn(async move {
-            // When the server stops, who listens sees the output end without an end.
+            // If the server stops, the output closes without an exit message.
             tokio::select! {
-                () = exec::hand_on(up, output) => {}
+                () = exec::forward_output(up, output) => {}
                 () = hub.closing().cancelled() => {}
             }
         });

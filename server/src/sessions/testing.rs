@@ -17,9 +17,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 /// How long a test waits for a message before it fails.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a server is reached, and what lets one in.
+/// A server's address and API token.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     pub(crate) addr: SocketAddr,
@@ -37,87 +37,86 @@ impl Connector {
 }
 
 pub(crate) struct Agent {
-    pub(crate) door: Connector,
+    pub(crate) connector: Connector,
     pub(crate) identity: NodeIdentity,
     pub(crate) registered: v1::Registered,
-    /// Every assignment and release heard, the newest order of each.
-    pub(crate) orders: BTreeMap<u64, v1::Assignment>,
+    /// The latest assignment of each allocation that has not been released.
+    pub(crate) assignments: BTreeMap<u64, v1::Assignment>,
     pub(crate) released: Vec<u64>,
     pub(crate) acks: Vec<u64>,
-    pub(crate) asked_for_logs: Vec<v1::OpenLogs>,
-    pub(crate) asked_to_exec: Vec<v1::OpenExec>,
-    pub(crate) asked: Vec<v1::Ask>,
+    pub(crate) log_requests: Vec<v1::OpenLogs>,
+    pub(crate) exec_requests: Vec<v1::OpenExec>,
+    pub(crate) requests: Vec<v1::AgentRequest>,
     pub(crate) base: u64,
     pub(crate) client: AgentClient<Channel>,
     up: mpsc::Sender<v1::AgentMessage>,
     down: Streaming<v1::ServerMessage>,
-    heart: Option<AbortHandle>,
+    heartbeat_task: Option<AbortHandle>,
     seq: u64,
 }
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        self.fall_silent();
+        self.stop_heartbeats();
     }
 }
 
 impl Agent {
-    /// Registers with what it holds and waits for the complete set.
+    /// Registers with the given allocations and waits for the complete set.
     pub(crate) async fn register(
-        door: &Connector,
+        connector: &Connector,
         identity: NodeIdentity,
-        held: Vec<v1::Held>,
+        held: Vec<v1::ReportedAlloc>,
     ) -> Result<Self, Status> {
-        Self::register_from(door, identity, held, None).await
+        Self::register_from(connector, identity, held, None).await
     }
 
-    /// Registers as one that has seen a cluster up to a position.
+    /// Registers as an agent that has already seen a cluster up to `position`.
     pub(crate) async fn register_from(
-        door: &Connector,
+        connector: &Connector,
         identity: NodeIdentity,
-        held: Vec<v1::Held>,
+        allocs: Vec<v1::ReportedAlloc>,
         position: Option<v1::Position>,
     ) -> Result<Self, Status> {
-        let (up, mut down, client) = connect(door).await;
+        let (up, mut down, client) = connect(connector).await;
         let Some(server_message::Kind::Hello(hello)) = next(&mut down).await? else {
-            panic!("a server says hello first")
+            panic!("the server's first message must be `Hello`")
         };
         let register = v1::Register {
             wire: WIRE_VERSION,
             identity: Some(agent::identity_to_wire(&identity)),
-            held,
+            allocs,
             position,
-            seen: hello.revision,
+            hello_revision: hello.revision,
         };
         send(&up, agent_message::Kind::Register(register)).await;
         let Some(server_message::Kind::Registered(registered)) = next(&mut down).await? else {
-            panic!("a registration is answered first")
+            panic!("the response to a registration must be `Registered`")
         };
         let mut agent = Self {
-            door: door.clone(),
+            connector: connector.clone(),
             identity,
             registered,
-            orders: BTreeMap::new(),
+            assignments: BTreeMap::new(),
             released: Vec::new(),
             acks: Vec::new(),
-            asked_for_logs: Vec::new(),
-            asked_to_exec: Vec::new(),
-            asked: Vec::new(),
+            log_requests: Vec::new(),
+            exec_requests: Vec::new(),
+            requests: Vec::new(),
             base: 0,
             client,
             up,
             down,
-            heart: None,
+            heartbeat_task: None,
             seq: 0,
         };
-        agent.hear().await?;
+        agent.receive().await?;
         assert_ne!(agent.base, 0, "the complete set follows");
-        agent.beat();
+        agent.start_heartbeats();
         Ok(agent)
     }
 
-    /// Begins to send heartbeats.
-    fn beat(&mut self) {
+    fn start_heartbeats(&mut self) {
         let (up, every) = (self.up.clone(), Duration::from_millis(self.registered.heartbeat_ms));
         let beating = tokio::spawn(async move {
             loop {
@@ -129,75 +128,81 @@ impl Agent {
                 tokio::time::sleep(every).await;
             }
         });
-        self.heart = Some(beating.abort_handle());
+        self.heartbeat_task = Some(beating.abort_handle());
     }
 
-    /// Sends no heartbeats any more; the connection stays.
-    pub(crate) fn fall_silent(&mut self) {
-        self.heart.take().inspect(AbortHandle::abort);
+    /// Stops sending heartbeats but keeps the connection open.
+    pub(crate) fn stop_heartbeats(&mut self) {
+        self.heartbeat_task.take().inspect(AbortHandle::abort);
     }
 
-    /// Takes in one message that is no answer to a heartbeat.
-    pub(crate) async fn hear(&mut self) -> Result<(), Status> {
+    /// Receives and processes one message, skipping heartbeat acknowledgments.
+    pub(crate) async fn receive(&mut self) -> Result<(), Status> {
         loop {
             match next(&mut self.down).await? {
                 Some(server_message::Kind::HeartbeatAck(_)) => continue,
                 Some(server_message::Kind::Complete(set)) => {
-                    self.take_in(set.position, set.assignments, set.released);
+                    self.apply_set(set.position, set.assignments, set.released);
                 }
                 Some(server_message::Kind::Increment(step)) => {
                     assert_eq!(step.base, self.base, "an increment builds on the set before it");
-                    self.take_in(step.position, step.assignments, step.released);
+                    self.apply_set(step.position, step.assignments, step.released);
                 }
                 Some(server_message::Kind::StatusAck(ack)) => self.acks.push(ack.batch),
-                Some(server_message::Kind::OpenLogs(ask)) => self.asked_for_logs.push(ask),
-                Some(server_message::Kind::OpenExec(ask)) => self.asked_to_exec.push(ask),
-                Some(server_message::Kind::Ask(ask)) => self.asked.push(ask),
+                Some(server_message::Kind::OpenLogs(ask)) => self.log_requests.push(ask),
+                Some(server_message::Kind::OpenExec(ask)) => self.exec_requests.push(ask),
+                Some(server_message::Kind::Request(ask)) => self.requests.push(ask),
                 other => panic!("unexpected: {other:?}"),
             }
             return Ok(());
         }
     }
 
-    fn take_in(&mut self, position: Option<v1::Position>, orders: Vec<v1::Assignment>, released: Vec<u64>) {
+    fn apply_set(
+        &mut self,
+        position: Option<v1::Position>,
+        assignments: Vec<v1::Assignment>,
+        released: Vec<u64>,
+    ) {
         let position = position.expect("every set has a position");
-        let registered = self.registered.position.expect("so has the registration");
-        assert_eq!(position.incarnation, registered.incarnation);
+        let registered = self.registered.position.expect("the registration has a position");
+        assert_eq!(position.cluster_epoch, registered.cluster_epoch);
         self.base = position.revision;
-        self.orders.extend(orders.into_iter().map(|order| (order.alloc_id, order)));
+        self.assignments.extend(assignments.into_iter().map(|order| (order.alloc_id, order)));
         for id in &released {
-            self.orders.remove(id);
+            self.assignments.remove(id);
         }
         self.released.extend(released);
     }
 
-    /// Hears messages until something is so.
-    pub(crate) async fn hear_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        while !is_so(self) {
-            if let Err(status) = self.hear().await {
-                panic!("waiting until {what}: {status}; orders: {:?}", self.orders);
+    /// Receives messages until the predicate holds.
+    pub(crate) async fn receive_until(&mut self, description: &str, predicate: impl Fn(&Self) -> bool) {
+        while !predicate(self) {
+            if let Err(status) = self.receive().await {
+                panic!("waiting until {description}: {status}; assignments: {:?}", self.assignments);
             }
         }
     }
 
-    /// Hears messages until the session ends, and returns how.
-    pub(crate) async fn hear_the_end(&mut self) -> Status {
+    /// Receives messages until the session ends, and returns its status.
+    pub(crate) async fn receive_until_closed(&mut self) -> Status {
         loop {
-            if let Err(status) = self.hear().await {
+            if let Err(status) = self.receive().await {
                 return status;
             }
         }
     }
 
-    /// Allocations that are to run here.
+    /// Returns the allocations that this agent should run.
     pub(crate) fn to_run(&self) -> Vec<u64> {
-        let runs = self.orders.values().filter(|order| order.order() == v1::Order::Run);
+        let runs = self.assignments.values().filter(|order| order.desired_status() == v1::DesiredStatus::Run);
         runs.map(|order| order.alloc_id).collect()
     }
 
-    /// Allocations that are to end here.
+    /// Returns the allocations that this agent should stop.
     pub(crate) fn to_stop(&self) -> Vec<u64> {
-        let stops = self.orders.values().filter(|order| order.order() == v1::Order::Stop);
+        let stops =
+            self.assignments.values().filter(|order| order.desired_status() == v1::DesiredStatus::Stop);
         stops.map(|order| order.alloc_id).collect()
     }
 
@@ -218,53 +223,55 @@ impl Agent {
         send(&self.up, kind).await;
     }
 
-    /// What it would hold of an allocation that was placed by the servers it talks to.
-    pub(crate) fn held(&self, id: u64, state: AllocState) -> v1::Held {
+    /// Builds the registration entry for an allocation of the current cluster epoch.
+    pub(crate) fn reported_alloc(&self, id: u64, state: AllocState) -> v1::ReportedAlloc {
         let resources = proto::model::Resources { cpu_millis: 100, memory_bytes: 64 << 20 };
-        v1::Held {
-            incarnation: self.registered.position.map_or(0, |position| position.incarnation),
+        v1::ReportedAlloc {
+            cluster_epoch: self.registered.position.map_or(0, |position| position.cluster_epoch),
             status: Some(status::to_wire(&observed(id, 1, state))),
             resources: Some(job::resources_to_wire(resources)),
         }
     }
 }
 
-/// Opens a control stream and says nothing yet.
+/// Opens a control stream without sending anything.
 pub(crate) async fn connect(
-    door: &Connector,
+    connector: &Connector,
 ) -> (mpsc::Sender<v1::AgentMessage>, Streaming<v1::ServerMessage>, AgentClient<Channel>) {
-    let mut client = AgentClient::connect(format!("http://{}", door.addr)).await.expect("the server listens");
+    let mut client =
+        AgentClient::connect(format!("http://{}", connector.addr)).await.expect("the server listens");
     let (up, messages) = mpsc::channel(16);
-    let down = client.session(door.request(ReceiverStream::new(messages))).await.expect("the stream opens");
+    let down =
+        client.session(connector.request(ReceiverStream::new(messages))).await.expect("the stream opens");
     (up, down.into_inner(), client)
 }
 
 pub(crate) async fn send(up: &mpsc::Sender<v1::AgentMessage>, kind: agent_message::Kind) {
-    // A closed stream is seen where the answer is missed.
+    // If the stream is closed, the test fails when it waits for the response.
     up.send(v1::AgentMessage { kind: Some(kind) }).await.ok();
 }
 
-/// The next message; none when the stream ends in order.
+/// Returns the next message. The end of the stream is reported as a `cancelled` error.
 pub(crate) async fn next(
     down: &mut Streaming<v1::ServerMessage>,
 ) -> Result<Option<server_message::Kind>, Status> {
-    let message = timeout(PATIENCE, down.message()).await.expect("a message comes in time")?;
+    let message = timeout(TIMEOUT, down.message()).await.expect("a message comes in time")?;
     let message = message.ok_or_else(|| Status::cancelled("the stream ended"))?;
     Ok(message.kind)
 }
 
 fn observed(id: u64, seq: u64, state: AllocState) -> AllocStatus {
-    let phase = if state.has_ended() { TaskPhase::Ended } else { TaskPhase::Running };
+    let phase = if state.is_terminal() { TaskPhase::Ended } else { TaskPhase::Running };
     let task = TaskStatus {
         name: "web".into(),
         phase,
         attempt: 1,
-        window_try: 1,
-        window_tries: None,
+        restart_attempt: 1,
+        max_attempts: None,
         pid: 42,
         started_at: None,
-        last_end: None,
-        checked: None,
+        last_exit: None,
+        health: None,
     };
     AllocStatus { id: proto::ids::AllocId(id), seq, state, tasks: vec![task] }
 }

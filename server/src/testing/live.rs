@@ -14,14 +14,14 @@ use super::{identity, running};
 use crate::api::handlers::{Caller, PutJob, put_job, stop_job};
 use crate::cluster::Cluster;
 use crate::identity::Member;
-use crate::leader::{self, Duties, Overrides};
+use crate::leader::{self, LeaderContext, Overrides};
 use crate::raft;
 use crate::sessions::{Hub, LeaseTable};
 
-/// How long anything may take on a machine that builds at the same time.
-pub(crate) const SOON: Duration = Duration::from_secs(20);
+/// The timeout for all waits, generous enough for a host that is also compiling.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct Live {
+pub(crate) struct LiveCluster {
     pub(crate) cluster: Cluster,
     pub(crate) hub: Hub,
     stop: CancellationToken,
@@ -29,17 +29,19 @@ pub(crate) struct Live {
     _dir: TempDir,
 }
 
-impl Live {
-    /// A cluster that is led.
+impl LiveCluster {
+    /// Starts a cluster and waits until its leader epoch has started.
     pub(crate) async fn leading() -> Self {
         let live = Self::start(true).await;
-        let mut reigns = live.cluster.reigns();
-        let led = timeout(SOON, reigns.wait_for(Option::is_some)).await.expect("a reign in time");
-        led.expect("a cluster");
+        let mut epochs = live.cluster.leader_epochs();
+        let epoch =
+            timeout(TIMEOUT, epochs.wait_for(Option::is_some)).await.expect("a leader epoch starts in time");
+        epoch.expect("a cluster");
         live
     }
 
-    /// With `lead` false its leader's loops do not run: there is a log, and nobody reigns.
+    /// Starts a cluster. If `lead` is false, Raft runs but the leader loops do not, so no leader epoch
+    /// starts.
     pub(crate) async fn start(lead: bool) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let id = random_u64();
@@ -55,40 +57,40 @@ impl Live {
         let hub = Hub::new(cluster.clone(), leases.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
         if lead {
-            // Nodes of these tests have no agent that would renew a lease.
+            // These tests have no agents to renew leases, so use a long timeout.
             let overrides =
                 Overrides { node_timeout: Some(Duration::from_secs(3600)), ..Overrides::default() };
-            let turns = crate::sessions::PendingRestarts::default();
-            let neighbours = crate::sessions::ExternalServiceReports::default();
-            let alerts = crate::alerts::Alerting::alone(cluster.clone());
-            let duties = Duties {
+            let pending_restarts = crate::sessions::PendingRestarts::default();
+            let monitored = crate::sessions::ExternalServiceReports::default();
+            let alerts = crate::alerts::Alerting::standalone(cluster.clone());
+            let context = LeaderContext {
                 cluster: cluster.clone(),
                 leases,
-                turns,
-                neighbours,
+                pending_restarts,
+                monitored,
                 overrides,
                 snapshots: None,
                 alerts,
             };
-            tokio::spawn(leader::run(duties, cluster.leadership(), stop.clone()));
+            tokio::spawn(leader::run(context, cluster.leadership(), stop.clone()));
         }
         Self { cluster, hub, _guard: stop.clone().drop_guard(), stop, _dir: dir }
     }
 
-    /// Is cancelled when this goes away.
+    /// Returns a token that is canceled when the cluster is dropped.
     pub(crate) fn stopping(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Registers a node with that number; nobody answers for it.
+    /// Registers node `number` without an agent session.
     pub(crate) async fn node(&self, number: u64) {
         let outcome = self
-            .propose(Kind::RegisterNode { identity: identity(number), held: Vec::new(), seen: None })
+            .propose(Kind::RegisterNode { identity: identity(number), reported: Vec::new(), seen: None })
             .await;
         assert!(matches!(outcome, Outcome::Registered { .. }), "{outcome:?}");
     }
 
-    /// A node lets its lease run out.
+    /// Marks a node as down, as if its lease had expired.
     pub(crate) async fn lose(&self, number: u64) {
         let (node, liveness) = (NodeId(number), Liveness::Down);
         let generation = self.cluster.snapshot().nodes.get(&node).expect("the node").generation;
@@ -127,16 +129,16 @@ impl Live {
                 revisions.changed().await.expect("a cluster");
             }
         };
-        timeout(SOON, wait).await.expect("a placement in time")
+        timeout(TIMEOUT, wait).await.expect("a placement in time")
     }
 
-    /// Reports every live allocation of a node as running.
-    pub(crate) async fn all_run(&self, node: u64) {
+    /// Reports every non-terminal allocation of a node as running.
+    pub(crate) async fn report_running(&self, node: u64) {
         self.report_all(node, 1, AllocState::Running).await;
     }
 
-    /// Reports every live allocation of a node as ended on order.
-    pub(crate) async fn all_stopped(&self, node: u64) {
+    /// Reports every non-terminal allocation of a node as stopped.
+    pub(crate) async fn report_stopped(&self, node: u64) {
         self.report_all(node, 2, AllocState::Stopped).await;
     }
 
@@ -157,7 +159,7 @@ impl Live {
 
     pub(crate) async fn propose(&self, kind: Kind) -> Outcome {
         let outcome = self.cluster.propose(kind).await.expect("applied");
-        assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
         outcome
     }
 }

@@ -5,20 +5,20 @@ pub(crate) mod live;
 
 use std::time::Duration;
 
-use proto::ids::{AllocId, Generation, Incarnation, JobKey, NodeId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, Generation, JobKey, NodeId, ServerId};
 use proto::model::{
-    AllocState, AllocStatus, EndReason, Group, Job, JobType, Liveness, NodeIdentity, Port, Reschedule,
-    Resources, Restart, Task, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, ExitReason, Group, Job, JobType, Liveness, NodeIdentity, Port, Reschedule,
+    Resources, Restart, Task, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 use server_core::state::{
     Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanWait, State,
 };
 
-/// When worlds begin: 2023-11-14T22:13:20Z.
+/// The start time of every `World`: 2023-11-14T22:13:20Z.
 pub(crate) const START: Timestamp = Timestamp(1_700_000_000_000);
 
-/// Returns a service with one group and one task, all of that name.
+/// Returns a service job with one group and one task, all named `name`.
 pub(crate) fn job(name: &str, count: u32) -> Job {
     let tasks = [(name.to_owned(), Task::new("/usr/bin/server"))];
     let ports = [("http".to_owned(), Port::DYNAMIC)].into();
@@ -26,7 +26,7 @@ pub(crate) fn job(name: &str, count: u32) -> Job {
     Job::new(JobKey::new("default", name), JobType::Service, [(name.to_owned(), group)])
 }
 
-/// Returns the same as a batch job.
+/// Like `job`, but returns a batch job.
 pub(crate) fn batch(name: &str, count: u32) -> Job {
     let mut job = job(name, count);
     job.kind = JobType::Batch;
@@ -52,27 +52,27 @@ pub(crate) fn identity(number: u64) -> NodeIdentity {
     }
 }
 
-/// Returns a task that runs its first try.
+/// Returns the status of a task that is running its first attempt.
 pub(crate) fn running(name: &str, at: Timestamp) -> TaskStatus {
     TaskStatus {
         name: name.to_owned(),
         phase: TaskPhase::Running,
         attempt: 1,
-        window_try: 1,
-        window_tries: Some(4),
+        restart_attempt: 1,
+        max_attempts: Some(4),
         pid: 4711,
         started_at: Some(at),
-        last_end: None,
-        checked: None,
+        last_exit: None,
+        health: None,
     }
 }
 
-/// Returns how a try ended.
-pub(crate) fn end(reason: EndReason, at: Timestamp, ran: Duration) -> TaskEnd {
-    TaskEnd { reason, at, ran, tail: "boom\n".to_owned() }
+/// Returns a task exit with fixed output.
+pub(crate) fn task_exit(reason: ExitReason, at: Timestamp, ran: Duration) -> TaskExit {
+    TaskExit { reason, at, ran, tail: "boom\n".to_owned() }
 }
 
-/// A state with a leader and a clock.
+/// A state with a leader epoch and a manual clock.
 pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) now: Timestamp,
@@ -80,26 +80,27 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// A new cluster with a leader and that many nodes.
+    /// Creates a cluster with a leader and `nodes` nodes.
     pub(crate) fn new(nodes: u64) -> Self {
         let mut world = Self { state: State::default(), now: START, seq: 0 };
-        let begin = Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: Incarnation(7) };
+        let begin =
+            Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 1, cluster_epoch: ClusterEpoch(7) };
         world.apply(begin);
         for number in 1..=nodes {
-            world.apply(Kind::RegisterNode { identity: identity(number), held: Vec::new(), seen: None });
+            world.apply(Kind::RegisterNode { identity: identity(number), reported: Vec::new(), seen: None });
         }
         world
     }
 
-    /// Applies a command, which must not be refused.
+    /// Applies a command and panics if it is rejected.
     pub(crate) fn apply(&mut self, kind: Kind) -> Outcome {
-        let applied = self.state.apply(Command::own(self.now, kind));
-        assert!(!matches!(applied.outcome, Outcome::Refused(_)), "refused: {:?}", applied.outcome);
+        let applied = self.state.apply(Command::internal(self.now, kind));
+        assert!(!matches!(applied.outcome, Outcome::Rejected(_)), "refused: {:?}", applied.outcome);
         applied.outcome
     }
 
-    /// Lets time pass.
-    pub(crate) fn pass(&mut self, seconds: u64) {
+    /// Advances the clock.
+    pub(crate) fn advance(&mut self, seconds: u64) {
         self.now = self.now.plus(Duration::from_secs(seconds));
     }
 
@@ -111,7 +112,7 @@ impl World {
         self.apply(Kind::StopJob { key: JobKey::new("default", name), purge: false });
     }
 
-    /// Places a slot of the job's group of the same name, and returns the allocation.
+    /// Places a slot of the group that is named like the job, and returns the allocation id.
     pub(crate) fn place(&mut self, name: &str, index: u32, node: u64) -> AllocId {
         let id = AllocId(self.state.next_id);
         let job = JobKey::new("default", name);
@@ -121,25 +122,25 @@ impl World {
         let run = PlanRun { node: NodeId(node), generation, first_index: index, count: 1, reason };
         let item = PlanItem { job, version, group: name.to_owned(), runs: vec![run] };
         let outcome = self.plan(Plan { items: vec![item], ..Plan::default() });
-        assert_eq!(outcome, Outcome::Planned { refused: Vec::new() });
+        assert_eq!(outcome, Outcome::Planned { rejected: Vec::new() });
         id
     }
 
-    /// Says that a slot of a job has no place.
-    pub(crate) fn wait(&mut self, name: &str, count: u32, why: &str) {
+    /// Records that `count` slots of a job cannot be placed.
+    pub(crate) fn wait(&mut self, name: &str, count: u32, reason: &str) {
         let job = JobKey::new("default", name);
         let version = self.state.jobs.get(&job).expect("the job").current().version;
-        let wait = PlanWait { job, version, group: name.to_owned(), count, why: why.to_owned() };
+        let wait = PlanWait { job, version, group: name.to_owned(), count, message: reason.to_owned() };
         self.plan(Plan { waits: vec![wait], ..Plan::default() });
     }
 
     pub(crate) fn plan(&mut self, plan: Plan) -> Outcome {
         self.seq += 1;
-        let reign = self.state.reign.expect("a leader").reign;
-        self.apply(Kind::ApplyPlan(Plan { reign, seq: self.seq, ..plan }))
+        let leader_epoch = self.state.leader_epoch.expect("a leader").epoch;
+        self.apply(Kind::ApplyPlan(Plan { leader_epoch, seq: self.seq, ..plan }))
     }
 
-    /// The agent reports an allocation.
+    /// Applies an agent's status report for an allocation.
     pub(crate) fn report(&mut self, id: AllocId, state: AllocState, tasks: Vec<TaskStatus>) {
         self.seq += 1;
         let node = self.state.allocs.get(id).expect("the allocation").node;
@@ -147,16 +148,16 @@ impl World {
         self.apply(Kind::AllocStatus { node, generation: self.generation(node.0), statuses });
     }
 
-    /// The agent reports that all runs, and a second later it is believed.
+    /// Reports an allocation as running and marks it healthy one second later.
     pub(crate) fn healthy(&mut self, id: AllocId) {
         let task = self.state.allocs.get(id).expect("the allocation").job.name.clone();
         let now = self.now;
         self.report(id, AllocState::Running, vec![running(&task, now)]);
-        self.pass(1);
+        self.advance(1);
         self.apply(Kind::PutHealth { healthy: vec![id] });
     }
 
-    /// A node lets its lease run out.
+    /// Marks a node as down, as if its lease had expired.
     pub(crate) fn lose(&mut self, node: u64) {
         let change = LivenessChange {
             node: NodeId(node),

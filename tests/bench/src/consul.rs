@@ -14,12 +14,12 @@ use crate::report::{self, Row};
 use crate::task::Task;
 use crate::{Options, Result};
 
-/// Services that run on and change nothing.
+/// The number of services that run without changes.
 const STEADY: usize = 200;
-/// Until what follows their start is over, and Consul's counts are of a time after that.
-const SETTLED: Duration = Duration::from_secs(30);
-/// Consul counts in intervals of this length.
-const COUNTED: f64 = 10.0;
+/// Time for the startup traffic to end and to drop out of Consul's metrics.
+const SETTLE_TIME: Duration = Duration::from_secs(30);
+/// The length of Consul's metrics interval, in seconds.
+const METRICS_INTERVAL_SECS: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -33,11 +33,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut gone = Row::new("task killed until its service stops passing", "ms");
     for round in 0..usize::from(options.rounds) {
         let name = format!("one-{round}");
-        let limit = direct(&consul, round)?;
+        let baseline = direct(&consul, round)?;
         cluster.submit(&service(&name, 1, &task.script().to_string_lossy()));
         let at = until_count(&consul, &name, 1)?;
         let start = task.starts(1, TIMEOUT)?[0];
-        found.add_with(at.duration_since(start.at).as_secs_f64() * 1e3, limit);
+        found.add_with(at.duration_since(start.at).as_secs_f64() * 1e3, baseline);
         let killed = Instant::now();
         signal(start.pid, Signal::SIGKILL);
         until_count(&consul, &name, 0)?;
@@ -50,10 +50,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let steady = options.size(STEADY);
     cluster.submit(&service("steady", steady, "exec sleep 100000"));
     until_count(&consul, "steady", steady)?;
-    std::thread::sleep(options.duration(SETTLED));
-    let mut asked = Row::new(format!("requests to Consul, {steady} steady services"), "/s");
-    asked.add(requests(&consul)?);
-    report::print(&[found, gone, asked]);
+    std::thread::sleep(options.duration(SETTLE_TIME));
+    let mut request_rate = Row::new(format!("requests to Consul, {steady} steady services"), "/s");
+    request_rate.add(requests_per_second(&consul)?);
+    report::print(&[found, gone, request_rate]);
     Ok(())
 }
 
@@ -71,38 +71,39 @@ services: [{{checks: [{{script: ['true'], interval: 10s}}]}}]
     )
 }
 
-/// Waits until so many of a service pass, and returns when that was.
+/// Waits until exactly `count` instances of a service pass, and returns the time at which they did.
 fn until_count(consul: &Consul, name: &str, count: usize) -> Result<Instant, String> {
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         let passing = consul.passing(name)?.len();
         if passing == count {
             return Ok(Instant::now());
         }
-        if begun.elapsed() > TIMEOUT {
-            return Err(format!("{passing} of {name} pass, {count} should"));
+        if start.elapsed() > TIMEOUT {
+            return Err(format!("{passing} instances of {name} are passing, expected {count}"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Registers a service with Consul itself, and returns how long it takes until it is found, in milliseconds.
+/// Registers a service directly with Consul, and returns the time until it is discoverable, in milliseconds.
 fn direct(consul: &Consul, round: usize) -> Result<f64, String> {
     let name = format!("direct-{round}");
-    let begun = Instant::now();
+    let start = Instant::now();
     let check = json!({"TTL": "1h", "Status": "passing"});
     consul.put("/v1/agent/service/register", &json!({"Name": name, "Port": 80, "Check": check}))?;
     until_count(consul, &name, 1)?;
-    let took = begun.elapsed().as_secs_f64() * 1e3;
+    let elapsed = start.elapsed().as_secs_f64() * 1e3;
     consul.put(&format!("/v1/agent/service/deregister/{name}"), &serde_json::Value::Null)?;
-    Ok(took)
+    Ok(elapsed)
 }
 
-/// Returns how many requests it has taken in a second, ours for that number left out.
-fn requests(consul: &Consul) -> Result<f64, String> {
+/// Returns the HTTP requests per second that Consul handled in its last metrics interval, excluding this
+/// query.
+fn requests_per_second(consul: &Consul) -> Result<f64, String> {
     let metrics = consul.get("/v1/agent/metrics")?;
     let samples = metrics["Samples"].as_array().cloned().unwrap_or_default();
     let http = samples.iter().filter(|one| one["Name"].as_str().is_some_and(|name| name.contains(".http.")));
     let all: u64 = http.filter_map(|one| one["Count"].as_u64()).sum();
-    Ok(all as f64 / COUNTED)
+    Ok(all as f64 / METRICS_INTERVAL_SECS)
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::cluster::Cluster;
-use support::docker::Engine;
+use support::docker::DockerDaemon;
 
 use crate::report::{self, Row};
 use crate::task::{Task, time_to_last};
@@ -14,7 +14,7 @@ const IMAGE: &str = "bench:latest";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let docker = Engine::start(&[]);
+    let docker = DockerDaemon::start(&[]);
     docker.image(IMAGE, &json!({"StopSignal": "SIGKILL"}));
     let mut cluster = Cluster::start(0);
     let dir = cluster.dir().join("shared");
@@ -55,7 +55,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Starts `count` containers in parallel, removes them again, and returns the time until the last one ran.
-fn start_directly(docker: &Engine, task: &Task, config: &Value, count: usize) -> Result<Duration> {
+fn start_directly(docker: &DockerDaemon, task: &Task, config: &Value, count: usize) -> Result<Duration> {
     let start_one = || {
         let created = docker.call("POST /containers/create", config)?;
         let id = created["Id"].as_str().ok_or("Docker returned no container id")?.to_owned();

@@ -3,129 +3,138 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use support::cluster::Cluster;
 use support::job;
-use support::receivers::telegram::{Refusal, Telegram};
-use support::receivers::webhook::{Got, Webhook};
-use support::wait::{SOON, until};
+use support::receivers::telegram::{InjectedFailure, Telegram};
+use support::receivers::webhook::{ReceivedRequest, Webhook};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 const TOKEN: &str = "110201543:AAHdqTcvCH1vGWJxfSeofSAs0K5PALDsaw";
 const ANN: (i64, &str) = (77, "ann");
 
-fn message(got: &Got) -> Value {
-    serde_json::from_slice(&got.body).unwrap_or_default()
+fn payload(request: &ReceivedRequest) -> Value {
+    serde_json::from_slice(&request.body).unwrap_or_default()
 }
 
-fn action(got: &Got) -> String {
-    message(got)["action"].as_str().unwrap_or_default().to_owned()
+fn action(request: &ReceivedRequest) -> String {
+    payload(request)["action"].as_str().unwrap_or_default().to_owned()
 }
 
-/// A cluster that tells a webhook of everything.
-fn told(agents: usize) -> (Cluster, Webhook) {
+/// Starts a cluster that sends all alerts to a webhook.
+fn cluster_with_webhook(agents: usize) -> (Cluster, Webhook) {
     let (cluster, hook) = (Cluster::start(agents), Webhook::start());
     let added = cluster.run(&["alert", "add", "webhook", &hook.url("/hook")]);
     assert_eq!(added.code, 0, "{added:?}");
-    hook.wait_for("the first message", |got| action(got) == "test");
+    hook.wait_for("the test notification", |request| action(request) == "test");
     (cluster, hook)
 }
 
-/// A newcomer: nobody would be told, and everything says so; a bot finds out who is to be told, and tells what failed, where, why, and what to do.
+/// Follows a new user: `status` warns that no channel is configured, the bot discovers the chat, and the
+/// alert states what failed, why, and what to do next.
 #[test]
-fn a_bot_asks_who_wrote_to_it_and_tells_them_what_fails() {
+fn telegram_bot_discovers_the_chat_and_sends_alerts() {
     let (cluster, telegram) = (Cluster::start(1), Telegram::start(TOKEN));
-    let alone = cluster.run(&["status"]);
-    assert!(alone.stdout.contains("NOBODY WILL BE TOLD WHEN SOMETHING FAILS"), "{alone:?}");
-    until(SOON, "the server says so, too", || {
-        let said = cluster.said();
-        if said.contains("NOBODY WILL BE TOLD") { Ok(()) } else { Err(said) }
+    let no_channel = cluster.run(&["status"]);
+    assert!(no_channel.stdout.contains("no alert channel is configured"), "{no_channel:?}");
+    until(DEFAULT_TIMEOUT, "the server logs the warning", || {
+        let logs = cluster.logs();
+        if logs.contains("no alert channel is configured") { Ok(()) } else { Err(logs) }
     });
-    std::fs::write(cluster.dir().join("bot.token"), format!("{TOKEN}\n")).expect("ours");
+    std::fs::write(cluster.dir().join("bot.token"), format!("{TOKEN}\n")).expect("writable");
     let url = telegram.url();
     let add = ["alert", "add", "telegram", "--token-file", "bot.token", "--api-url", &url, "--user", "77"];
-    let nobody = cluster.run(&add);
-    assert!(nobody.code == 3 && nobody.stderr.contains("nobody has written to the bot"), "{nobody:?}");
-    telegram.writes(5, ANN, "hello");
+    let no_chat = cluster.run(&add);
+    assert!(no_chat.code == 3 && no_chat.stderr.contains("has not received any messages"), "{no_chat:?}");
+    telegram.user_message(5, ANN, "hello");
     let added = cluster.run(&add);
     assert!(
-        added.code == 0 && added.stdout.contains("in the chat with ") && added.stdout.contains("(5)"),
+        added.code == 0 && added.stdout.contains("to the chat with ") && added.stdout.contains("(5)"),
         "{added:?}"
     );
-    assert!(telegram.told()[0].text.contains("messages arrive"), "{:?}", telegram.told());
-    assert!(!cluster.run(&["status"]).stdout.contains("NOBODY"), "somebody is told now");
+    assert!(telegram.sent()[0].text.contains("test notification for channel"), "{:?}", telegram.sent());
+    assert!(!cluster.run(&["status"]).stdout.contains("minijob alert"), "the channel warning is gone");
     let everything =
         format!("{}{}", cluster.run(&["alert", "export"]).stdout, cluster.run(&["alert", "--json"]).stdout);
-    assert!(!everything.contains(TOKEN) && everything.contains("bot.token"), "secrets are shown nowhere");
+    assert!(!everything.contains(TOKEN) && everything.contains("bot.token"), "the token is never printed");
 
-    telegram.refuse_next(1, Refusal::TooMany { retry_after: 1 });
+    telegram.fail_next(1, InjectedFailure::RateLimited { retry_after: 1 });
     cluster.submit(&job::shell("my-web", 1, "echo '<b>_it_ *broke*'; exit 3"));
-    let began = telegram.wait_for("what fails", |told| told.text.contains("my-web"));
-    assert!(began.text.contains("exit code 3") && began.text.contains("<b>_it_ *broke*"), "{began:?}");
-    assert!(began.text.contains("minijob why my-web") && began.buttons.len() == 2, "{began:?}");
-    telegram.presses((78, "eve"), began.message_id, &began.buttons[0].1);
-    telegram.presses(ANN, began.message_id, &began.buttons[0].1);
-    until(SOON, "ann knows", || {
+    let firing = telegram.wait_for("the alert", |sent| sent.text.contains("my-web"));
+    assert!(firing.text.contains("exit code 3") && firing.text.contains("<b>_it_ *broke*"), "{firing:?}");
+    assert!(firing.text.contains("minijob why my-web") && firing.buttons.len() == 2, "{firing:?}");
+    telegram.press_button((78, "eve"), firing.message_id, &firing.buttons[0].1);
+    telegram.press_button(ANN, firing.message_id, &firing.buttons[0].1);
+    until(DEFAULT_TIMEOUT, "the alert is acknowledged by ann", || {
         let list = cluster.run(&["alert"]).stdout;
         if list.contains("ann (telegram)") { Ok(()) } else { Err(list) }
     });
     let answers: Vec<String> = telegram.answered().into_iter().map(|(_, text)| text).collect();
-    assert!(answers[0].contains("You may not") && answers[1].contains("is acknowledged"), "{answers:?}");
+    assert!(
+        answers[0].contains("Permission denied") && answers[1].contains("is acknowledged"),
+        "{answers:?}"
+    );
     assert_eq!(cluster.run(&["stop", "my-web"]).code, 0);
-    let over = telegram.wait_for("its end", |told| told.text.contains("my-web is stopped"));
-    assert_eq!(over.reply_to, Some(began.message_id), "it answers the message that told of the beginning");
+    let resolved = telegram.wait_for("the resolution", |sent| sent.text.contains("my-web is stopped"));
+    assert_eq!(resolved.reply_to, Some(firing.message_id), "the resolution is a reply to the original alert");
 }
 
-/// Promise 41: from the crash to the message that was taken, less than a second; with the last lines, and once.
+/// The notification includes the last lines of output and is sent only once.
 #[test]
-fn a_crash_is_told_within_a_second() {
-    let (cluster, hook) = told(1);
+fn crash_is_notified_within_a_second() {
+    let (cluster, hook) = cluster_with_webhook(1);
     let pids = cluster.serve("web", 1, "echo 'last words' >&2; exec sleep 1000");
     let killed = Instant::now();
     support::process::signal(pids[0], nix::sys::signal::Signal::SIGKILL);
-    let got = hook.wait_for("the crash", |got| action(got) == "began");
-    assert!(got.at.duration_since(killed) < Duration::from_secs(1), "{:?}", got.at.duration_since(killed));
-    let alert = &message(&got)["alerts"][0];
+    let request = hook.wait_for("the crash", |request| action(request) == "firing");
+    assert!(
+        request.at.duration_since(killed) < Duration::from_secs(1),
+        "{:?}",
+        request.at.duration_since(killed)
+    );
+    let alert = &payload(&request)["alerts"][0];
     assert_eq!((&alert["job"], &alert["kind"]), (&"web".into(), &"task_failed".into()), "{alert}");
     assert!(alert["summary"].as_str().is_some_and(|summary| summary.contains("SIGKILL")), "{alert}");
     assert!(alert["tail"].as_str().is_some_and(|tail| tail.contains("last words")), "{alert}");
     std::thread::sleep(Duration::from_secs(3));
-    let began = hook.got().iter().filter(|got| action(got) == "began").count();
-    assert_eq!(began, 1, "once");
+    let firing = hook.requests().iter().filter(|request| action(request) == "firing").count();
+    assert_eq!(firing, 1, "the alert is sent once");
 }
 
-/// Promise 2: a batch job that fails is one alert, with its code. Promise 43: what fails together is one message.
+/// Each failed batch job raises one alert with its exit code. Alerts that fire together share a notification.
 #[test]
-fn what_fails_together_is_one_message_that_counts() {
-    let (cluster, hook) = told(2);
+fn simultaneous_failures_are_grouped() {
+    let (cluster, hook) = cluster_with_webhook(2);
     let go = cluster.dir().join("go");
     let script = format!("while [ ! -e {} ]; do sleep 0.1; done; exit 7", go.display());
     for number in 0..30 {
         cluster.submit(&job::batch(&format!("b{number:02}"), &script));
     }
     for number in 0..30 {
-        cluster.wait_job(&format!("b{number:02}"), "it runs", |status| status["running"] == 1);
+        cluster.wait_job(&format!("b{number:02}"), "the job is running", |status| status["running"] == 1);
     }
-    std::fs::write(&go, "").expect("ours");
-    let told = until(SOON, "all thirty are told", || {
-        let got: Vec<Value> =
-            hook.got().iter().map(message).filter(|message| message["action"] == "began").collect();
+    std::fs::write(&go, "").expect("writable");
+    let messages = until(DEFAULT_TIMEOUT, "all 30 alerts are delivered", || {
+        let firing: Vec<Value> =
+            hook.requests().iter().map(payload).filter(|message| message["action"] == "firing").collect();
         let count = |message: &Value| {
             message["alerts"].as_array().map_or(0, Vec::len) as u64 + message["more"].as_u64().unwrap_or(0)
         };
-        let all: u64 = got.iter().map(count).sum();
-        if all >= 30 { Ok(got) } else { Err(format!("{all} in {}", got.len())) }
+        let all: u64 = firing.iter().map(count).sum();
+        if all >= 30 { Ok(firing) } else { Err(format!("{all} in {}", firing.len())) }
     });
-    assert!(told.len() <= 3, "{} messages", told.len());
+    assert!(messages.len() <= 3, "{} messages", messages.len());
     assert!(
-        told[0]["alerts"][0]["summary"].as_str().is_some_and(|text| text.contains("exit code 7")),
+        messages[0]["alerts"][0]["summary"].as_str().is_some_and(|text| text.contains("exit code 7")),
         "{}",
-        told[0]
+        messages[0]
     );
 }
 
-/// One disaster, one message: what moved, what did not, and why; and when the machine is back.
+/// A lost node raises a single alert that says which allocations were rescheduled and which are still down.
+/// The alert is resolved when the node returns.
 #[test]
-fn a_lost_node_is_one_message_with_what_became_of_its_work() {
-    let (mut cluster, hook) = told(2);
-    let here = cluster.dir().join("data");
-    std::fs::create_dir(&here).expect("ours");
+fn lost_node_raises_one_alert_for_all_its_jobs() {
+    let (mut cluster, hook) = cluster_with_webhook(2);
+    let data_dir = cluster.dir().join("data");
+    std::fs::create_dir(&data_dir).expect("writable");
     cluster.submit(&job::with(
         "moves",
         "service",
@@ -144,8 +153,8 @@ fn a_lost_node_is_one_message_with_what_became_of_its_work() {
     let status = cluster.wait_job("stays", "healthy", |status| status["health"] == "healthy");
     assert_eq!(status["allocs"][0]["node_name"], "n1");
     cluster.kill_node(1);
-    let got = hook.wait_for("the loss", |got| action(got) == "began");
-    let alerts = message(&got)["alerts"].clone();
+    let request = hook.wait_for("the loss", |request| action(request) == "firing");
+    let alerts = payload(&request)["alerts"].clone();
     assert_eq!(
         (alerts.as_array().map(Vec::len), &alerts[0]["kind"]),
         (Some(1), &"node_lost".into()),
@@ -154,41 +163,48 @@ fn a_lost_node_is_one_message_with_what_became_of_its_work() {
     let details = alerts[0]["details"].to_string();
     assert!(details.contains("still down: stays.stays.0"), "{alerts}");
     std::thread::sleep(Duration::from_secs(3));
-    let jobs = hook.got().iter().filter(|got| message(got).to_string().contains("job default/")).count();
-    assert_eq!(jobs, 0, "its jobs send none of their own");
+    let jobs = hook
+        .requests()
+        .iter()
+        .filter(|request| payload(request).to_string().contains("job default/"))
+        .count();
+    assert_eq!(jobs, 0, "the jobs of the node raise no separate alerts");
     cluster.start_agent(1);
-    let over = hook.wait_for("it is back", |got| action(got) == "over");
-    assert_eq!(message(&over)["alerts"][0]["subject"], "node n1");
+    let resolved = hook.wait_for("the resolution", |request| action(request) == "resolved");
+    assert_eq!(payload(&resolved)["alerts"][0]["subject"], "node n1");
 }
 
-/// What was told stays known: a server that dies and comes back tells nothing twice, and what failed meanwhile arrives.
+/// Pending notifications survive a server crash, keep their ID across retries, and are delivered in order.
 #[test]
-fn a_channel_that_was_down_gets_what_it_missed_in_order() {
-    let (mut cluster, hook) = told(1);
-    hook.answer(500);
+fn recovered_channel_receives_missed_notifications_in_order() {
+    let (mut cluster, hook) = cluster_with_webhook(1);
+    hook.set_status(500);
     cluster.submit(&job::batch("one", "exit 1"));
-    let tried = hook.wait_for("a try", |got| action(got) == "began");
+    let first_attempt = hook.wait_for("the first delivery attempt", |request| action(request) == "firing");
     cluster.kill_server(nix::sys::signal::Signal::SIGKILL);
     cluster.start_server();
     cluster.submit(&job::batch("two", "exit 2"));
-    let refused = hook.got().len();
-    until(SOON, "it is tried again", || if hook.got().len() > refused { Ok(()) } else { Err("no".into()) });
-    hook.answer(200);
-    let two = hook.wait_for("the second", |got| message(got)["alerts"][0]["job"] == "two");
-    let all = hook.got();
-    let of_one: Vec<&Got> = all.iter().filter(|got| message(got)["alerts"][0]["job"] == "one").collect();
+    let refused = hook.requests().len();
+    until(DEFAULT_TIMEOUT, "the delivery is retried", || {
+        if hook.requests().len() > refused { Ok(()) } else { Err("no retry yet".into()) }
+    });
+    hook.set_status(200);
+    let two = hook.wait_for("the second alert", |request| payload(request)["alerts"][0]["job"] == "two");
+    let all = hook.requests();
+    let first_alert_attempts: Vec<&ReceivedRequest> =
+        all.iter().filter(|request| payload(request)["alerts"][0]["job"] == "one").collect();
     assert!(
-        of_one.iter().all(|got| message(got)["id"] == message(&tried)["id"]),
-        "every try has the same id"
+        first_alert_attempts.iter().all(|request| payload(request)["id"] == payload(&first_attempt)["id"]),
+        "every attempt has the same ID"
     );
-    assert!(of_one.iter().all(|got| got.at <= two.at), "in order");
+    assert!(first_alert_attempts.iter().all(|request| request.at <= two.at), "in order");
 }
 
 #[test]
-fn what_is_wrong_with_a_file_or_a_wish_is_said_with_what_would_be_right() {
-    let (cluster, hook) = told(0);
+fn invalid_alert_files_and_commands_get_helpful_errors() {
+    let (cluster, hook) = cluster_with_webhook(0);
     let apply = |text: &str| {
-        std::fs::write(cluster.dir().join("alerts.yml"), text).expect("ours");
+        std::fs::write(cluster.dir().join("alerts.yml"), text).expect("writable");
         cluster.run(&["alert", "apply", "alerts.yml"])
     };
     let wrong = apply("channels:\n  a: {slack: {url: x}}\nrules:\n  - {on: [node_losst], channels: [b]}\n");
@@ -202,12 +218,12 @@ fn what_is_wrong_with_a_file_or_a_wish_is_said_with_what_would_be_right() {
         "channels: {{a: {{webhook: {{url: \"{}\"}}}}}}\nrules: [{{on: [node_lost]}}]\n",
         hook.url("/a")
     );
-    assert!(apply(&text).stdout.contains("1 channel from now on"));
-    assert!(apply(&text).stdout.contains("nothing changed"), "the same again changes nothing");
+    assert!(apply(&text).stdout.contains("1 channel configured"));
+    assert!(apply(&text).stdout.contains("nothing changed"), "applying a file is idempotent");
     let test = cluster.run(&["alert", "test", "b"]);
-    assert!(test.code == 3 && test.stderr.contains("there are: a"), "{test:?}");
+    assert!(test.code == 3 && test.stderr.contains("available channels: a"), "{test:?}");
     assert_eq!(cluster.run(&["alert", "test", "a"]).code, 0);
-    hook.answer(404);
+    hook.set_status(404);
     let refused = cluster.run(&["alert", "test", "a"]);
     assert!(refused.code == 1 || refused.code == 4, "{refused:?}");
     assert!(refused.stderr.contains("404"), "{refused:?}");

@@ -3,44 +3,49 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use support::cluster::{Cluster, live, pids};
 use support::process::{is_alive, mentioning, signal};
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// Promise: an agent that is stopped while its node runs nothing takes the keeper with it, at once.
+/// When an agent without tasks stops, its executor and reaper exit too.
 #[test]
-fn an_agent_without_tasks_leaves_no_process() {
+fn idle_agent_leaves_no_processes_behind() {
     let cluster = Cluster::start(1);
     cluster.wait_for_nodes(1);
-    assert_eq!(mentioning(&cluster.agent_dir(0)).len(), 3, "agent, guard and keeper");
+    assert_eq!(mentioning(&cluster.agent_dir(0)).len(), 3, "agent, reaper and executor");
     signal(cluster.agent_pid(0), Signal::SIGTERM);
-    until(SOON, "nothing of the node is left", || match mentioning(&cluster.agent_dir(0)) {
-        left if left.is_empty() => Ok(()),
-        left => Err(format!("{left:?}")),
+    until(DEFAULT_TIMEOUT, "all processes of the node have exited", || {
+        match mentioning(&cluster.agent_dir(0)) {
+            left if left.is_empty() => Ok(()),
+            left => Err(format!("{left:?}")),
+        }
     });
 }
 
-/// Promise: one that runs something stops alone, and its successor finds what runs.
+/// Stopping an agent leaves its tasks running, and the next agent reattaches to them.
 #[test]
-fn an_agent_with_tasks_leaves_them_to_its_successor() {
+fn restarted_agent_reattaches_to_running_tasks() {
     let mut cluster = Cluster::start(1);
     let before = cluster.serve("steady", 1, "exec sleep 1000");
     let agent = cluster.agent_pid(0);
     signal(agent, Signal::SIGTERM);
-    until(SOON, "the agent has ended", || if is_alive(agent) { Err(agent.to_string()) } else { Ok(()) });
+    until(DEFAULT_TIMEOUT, "the agent has exited", || {
+        if is_alive(agent) { Err(agent.to_string()) } else { Ok(()) }
+    });
     assert!(is_alive(before[0]));
     cluster.kill_agent(0);
     cluster.start_agent(0);
     cluster.wait_for_nodes(1);
-    let status = cluster.wait_job("steady", "it runs", |status| status["running"] == 1);
+    let status = cluster.wait_job("steady", "the job is running", |status| status["running"] == 1);
     assert_eq!(pids(&status), before);
 }
 
-/// Promise: with `drain_on_shutdown` its work runs elsewhere before it ends, healthy all the time; when it is back the node takes work again.
+/// With `drain_on_shutdown`, allocations migrate without downtime before the agent exits. The node is
+/// eligible again when the agent returns.
 #[test]
-fn an_agent_that_drains_its_node_first_is_missed_by_nobody() {
+fn drain_on_shutdown_causes_no_downtime() {
     let mut cluster = Cluster::start(1);
-    let leaver = cluster.add_agent_with(&["--drain-on-shutdown", "30s"]);
+    let draining_agent = cluster.add_agent_with(&["--drain-on-shutdown", "30s"]);
     cluster.wait_for_nodes(2);
     cluster.submit(&support::job::with(
         "web",
@@ -49,28 +54,29 @@ fn an_agent_that_drains_its_node_first_is_missed_by_nobody() {
         "exec sleep 1000",
         "migrate: {min_healthy_time: 1s}",
     ));
-    let on = |status: &serde_json::Value, node: &str| {
+    let count_on = |status: &serde_json::Value, node: &str| {
         live(status).filter(|alloc| alloc["node_name"] == node).count()
     };
-    cluster.wait_job("web", "one on each node", |status| status["healthy"] == 2 && on(status, "n1") == 1);
+    cluster
+        .wait_job("web", "one on each node", |status| status["healthy"] == 2 && count_on(status, "n1") == 1);
 
-    let agent = cluster.agent_pid(leaver);
+    let agent = cluster.agent_pid(draining_agent);
     signal(agent, Signal::SIGTERM);
-    until(LONG, "the agent has ended", || {
+    until(LONG, "the agent has exited", || {
         let status = cluster.status("web")?;
-        assert_eq!(status["healthy"], 2, "all the time: {status}");
+        assert_eq!(status["healthy"], 2, "the job stays healthy throughout: {status}");
         if is_alive(agent) { Err(status.to_string()) } else { Ok(()) }
     });
-    let status = cluster.status("web").expect("it is shown");
-    assert_eq!((on(&status, "n0"), on(&status, "n1")), (2, 0), "{status}");
-    let shown = cluster.run(&["node", "status", "n1"]).stdout;
-    assert!(shown.contains("the agent ends"), "{shown}");
+    let status = cluster.status("web").expect("the request succeeds");
+    assert_eq!((count_on(&status, "n0"), count_on(&status, "n1")), (2, 0), "{status}");
+    let output = cluster.run(&["node", "status", "n1"]).stdout;
+    assert!(output.contains("agent is shutting down"), "{output}");
 
-    cluster.kill_agent(leaver);
-    cluster.start_agent(leaver);
-    until(SOON, "the node takes work again", || {
+    cluster.kill_agent(draining_agent);
+    cluster.start_agent(draining_agent);
+    until(DEFAULT_TIMEOUT, "the node is eligible again", || {
         let node = cluster.http("/v1/nodes/n1")?;
-        let is_open = node["drain"].is_null() && node["eligibility"] == "eligible";
-        if is_open { Ok(()) } else { Err(node.to_string()) }
+        let is_eligible = node["drain"].is_null() && node["eligibility"] == "eligible";
+        if is_eligible { Ok(()) } else { Err(node.to_string()) }
     });
 }

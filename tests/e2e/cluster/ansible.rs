@@ -3,34 +3,33 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use support::cluster::{Cluster, live, pids};
-use support::command::{Answer, bare};
+use support::command::{CommandOutput, clean_command};
 use support::job;
 
-/// Where what is shown to users of Ansible is.
-fn example() -> PathBuf {
+/// Returns the directory of the Ansible example.
+fn example_dir() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/three-servers/ansible"))
 }
 
-/// Returns Ansible's command for playbooks, with a home of its own.
+/// Returns an `ansible-playbook` command that uses `home` as its home directory.
 ///
 /// # Panics
-/// Where it is missing: what it would have shown stays unknown.
+/// If Ansible is not installed.
 fn playbook(home: &Path) -> Command {
     let mut command = Command::new("ansible-playbook");
-    let there = Command::new("ansible-playbook").arg("--version").output();
+    let version = Command::new("ansible-playbook").arg("--version").output();
     assert!(
-        there.is_ok_and(|output| output.status.success()),
-        "there is no ansible-playbook, so nobody knows whether the example for Ansible works: \
-         `apt-get install --no-install-recommends ansible-core`, or `tests/run`, which does that"
+        version.is_ok_and(|output| output.status.success()),
+        "ansible-playbook not found: install it with `apt-get install --no-install-recommends ansible-core`, or use `tests/run`"
     );
-    // Of whoever runs the tests nothing counts: neither settings nor the cluster that their commands are for.
+    // Ignore the Ansible and minijob settings of the user who runs the tests.
     for name in ["ANSIBLE_CONFIG", "MINIJOB_ADDR", "MINIJOB_TOKEN", "MINIJOB_CONTEXT", "MINIJOB_NAMESPACE"] {
         command.env_remove(name);
     }
     command
         .env("HOME", home)
-        .env("ANSIBLE_LIBRARY", example().join("library"))
-        .env("ANSIBLE_ROLES_PATH", example().join("roles"));
+        .env("ANSIBLE_LIBRARY", example_dir().join("library"))
+        .env("ANSIBLE_ROLES_PATH", example_dir().join("roles"));
     command.env("ANSIBLE_NOCOLOR", "1").env("ANSIBLE_LOCALHOST_WARNING", "false");
     command.args([
         "-i",
@@ -41,11 +40,12 @@ fn playbook(home: &Path) -> Command {
     command
 }
 
-/// A task of the module `minijob_job`, as a play has it, and what it needs to reach the cluster.
-struct Plays<'a>(&'a Cluster);
+/// Runs the Ansible module `minijob_job` against a cluster.
+struct ModuleRunner<'a>(&'a Cluster);
 
-impl Plays<'_> {
-    /// Plays one task with these options and returns its result. The token is in nothing that Ansible says, however much it is asked to.
+impl ModuleRunner<'_> {
+    /// Runs one task with these options and returns its result. Asserts that the token does not leak, even
+    /// into verbose output.
     fn play(&self, options: Value, flags: &[&str]) -> Value {
         let cluster = self.0;
         let mut options = options;
@@ -56,91 +56,96 @@ impl Plays<'_> {
             options["timeout"] = json!(60);
         }
         let result = cluster.dir().join("result.json");
-        let keep = json!({"content": "{{ result | to_json }}", "dest": result});
+        let save_result = json!({"content": "{{ result | to_json }}", "dest": result});
         let play = json!([{"hosts": "all", "gather_facts": false, "tasks": [
             {"minijob_job": options, "register": "result", "ignore_errors": true},
-            {"ansible.builtin.copy": keep, "check_mode": false, "diff": false},
+            {"ansible.builtin.copy": save_result, "check_mode": false, "diff": false},
         ]}]);
         let file = cluster.dir().join("play.yml");
         std::fs::write(&file, play.to_string()).expect("written");
         std::fs::remove_file(&result).ok();
-        let output = playbook(cluster.dir()).arg("-vvv").args(flags).arg(&file).output().expect("it runs");
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert!(!said.contains(&cluster.token()), "the token is shown: {said}");
-        let result = std::fs::read_to_string(&result).unwrap_or_else(|error| panic!("{error}: {said}"));
+        let output =
+            playbook(cluster.dir()).arg("-vvv").args(flags).arg(&file).output().expect("the command runs");
+        let logs = [output.stdout, output.stderr].concat();
+        let logs = String::from_utf8_lossy(&logs);
+        assert!(!logs.contains(&cluster.token()), "the token is shown: {logs}");
+        let result = std::fs::read_to_string(&result).unwrap_or_else(|error| panic!("{error}: {logs}"));
         assert!(!result.contains(&cluster.token()), "the token is in the result: {result}");
         serde_json::from_str(&result).expect("JSON")
     }
 
-    /// The same of a task that has to go well; says whether it reports a change.
+    /// Runs a task that must succeed and returns whether it reported a change.
     fn changed(&self, options: Value, flags: &[&str]) -> bool {
         let result = self.play(options, flags);
-        assert_eq!(result["failed"], false, "{result}\n{}", self.0.said());
-        result["changed"].as_bool().expect("a task says whether it changed something")
+        assert_eq!(result["failed"], false, "{result}\n{}", self.0.logs());
+        result["changed"].as_bool().expect("the result has `changed`")
     }
 }
 
-/// A play that says `present`, `disabled`, `enabled`, `absent` of a job makes it so, once, waits until it is so, and says truly whether
-/// it changed anything; in check mode it says that beforehand and does nothing.
+/// For each state (`present`, `disabled`, `enabled`, `absent`), the module waits until the job reaches it and
+/// reports `changed` accurately. Check mode predicts the change without making it.
 #[test]
 #[ignore = "needs Ansible: tests/run --long peers"]
-fn a_play_of_ansible_makes_a_job_what_it_says_and_changes_nothing_twice() {
+fn ansible_module_applies_states_idempotently() {
     let cluster = Cluster::start(1);
-    let plays = Plays(&cluster);
+    let runner = ModuleRunner(&cluster);
     let file = cluster.dir().join("web.yml");
     std::fs::write(&file, job::shell("web", 1, "exec sleep 1000")).expect("written");
     let present = || json!({"name": "web", "src": file});
     let (check, diff) = (["--check"], ["--check", "--diff"]);
 
-    assert!(plays.changed(present(), &check), "it would be new");
+    assert!(runner.changed(present(), &check), "the job would be created");
     assert_eq!(cluster.run(&["status", "web"]).code, 3, "check mode submits nothing");
-    assert!(plays.changed(present(), &[]), "it is new");
-    let first = cluster.status("web").expect("it is there");
-    assert_eq!(first["health"], "healthy", "the play waited for that: {first}");
-    assert!(!plays.changed(present(), &[]), "it is as the file says");
-    assert!(!plays.changed(present(), &check), "nothing would change");
+    assert!(runner.changed(present(), &[]), "the job is created");
+    let first = cluster.status("web").expect("exists");
+    assert_eq!(first["health"], "healthy", "the play waits until the job is healthy: {first}");
+    assert!(!runner.changed(present(), &[]), "the job matches the file");
+    assert!(!runner.changed(present(), &check), "nothing would change");
 
     std::fs::write(&file, job::shell("web", 1, "exec sleep 2000")).expect("written");
-    let would = plays.play(present(), &diff);
-    assert_eq!((&would["changed"], &would["version"]), (&json!(true), &json!(2)), "{would}");
-    let plan = would["diff"]["prepared"].as_str().expect("the plan");
-    assert!(plan.contains("web: version 2 instead of 1") && plan.contains("sleep 2000"), "{would}");
-    let still = cluster.status("web").expect("it is there");
+    let preview = runner.play(present(), &diff);
+    assert_eq!((&preview["changed"], &preview["version"]), (&json!(true), &json!(2)), "{preview}");
+    let plan = preview["diff"]["prepared"].as_str().expect("the plan");
+    assert!(plan.contains("web: version 1 -> 2") && plan.contains("sleep 2000"), "{preview}");
+    let still = cluster.status("web").expect("exists");
     assert_eq!((&still["version"], pids(&still)), (&json!(1), pids(&first)), "check mode changes nothing");
-    let second = plays.play(present(), &[]);
+    let second = runner.play(present(), &[]);
     assert_eq!((&second["changed"], &second["version"]), (&json!(true), &json!(2)), "{second}");
 
     let state = |state: &str| json!({"name": "web", "state": state});
-    assert!(plays.changed(state("disabled"), &check), "it would be stopped");
-    assert_eq!(cluster.status("web").expect("it is there")["health"], "healthy", "it runs on");
-    assert!(plays.changed(state("disabled"), &[]), "it is stopped");
-    let stopped = cluster.status("web").expect("it stays known");
+    assert!(runner.changed(state("disabled"), &check), "the job would be stopped");
+    assert_eq!(cluster.status("web").expect("exists")["health"], "healthy", "the job keeps running");
+    assert!(runner.changed(state("disabled"), &[]), "the job is stopped");
+    let stopped = cluster.status("web").expect("the job still exists");
     assert_eq!((&stopped["health"], live(&stopped).count()), (&json!("stopped"), 0), "{stopped}");
-    assert!(!plays.changed(state("disabled"), &[]), "it is stopped already");
+    assert!(!runner.changed(state("disabled"), &[]), "the job is already stopped");
 
-    assert!(plays.changed(state("enabled"), &check), "it would start");
-    assert!(plays.changed(state("enabled"), &[]), "it starts");
-    let again = cluster.status("web").expect("it is there");
-    assert_eq!((&again["health"], &again["version"]), (&json!("healthy"), &json!(2)), "as it was: {again}");
-    assert!(!plays.changed(state("enabled"), &[]), "it is started already");
+    assert!(runner.changed(state("enabled"), &check), "the job would be started");
+    assert!(runner.changed(state("enabled"), &[]), "the job is started");
+    let again = cluster.status("web").expect("exists");
+    assert_eq!(
+        (&again["health"], &again["version"]),
+        (&json!("healthy"), &json!(2)),
+        "the version is unchanged: {again}"
+    );
+    assert!(!runner.changed(state("enabled"), &[]), "the job is already started");
 
-    assert!(plays.changed(state("absent"), &check), "it would go");
-    assert_eq!(cluster.status("web").expect("it is there")["health"], "healthy", "it runs on");
-    assert!(plays.changed(state("absent"), &[]), "it goes");
-    assert_eq!(cluster.run(&["status", "web"]).code, 3, "the play waited until it was forgotten");
-    assert!(!plays.changed(state("absent"), &[]), "it is gone already");
-    assert!(!plays.changed(state("absent"), &check), "nothing would go");
+    assert!(runner.changed(state("absent"), &check), "the job would be purged");
+    assert_eq!(cluster.status("web").expect("exists")["health"], "healthy", "the job keeps running");
+    assert!(runner.changed(state("absent"), &[]), "the job is purged");
+    assert_eq!(cluster.run(&["status", "web"]).code, 3, "the play waits until the job is purged");
+    assert!(!runner.changed(state("absent"), &[]), "the job is already purged");
+    assert!(!runner.changed(state("absent"), &check), "there is nothing to purge");
 }
 
-/// A play that cannot do what it says fails with the sentence of minijob, the line in the file and the next step.
+/// A failed task reports the error message of minijob, including the file position and the hint.
 #[test]
 #[ignore = "needs Ansible: tests/run --long peers"]
-fn a_play_of_ansible_that_fails_says_what_minijob_says() {
+fn ansible_module_reports_minijob_errors() {
     let cluster = Cluster::start(1);
-    let plays = Plays(&cluster);
-    let refused = |options: Value, words: &[&str]| {
-        let result = plays.play(options, &[]);
+    let runner = ModuleRunner(&cluster);
+    let assert_fails = |options: Value, words: &[&str]| {
+        let result = runner.play(options, &[]);
         assert_eq!((&result["failed"], &result["changed"]), (&json!(true), &json!(false)), "{result}");
         let message = result["msg"].as_str().expect("a message");
         for word in words {
@@ -149,57 +154,63 @@ fn a_play_of_ansible_that_fails_says_what_minijob_says() {
     };
     let file = cluster.dir().join("faulty.yml");
     std::fs::write(&file, "name: web\ncomand: /bin/true\n").expect("written");
-    refused(json!({"src": file}), &["faulty.yml:2:1: unknown key `comand`", "did you mean `command`?"]);
-    refused(
+    assert_fails(json!({"src": file}), &["faulty.yml:2:1: unknown key `comand`", "did you mean `command`?"]);
+    assert_fails(
         json!({"state": "enabled", "name": "web"}),
-        &["there is no job `web`", "`minijob status` lists all jobs"],
+        &["job `web` not found", "`minijob status` lists all jobs"],
     );
     let content = job::shell("shop", 1, "exec sleep 1000");
-    refused(json!({"name": "web", "content": content}), &["the file describes shop, not web"]);
+    assert_fails(json!({"name": "web", "content": content}), &["the file describes shop, not web"]);
     assert_eq!(cluster.run(&["status", "shop"]).code, 3, "nothing was submitted");
 
-    // Submitted, and never healthy: it fails, and says that it changed something.
+    // A job that is submitted but never becomes healthy fails the task and still counts as a change.
     let lost = "name: lost\ncommand: /bin/sleep\nargs: [\"1000\"]\nnode: elsewhere\n";
-    let result = plays.play(json!({"content": lost, "timeout": 2}), &[]);
+    let result = runner.play(json!({"content": lost, "timeout": 2}), &[]);
     assert_eq!((&result["failed"], &result["changed"]), (&json!(true), &json!(true)), "{result}");
     assert!(
-        result["msg"].as_str().is_some_and(|text| text.contains("lost: not healthy in time")),
+        result["msg"]
+            .as_str()
+            .is_some_and(|text| text.contains("lost: timed out waiting for the job to become healthy")),
         "{result}"
     );
 }
 
-/// The plays of the example are well-formed, and in check mode the role says what it would do and writes nothing. What needs systemd is
-/// left out: there is none where tests run.
+/// The example playbooks pass the syntax check, and in check mode the role reports its changes without
+/// writing files. Tasks that need systemd are skipped, because the test environment has none.
 #[test]
 #[ignore = "needs Ansible: tests/run --long peers"]
-fn the_example_for_ansible_can_be_played_and_checked_beforehand() {
+fn ansible_example_passes_syntax_check_and_check_mode() {
     let dir = tempfile::tempdir().expect("a directory");
     let play = |args: &[&str]| {
-        let output = playbook(dir.path()).current_dir(example()).args(args).output().expect("it runs");
-        let answer = Answer::from(output);
-        assert_eq!(answer.code, 0, "{answer:?}");
-        answer.stdout
+        let output =
+            playbook(dir.path()).current_dir(example_dir()).args(args).output().expect("the command runs");
+        let result = CommandOutput::from(output);
+        assert_eq!(result.code, 0, "{result:?}");
+        result.stdout
     };
     play(&["-i", "inventory.example", "--syntax-check", "site.yml", "jobs.yml"]);
 
-    let (key, machine) = (dir.path().join("key"), dir.path().join("machine"));
-    let made: Answer = bare(&["operator", "key", &key.to_string_lossy()]).output().expect("it runs").into();
-    assert_eq!(made.code, 0, "{made:?}");
-    std::fs::create_dir(&machine).expect("a directory");
-    let given = json!({
+    let (key, host_dir) = (dir.path().join("key"), dir.path().join("machine"));
+    let generated: CommandOutput = clean_command(&["operator", "key", &key.to_string_lossy()])
+        .output()
+        .expect("the command runs")
+        .into();
+    assert_eq!(generated.code, 0, "{generated:?}");
+    std::fs::create_dir(&host_dir).expect("a directory");
+    let vars = json!({
         "ansible_become": false,
         "minijob_binary": support::command::program(),
         "minijob_key_file": key,
-        "minijob_program": machine.join("minijob"),
-        "minijob_etc": machine.join("etc"),
+        "minijob_program": host_dir.join("minijob"),
+        "minijob_etc": host_dir.join("etc"),
     });
-    let flags = ["--check", "--diff", "--tags", "minijob_files", "-e", &given.to_string()];
-    let said = play(&[&["-i", "inventory.example", "site.yml"], &flags[..]].concat());
-    let recap = said.lines().filter(|line| line.contains("failed=0") && line.contains("changed=3"));
-    assert_eq!(recap.count(), 4, "program, folder and key on each of four machines: {said}");
-    let left = std::fs::read_dir(&machine).expect("there").count();
-    assert_eq!(left, 0, "check mode writes nothing");
+    let flags = ["--check", "--diff", "--tags", "minijob_files", "-e", &vars.to_string()];
+    let logs = play(&[&["-i", "inventory.example", "site.yml"], &flags[..]].concat());
+    let recap = logs.lines().filter(|line| line.contains("failed=0") && line.contains("changed=3"));
+    assert_eq!(recap.count(), 4, "binary, directory and key on each of four hosts: {logs}");
+    let file_count = std::fs::read_dir(&host_dir).expect("exists").count();
+    assert_eq!(file_count, 0, "check mode writes nothing");
     let secret = std::fs::read_to_string(&key).expect("a key");
-    let secret = secret.lines().last().expect("it has a line");
-    assert!(!said.contains(secret), "the key is shown: {said}");
+    let secret = secret.lines().last().expect("the key file is not empty");
+    assert!(!logs.contains(secret), "the key is shown: {logs}");
 }

@@ -1,8 +1,8 @@
 use support::cluster::Cluster;
 
-/// Promise 46: without a token, or with a wrong one, everything but `/health` is refused and nothing leaks.
+/// Without a valid token, every endpoint except `/health` rejects the request and leaks nothing.
 #[test]
-fn every_door_wants_the_token() {
+fn all_endpoints_except_health_require_the_token() {
     let cluster = Cluster::start(1);
     cluster.serve("secretive", 1, "exec sleep 1000");
     for args in [
@@ -13,15 +13,15 @@ fn every_door_wants_the_token() {
         vec!["events"],
     ] {
         for token in ["", "wrong"] {
-            let mut command = support::command::bare(&args);
+            let mut command = support::command::clean_command(&args);
             command.env("MINIJOB_ADDR", format!("http://{}", cluster.addr())).env("HOME", "/nonexistent");
             if !token.is_empty() {
                 command.env("MINIJOB_TOKEN", token);
             }
-            let output = command.output().expect("it runs");
-            let shown = String::from_utf8_lossy(&output.stdout).into_owned();
+            let output = command.output().expect("the command runs");
+            let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
             assert_eq!(output.status.code(), Some(5), "{args:?} with token {token:?}: {output:?}");
-            assert_eq!(shown, "", "{args:?} leaks");
+            assert_eq!(stdout, "", "{args:?} leaks");
         }
     }
     let status = |path: &str, more: &[&str]| {

@@ -3,167 +3,170 @@ use std::time::Duration;
 use serde_json::Value;
 use support::cluster::{Cluster, pids};
 use support::disk::with_own_mounts;
-use support::notes::Notes;
-use support::receivers::webhook::{Got, Webhook};
-use support::wait::{SOON, until};
+use support::markers::Markers;
+use support::receivers::webhook::{ReceivedRequest, Webhook};
+use support::wait::{DEFAULT_TIMEOUT, until};
 use support::{job, process};
 
-/// The disk under an agent's data.
-const DISK: u64 = 16 << 20;
+/// Size in bytes of the file system that holds the agent's data directory.
+const DISK_SIZE: u64 = 16 << 20;
 
-/// Bytes of a line, its end included.
-const LINE: usize = 1000;
+/// Length of an output line in bytes, including the newline.
+const LINE_LEN: usize = 1000;
 
-/// Promise 14 at its edge: the disk under the logs is full. The task prints on and never waits, its neighbours and its agent go on, and
-/// when there is room again output goes on with a word about every byte that is missing.
+/// The task never blocks and the agent stays responsive. Once there is free space, logging resumes with a
+/// marker that accounts for every dropped byte.
 #[test]
-fn a_task_does_not_notice_that_the_disk_under_its_logs_is_full() {
+fn task_keeps_running_when_the_log_disk_is_full() {
     with_own_mounts(|| {
-        let mut cluster = Cluster::start_patient(0);
-        let disk = cluster.add_agent_on_disk(DISK);
+        let mut cluster = Cluster::start_with_long_timeout(0);
+        let disk = cluster.add_agent_on_disk(DISK_SIZE);
         cluster.wait_for_nodes(1);
-        let notes = Notes::new(cluster.dir());
+        let notes = Markers::new(cluster.dir());
         let script = format!(
             "n=0; while true; do n=$((n+1)); printf '%0{}d\\n' $n; echo $n >> {}; sleep 0.01; done",
-            LINE - 1,
+            LINE_LEN - 1,
             notes.path("lines")
         );
         let pid = cluster.serve("loud", 1, &script);
         let printed = || notes.numbers("lines").len();
-        let prints =
-            |more: usize| {
-                let least = printed() + more;
-                until(SOON, "it prints on", || {
-                    if printed() >= least { Ok(()) } else { Err(printed().to_string()) }
-                });
-            };
-        prints(10);
+        let wait_for_lines = |more: usize| {
+            let target = printed() + more;
+            until(DEFAULT_TIMEOUT, "the task keeps printing", || {
+                if printed() >= target { Ok(()) } else { Err(printed().to_string()) }
+            });
+        };
+        wait_for_lines(10);
         disk.fill();
-        // More than pipe and last page hold: who waited for the disk would stand still.
-        prints(300);
-        let status = cluster.status("loud").expect("the server answers");
+        // This is more than the pipe and the last page of the file can hold, so a writer that waited for the
+        // disk would block.
+        wait_for_lines(300);
+        let status = cluster.status("loud").expect("the server responds");
         assert_eq!((pids(&status), &status["allocs"][0]["tasks"][0]["attempt"]), (pid.clone(), &1.into()));
-        assert_eq!(cluster.run(&["exec", "loud", "--", "true"]).code, 0, "its agent answers");
+        assert_eq!(cluster.run(&["exec", "loud", "--", "true"]).code, 0, "the agent responds");
 
         disk.empty();
-        prints(100);
+        wait_for_lines(100);
         let last = printed();
-        let logs = until(SOON, "what came since is in the log", || {
+        let logs = until(DEFAULT_TIMEOUT, "new output reaches the log", || {
             let logs = cluster.run(&["logs", "loud"]).stdout;
-            if logs.contains(&format!("{last:0width$}\n", width = LINE - 1)) {
+            if logs.contains(&format!("{last:0width$}\n", width = LINE_LEN - 1)) {
                 Ok(logs)
             } else {
                 Err(format!("{} bytes", logs.len()))
             }
         });
-        assert!(missing(&logs) > 200 * LINE, "it was full: {} bytes are missing", missing(&logs));
-        whole_but_for_what_is_said(&logs);
+        assert!(
+            total_dropped_bytes(&logs) > 200 * LINE_LEN,
+            "too little output was dropped: {} bytes",
+            total_dropped_bytes(&logs)
+        );
+        assert_all_bytes_accounted_for(&logs);
         assert_eq!(cluster.run(&["stop", "loud"]).code, 0);
-        cluster.wait_ended(SOON, "loud");
-        until(SOON, "the agent says it too", || {
-            let said = cluster.said();
-            if said.contains("output did not get where it should") { Ok(()) } else { Err(said) }
+        cluster.wait_ended(DEFAULT_TIMEOUT, "loud");
+        until(DEFAULT_TIMEOUT, "the agent logs the dropped output", || {
+            let logs = cluster.logs();
+            if logs.contains("task output was dropped") { Ok(()) } else { Err(logs) }
         });
     });
 }
 
 const DROPPED: &str = " bytes of output were dropped here";
 
-/// How much the log says that it does not have.
-fn missing(logs: &str) -> usize {
-    logs.lines().filter_map(dropped).sum()
+/// Returns the total number of bytes that the log reports as dropped.
+fn total_dropped_bytes(logs: &str) -> usize {
+    logs.lines().filter_map(parse_dropped_bytes).sum()
 }
 
-fn dropped(line: &str) -> Option<usize> {
+fn parse_dropped_bytes(line: &str) -> Option<usize> {
     line.strip_prefix("[minijob: ")?.split_once(DROPPED)?.0.parse().ok()
 }
 
-/// Every line of the task is at its place in all that it printed, where what is said to be missing counts as if it were there.
-fn whole_but_for_what_is_said(logs: &str) {
-    let mut place = 0;
+/// Asserts that every line is at its original offset when the dropped bytes are counted.
+fn assert_all_bytes_accounted_for(logs: &str) {
+    let mut offset = 0;
     for line in logs.lines() {
-        if let Some(bytes) = dropped(line) {
-            place += bytes;
+        if let Some(bytes) = parse_dropped_bytes(line) {
+            offset += bytes;
             continue;
         }
-        let number = if line.len() == LINE - 1 { line.parse::<usize>().ok() } else { None };
+        let number = if line.len() == LINE_LEN - 1 { line.parse::<usize>().ok() } else { None };
         if let Some(number) = number {
-            assert_eq!(place, (number - 1) * LINE, "line {number}");
+            assert_eq!(offset, (number - 1) * LINE_LEN, "line {number}");
         }
-        // A part of a line has no end of its own: that belongs to the word about what is missing.
-        place += if number.is_some() { LINE } else { line.len() };
+        // The newline after a partial line belongs to the marker, not to the task's output.
+        offset += if number.is_some() { LINE_LEN } else { line.len() };
     }
 }
 
-/// While the disk refuses what an agent must remember nothing is started, and said; what runs is left alone, also by an agent that comes
-/// back then; what is to stop is stopped; and room on the disk is all that it takes to go on.
+/// While an agent cannot persist its state, it logs the error and starts no tasks. Running tasks are
+/// unaffected, even by an agent restart, and can still be stopped. Freeing disk space is enough to recover.
 #[test]
-fn an_agent_whose_disk_is_full_starts_nothing_stops_what_it_must_and_goes_on_when_there_is_room() {
+fn full_disk_delays_task_starts_but_not_stops() {
     with_own_mounts(|| {
-        let mut cluster = Cluster::start_patient(0);
-        let disk = cluster.add_agent_on_disk(DISK);
+        let mut cluster = Cluster::start_with_long_timeout(0);
+        let disk = cluster.add_agent_on_disk(DISK_SIZE);
         cluster.wait_for_nodes(1);
         let steady = cluster.serve("steady", 1, "exec sleep 100000");
-        let goes = cluster.serve("goes", 1, "exec sleep 100000");
-        let notes = Notes::new(cluster.dir());
+        let to_stop = cluster.serve("goes", 1, "exec sleep 100000");
+        let notes = Markers::new(cluster.dir());
         disk.fill();
         cluster.submit(&job::shell(
             "late",
             1,
             &format!("echo $$ >> {}; exec sleep 100000", notes.path("late")),
         ));
-        said(&cluster, "it says that it cannot save, and why");
+        wait_for_save_error(&cluster, "the agent logs the write error and its cause");
         assert_eq!(cluster.run(&["stop", "goes"]).code, 0);
-        let gone =
-            |pid: u32| {
-                until(SOON, "it has ended", || {
-                    if process::is_alive(pid) { Err("it runs".into()) } else { Ok(()) }
-                })
-            };
-        gone(goes[0]);
-        cluster.wait_ended(SOON, "goes");
+        let wait_for_exit = |pid: u32| {
+            until(DEFAULT_TIMEOUT, "the task has exited", || {
+                if process::is_alive(pid) { Err("still running".into()) } else { Ok(()) }
+            })
+        };
+        wait_for_exit(to_stop[0]);
+        cluster.wait_ended(DEFAULT_TIMEOUT, "goes");
 
         cluster.kill_agent(0);
         cluster.start_agent(0);
-        let reached = || {
+        let can_signal = || {
             let answer = cluster.run(&["signal", "steady", "-s", "CONT"]);
             if answer.code == 0 { Ok(()) } else { Err(format!("{answer:?}")) }
         };
-        until(SOON, "an agent that starts on a full disk finds what runs", reached);
-        said(&cluster, "it cannot save either");
-        assert_eq!(notes.numbers("late"), [0u64; 0], "what is not on disk is not started");
+        until(DEFAULT_TIMEOUT, "the restarted agent reattaches despite the full disk", can_signal);
+        wait_for_save_error(&cluster, "the restarted agent logs the write error");
+        assert_eq!(notes.numbers("late"), [0u64; 0], "a task does not start before its record is saved");
 
         disk.empty();
-        let status = cluster.wait_job("late", "it runs", |status| status["running"] == 1);
-        until(SOON, "it has said so", || {
-            if notes.numbers("late").is_empty() { Err("no".into()) } else { Ok(()) }
+        let status = cluster.wait_job("late", "the job is running", |status| status["running"] == 1);
+        until(DEFAULT_TIMEOUT, "the task has written its PID", || {
+            if notes.numbers("late").is_empty() { Err("no PID yet".into()) } else { Ok(()) }
         });
         assert_eq!(
             notes.numbers("late"),
             pids(&status).into_iter().map(u64::from).collect::<Vec<_>>(),
-            "once"
+            "the task started once"
         );
-        assert_eq!(pids(&cluster.status("steady").expect("it is there")), steady);
+        assert_eq!(pids(&cluster.status("steady").expect("exists")), steady);
     });
 }
 
-fn said(cluster: &Cluster, what: &str) {
-    until(Duration::from_secs(40), what, || {
-        let said = cluster.said();
-        if said.contains("cannot save") && said.contains("No space left on device") {
+fn wait_for_save_error(cluster: &Cluster, description: &str) {
+    until(Duration::from_secs(40), description, || {
+        let logs = cluster.logs();
+        if logs.contains("cannot save") && logs.contains("No space left on device") {
             Ok(())
         } else {
-            Err(said)
+            Err(logs)
         }
     });
 }
 
-/// A disk without any room for a first start: the agent says so and ends, and nothing of it is left that the next start trips over.
+/// The agent exits with an error and leaves nothing behind that would break the next start.
 #[test]
-fn a_first_start_on_a_full_disk_says_so_and_the_next_one_works() {
+fn agent_recovers_from_a_first_start_on_a_full_disk() {
     with_own_mounts(|| {
-        let mut cluster = Cluster::start_patient(0);
-        let disk = support::disk::Disk::mount(&cluster.agent_dir(0), DISK);
+        let mut cluster = Cluster::start_with_long_timeout(0);
+        let disk = support::disk::Disk::mount(&cluster.agent_dir(0), DISK_SIZE);
         disk.fill();
         let dir = cluster.agent_dir(0).display().to_string();
         let answer = cluster.run(&["agent", "--servers", cluster.addr(), "--data-dir", &dir, "--name", "n0"]);
@@ -180,37 +183,38 @@ fn a_first_start_on_a_full_disk_says_so_and_the_next_one_works() {
     });
 }
 
-/// Promise: a disk that fills up is told of before anything on it fails, and again when there is room.
+/// The alert fires before any write fails, and the condition clears when there is free space again.
 #[test]
-fn people_are_told_of_a_machine_whose_disk_is_nearly_full() {
+fn nearly_full_disk_raises_an_alert() {
     with_own_mounts(|| {
         let (mut cluster, hook) = (Cluster::start(0), Webhook::start());
-        let disk = cluster.add_agent_on_disk(DISK);
+        let disk = cluster.add_agent_on_disk(DISK_SIZE);
         cluster.wait_for_nodes(1);
         assert_eq!(cluster.run(&["alert", "add", "webhook", &hook.url("/hook")]).code, 0);
-        let says = |got: &Got, action: &str| {
-            let message: Value = serde_json::from_slice(&got.body).unwrap_or_default();
+        let is_disk_alert = |request: &ReceivedRequest, action: &str| {
+            let message: Value = serde_json::from_slice(&request.body).unwrap_or_default();
             message["action"] == action && message["alerts"][0]["kind"] == "disk_pressure"
         };
-        disk.leave(300_000);
-        let told = hook.wait_for("it is nearly full", |got| says(got, "began"));
+        disk.leave_free(300_000);
+        let notification =
+            hook.wait_for("the disk pressure alert", |request| is_disk_alert(request, "firing"));
         assert!(
-            format!("{told:?}").contains("is nearly full: less than 512KiB of its 16MiB is left"),
-            "{told:?}"
+            format!("{notification:?}").contains("nearly full: less than 512KiB of 16MiB free"),
+            "{notification:?}"
         );
-        let message: Value = serde_json::from_slice(&told.body).expect("it is JSON");
-        let next = message["alerts"][0]["next"].as_str().expect("it names a command");
+        let message: Value = serde_json::from_slice(&notification.body).expect("valid JSON");
+        let next = message["alerts"][0]["next"].as_str().expect("the alert suggests a command");
         let words: Vec<&str> = next.split(' ').skip(1).collect();
         for words in [vec!["status"], words] {
-            let shown = cluster.run(&words);
-            assert!(shown.code == 0 && shown.stdout.contains("nearly full"), "{words:?}: {shown:?}");
+            let output = cluster.run(&words);
+            assert!(output.code == 0 && output.stdout.contains("nearly full"), "{words:?}: {output:?}");
         }
         disk.empty();
-        until(2 * SOON, "it is not listed any more", || {
+        until(2 * DEFAULT_TIMEOUT, "the condition is no longer listed", || {
             let status = cluster.run(&["status"]).stdout;
             if status.contains("nearly full") { Err(status) } else { Ok(()) }
         });
         let events = cluster.run(&["events"]).stdout;
-        assert!(events.contains("has room again"), "{events}");
+        assert!(events.contains("has free space again"), "{events}");
     });
 }

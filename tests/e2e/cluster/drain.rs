@@ -2,16 +2,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 use support::cluster::{Cluster, live};
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 const LONG: Duration = Duration::from_secs(60);
 
-fn on<'s>(status: &'s Value, node: &'s str) -> impl Iterator<Item = &'s Value> {
+fn allocs_on<'s>(status: &'s Value, node: &'s str) -> impl Iterator<Item = &'s Value> {
     live(status).filter(move |alloc| alloc["node_name"] == node)
 }
 
 fn node(cluster: &Cluster, name: &str) -> Value {
-    cluster.http(&format!("/v1/nodes/{name}")).expect("it is shown")
+    cluster.http(&format!("/v1/nodes/{name}")).expect("the request succeeds")
 }
 
 fn wait_drained(cluster: &Cluster, name: &str) {
@@ -21,10 +21,10 @@ fn wait_drained(cluster: &Cluster, name: &str) {
     });
 }
 
-/// Promise 30: drain moves work at the pace of `migrate`, replacements healthy before the next stop; batch may finish; it is
-/// complete only when nothing is left.
+/// A drain migrates allocations at the rate set by `migrate`, and each replacement is healthy before the next
+/// allocation stops. Batch jobs may finish. The drain completes only when the node is empty.
 #[test]
-fn a_drained_node_is_empty_in_the_end_and_nobody_misses_a_thing() {
+fn drain_empties_the_node_without_downtime() {
     let cluster = Cluster::start(3);
     let pace = "migrate: {max_parallel: 1, min_healthy_time: 2s}";
     cluster.submit(&support::job::with("web", "service", 6, "exec sleep 100000", pace));
@@ -33,97 +33,97 @@ fn a_drained_node_is_empty_in_the_end_and_nobody_misses_a_thing() {
     let script = format!("while ! test -e {}; do sleep 0.05; done", gate.display());
     cluster.submit(&support::job::with("sum", "batch", 1, &script, "node: n0"));
     cluster.submit(&support::job::with("log", "system", 1, "exec sleep 100000", ""));
-    cluster.wait_job("sum", "it runs", |status| status["running"] == 1);
-    cluster.wait_job("log", "it runs everywhere", |status| status["healthy"] == 3);
+    cluster.wait_job("sum", "the job is running", |status| status["running"] == 1);
+    cluster.wait_job("log", "the job runs on every node", |status| status["healthy"] == 3);
 
     let mut drain = cluster.command(&["node", "drain", "n0", "-m", "new kernel"]);
     let drain = drain.stdout(std::process::Stdio::piped()).spawn().expect("the program runs");
-    let was_there = std::cell::Cell::new(false);
-    cluster.wait_job_within(LONG, "web", "what was on n0 is elsewhere", |status| {
+    let saw_overlap = std::cell::Cell::new(false);
+    cluster.wait_job_within(LONG, "web", "all allocations have left n0", |status| {
         assert_eq!(
             (&status["healthy"], &status["running"]),
             (&6.into(), &6.into()),
-            "all the time: {status}"
+            "the job stays healthy throughout: {status}"
         );
         assert!(live(status).count() <= 7, "one at a time: {status}");
-        was_there.set(was_there.get() || live(status).count() == 7);
-        on(status, "n0").count() == 0 && live(status).count() == 6
+        saw_overlap.set(saw_overlap.get() || live(status).count() == 7);
+        allocs_on(status, "n0").count() == 0 && live(status).count() == 6
     });
-    assert!(was_there.get(), "the replacement was there first");
+    assert!(saw_overlap.get(), "the replacement starts before the old allocation stops");
     let view = node(&cluster, "n0");
     assert_eq!(
         (&view["drain"]["state"], &view["drain"]["message"]),
         (&"draining".into(), &"new kernel".into())
     );
-    assert_eq!(
-        view["drain"]["left"], 2,
-        "the batch job may finish, and what is on every node goes last: {view}"
-    );
-    let why = cluster.run(&["why", "sum.sum.0"]).stdout;
-    assert!(why.contains("it may finish until the deadline"), "{why}");
-    assert!(why.contains("it moves because n0 is drained by"), "{why}");
+    assert_eq!(view["drain"]["remaining"], 2, "the batch job may finish, and system jobs stop last: {view}");
+    let reason = cluster.run(&["why", "sum.sum.0"]).stdout;
+    assert!(reason.contains("it is allowed to finish before the drain deadline"), "{reason}");
+    assert!(reason.contains("it is migrating because n0 is being drained by"), "{reason}");
 
-    std::fs::write(&gate, "").expect("can be written");
-    let said = drain.wait_with_output().expect("it ends");
-    let said = (said.status.code(), String::from_utf8_lossy(&said.stdout).into_owned());
-    assert_eq!(said.0, Some(0), "{said:?}");
-    assert!(said.1.contains("nothing is left"), "{said:?}");
-    let sum = cluster.status("sum").expect("it is shown");
-    assert_eq!(sum["health"], "complete", "it was not disturbed: {sum}");
-    assert_eq!(on(&cluster.status("log").expect("it is shown"), "n0").count(), 0);
+    std::fs::write(&gate, "").expect("writable");
+    let drained = drain.wait_with_output().expect("the process exits");
+    let drained = (drained.status.code(), String::from_utf8_lossy(&drained.stdout).into_owned());
+    assert_eq!(drained.0, Some(0), "{drained:?}");
+    assert!(drained.1.contains("drain complete"), "{drained:?}");
+    let sum = cluster.status("sum").expect("the request succeeds");
+    assert_eq!(sum["health"], "complete", "the batch job was not interrupted: {sum}");
+    assert_eq!(allocs_on(&cluster.status("log").expect("the request succeeds"), "n0").count(), 0);
     let listed = cluster.run(&["node"]).stdout;
     assert!(listed.contains("n0    drained"), "{listed}");
 
     assert_eq!(cluster.run(&["node", "uncordon", "n0"]).code, 0);
-    cluster
-        .wait_job("log", "uncordoned it has what is on every node", |status| on(status, "n0").count() == 1);
-    let web = cluster.status("web").expect("it is shown");
-    assert_eq!(on(&web, "n0").count(), 0, "what has moved does not come back");
+    cluster.wait_job("log", "the system job returns to the uncordoned node", |status| {
+        allocs_on(status, "n0").count() == 1
+    });
+    let web = cluster.status("web").expect("the request succeeds");
+    assert_eq!(allocs_on(&web, "n0").count(), 0, "migrated allocations do not move back");
 }
 
-/// What cannot move stays until the deadline, and a cancelled drain leaves it where it is.
+/// An allocation that cannot be placed elsewhere keeps running until the deadline. Canceling the drain leaves
+/// it in place and makes the node eligible again.
 #[test]
-fn what_has_no_other_place_waits_for_the_deadline_and_cancelling_restores_the_node() {
+fn unmovable_allocation_runs_until_the_drain_deadline() {
     let cluster = Cluster::start(2);
     cluster.submit(&support::job::with("pinned", "service", 1, "exec sleep 100000", "node: n0"));
-    let before = cluster.wait_job("pinned", "it is healthy", |status| status["healthy"] == 1);
+    let before = cluster.wait_job("pinned", "the job is healthy", |status| status["healthy"] == 1);
     assert_eq!(cluster.run(&["node", "drain", "n0", "--no-deadline", "--detach"]).code, 0);
-    let why = until(SOON, "it says why it stays", || {
-        let why = cluster.run(&["why", "pinned.pinned.0"]).stdout;
-        if why.contains("it stays until there is a place for it") { Ok(why) } else { Err(why) }
+    let reason = until(DEFAULT_TIMEOUT, "`why` explains the blocked migration", || {
+        let reason = cluster.run(&["why", "pinned.pinned.0"]).stdout;
+        if reason.contains("it will keep running until a replacement can be placed") {
+            Ok(reason)
+        } else {
+            Err(reason)
+        }
     });
-    assert!(why.contains("its node is drained, and no other can take it"), "{why}");
+    assert!(reason.contains("its node is draining, and no other node can take it"), "{reason}");
     let refused = cluster.run(&["node", "uncordon", "n0"]);
     assert!(refused.code == 1 && refused.stderr.contains("minijob node drain n0 --cancel"), "{refused:?}");
     assert_eq!(cluster.run(&["node", "drain", "n0", "--cancel"]).code, 0);
-    let after = cluster.wait_job("pinned", "it is healthy", |status| status["health"] == "healthy");
+    let after = cluster.wait_job("pinned", "the job is healthy", |status| status["health"] == "healthy");
     assert_eq!(
-        live(&after).next().expect("it")["id"],
-        live(&before).next().expect("it")["id"],
-        "the same one"
+        live(&after).next().expect("a live allocation")["id"],
+        live(&before).next().expect("a live allocation")["id"],
+        "the allocation was not replaced"
     );
     assert_eq!(node(&cluster, "n0")["eligibility"], "eligible");
 
     assert_eq!(cluster.run(&["node", "drain", "n0", "--deadline", "2s", "--detach"]).code, 0);
     wait_drained(&cluster, "n0");
-    let status = cluster.status("pinned").expect("it is shown");
+    let status = cluster.status("pinned").expect("the request succeeds");
     assert_eq!((live(&status).count(), &status["health"]), (0, &"waiting".into()), "{status}");
     let events = cluster.run(&["events", "n0"]).stdout;
-    assert!(
-        events.contains("the deadline of node n0's drain has passed: 1 allocation is told to end"),
-        "{events}"
-    );
+    assert!(events.contains("drain of node n0 reached its deadline: stopping 1 allocation"), "{events}");
 }
 
-/// `--force` ends everything at once; it is begun anew elsewhere.
+/// `--force` stops all allocations immediately, and they are rescheduled on other nodes.
 #[test]
-fn a_forced_drain_does_not_wait() {
+fn forced_drain_does_not_wait() {
     let cluster = Cluster::start(2);
     cluster.serve("web", 2, "exec sleep 100000");
     let answer = cluster.run(&["node", "drain", "n1", "--force", "--json"]);
     assert_eq!((answer.code, &answer.json()["changed"]), (0, &true.into()), "{answer:?}");
-    cluster.wait_job("web", "both are on the other", |status| {
-        on(status, "n0").count() == 2 && status["healthy"] == 2
+    cluster.wait_job("web", "both allocations run on n0", |status| {
+        allocs_on(status, "n0").count() == 2 && status["healthy"] == 2
     });
     let again = cluster.run(&["node", "drain", "n1", "--force", "--json"]);
     assert_eq!((again.code, &again.json()["changed"]), (0, &false.into()), "{again:?}");

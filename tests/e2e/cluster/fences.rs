@@ -6,30 +6,34 @@ use support::cluster::{Cluster, live, pids};
 use support::process;
 use support::wait::until;
 
-/// The fence of these stories, and how long after a fault nothing may run any more: one heartbeat more, and what a busy machine adds.
+/// The `stop_after` of the fenced job.
 const FENCE: Duration = Duration::from_secs(5);
-const GONE: Duration = Duration::from_secs(8);
+/// Time allowed for a fenced task to exit: the fence, one heartbeat, and a margin for a busy host.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 const LONG: Duration = Duration::from_secs(40);
 
-/// A service that appends when it starts and that it lives, with the number that tells old from new. It does not end when it is asked
-/// to: its end is a kill.
-fn tick(cluster: &Cluster, name: &str, keys: &str) -> std::path::PathBuf {
-    let book = cluster.dir().join(format!("{name}.book"));
-    std::fs::write(&book, "").expect("writable");
-    std::fs::set_permissions(&book, std::os::unix::fs::PermissionsExt::from_mode(0o666)).expect("ours");
-    let path = book.display();
+/// Starts a service that keeps appending its node, PID and fence token to a file, and returns the path of
+/// that file. The service ignores SIGTERM, so it has to be killed.
+fn start_writer(cluster: &Cluster, name: &str, keys: &str) -> std::path::PathBuf {
+    let journal = cluster.dir().join(format!("{name}.journal"));
+    std::fs::write(&journal, "").expect("writable");
+    std::fs::set_permissions(&journal, std::os::unix::fs::PermissionsExt::from_mode(0o666))
+        .expect("writable");
+    let path = journal.display();
     let script = format!(
         "trap '' TERM; while true; do echo $MINIJOB_NODE_NAME $$ 0$MINIJOB_FENCE_TOKEN >> {path}; sleep 0.05; done"
     );
     cluster.submit(&support::job::with(name, "service", 1, &script, keys));
-    cluster.wait_job(name, "it runs", |status| status["running"] == 1);
-    until(LONG, "it writes", || if lines(&book).is_empty() { Err("nothing".to_owned()) } else { Ok(()) });
-    book
+    cluster.wait_job(name, "the job is running", |status| status["running"] == 1);
+    until(LONG, "the task writes a line", || {
+        if read_journal(&journal).is_empty() { Err("nothing".to_owned()) } else { Ok(()) }
+    });
+    journal
 }
 
-/// What was written: node, process, token.
-fn lines(book: &Path) -> Vec<(String, u32, u64)> {
-    let text = std::fs::read_to_string(book).expect("readable");
+/// Parses the journal into node name, PID and fence token.
+fn read_journal(journal: &Path) -> Vec<(String, u32, u64)> {
+    let text = std::fs::read_to_string(journal).expect("readable");
     let line = |line: &str| {
         let mut words = line.split(' ');
         Some((words.next()?.to_owned(), words.next()?.parse().ok()?, words.next()?.parse().ok()?))
@@ -37,120 +41,131 @@ fn lines(book: &Path) -> Vec<(String, u32, u64)> {
     text.lines().filter_map(line).collect()
 }
 
-/// Nobody writes after somebody with a higher token has begun to: two never ran at the same time.
-fn assert_never_two(book: &Path) {
-    let tokens: Vec<u64> = lines(book).into_iter().map(|(_, _, token)| token).collect();
-    assert!(tokens.is_sorted(), "{:?}", lines(book));
+/// Asserts that the fence tokens never decrease, which means that two allocations never ran at the same time.
+fn assert_no_overlap(journal: &Path) {
+    let tokens: Vec<u64> = read_journal(journal).into_iter().map(|(_, _, token)| token).collect();
+    assert!(tokens.is_sorted(), "{:?}", read_journal(journal));
 }
 
-/// Waits until a process is gone, and says how long that took.
-fn gone(pid: u32, since: Instant) -> Duration {
-    until(GONE, "the fenced task is gone", || {
+/// Waits until a process exits and returns the time elapsed since `since`.
+fn wait_for_exit(pid: u32, since: Instant) -> Duration {
+    until(EXIT_TIMEOUT, "the fenced task is gone", || {
         if process::is_alive(pid) { Err(pid.to_string()) } else { Ok(()) }
     });
     since.elapsed()
 }
 
-fn home_of(status: &serde_json::Value) -> usize {
-    let node = live(status).next().and_then(|alloc| alloc["node_name"].as_str()).expect("it runs").to_owned();
+fn node_index_of(status: &serde_json::Value) -> usize {
+    let node = live(status)
+        .next()
+        .and_then(|alloc| alloc["node_name"].as_str())
+        .expect("a live allocation")
+        .to_owned();
     node.trim_start_matches('n').parse().expect("a number")
 }
 
-/// The fenced job and one without a fence beside it on the same node: number of the node, books, processes.
-fn pair(cluster: &Cluster) -> (usize, std::path::PathBuf, u32, u32) {
-    let book = tick(cluster, "once", "disconnect: {stop_after: 5s}");
-    let status = cluster.status("once").expect("it is there");
-    let home = home_of(&status);
-    tick(cluster, "free", &format!("node: n{home}"));
-    let free = pids(&cluster.status("free").expect("it is there"))[0];
-    (home, book, pids(&status)[0], free)
+/// Starts a fenced and an unfenced job on the same node. Returns the node index, the journal of the fenced
+/// job, and the fenced and unfenced PIDs.
+fn start_fenced_and_unfenced(cluster: &Cluster) -> (usize, std::path::PathBuf, u32, u32) {
+    let journal = start_writer(cluster, "once", "disconnect: {stop_after: 5s}");
+    let status = cluster.status("once").expect("exists");
+    let node_index = node_index_of(&status);
+    start_writer(cluster, "free", &format!("node: n{node_index}"));
+    let unfenced_pid = pids(&cluster.status("free").expect("exists"))[0];
+    (node_index, journal, pids(&status)[0], unfenced_pid)
 }
 
-fn replaced(cluster: &Cluster, home: usize, book: &Path) {
+fn wait_for_replacement(cluster: &Cluster, node_index: usize, journal: &Path) {
     let elsewhere = |status: &serde_json::Value| {
         live(status).any(|alloc| {
-            alloc["lost"] == false && alloc["state"] == "running" && alloc["node_name"] != format!("n{home}")
+            alloc["lost"] == false
+                && alloc["state"] == "running"
+                && alloc["node_name"] != format!("n{node_index}")
         })
     };
-    cluster.wait_job_within(LONG, "once", "it runs elsewhere", elsewhere);
-    until(LONG, "the new one writes", || {
-        let last = lines(book).pop().expect("it wrote");
-        if last.0 == format!("n{home}") { Err(format!("{last:?}")) } else { Ok(()) }
+    cluster.wait_job_within(LONG, "once", "the job runs on another node", elsewhere);
+    until(LONG, "the replacement writes a line", || {
+        let last = read_journal(journal).pop().expect("the journal is not empty");
+        if last.0 == format!("n{node_index}") { Err(format!("{last:?}")) } else { Ok(()) }
     });
-    assert_never_two(book);
+    assert_no_overlap(journal);
 }
 
-/// Promises 19 and 47: a frozen agent's fenced task is gone in time, and before its replacement starts; what has no fence runs on.
+/// A frozen agent's fenced task exits in time, before its replacement starts. Unfenced tasks keep running.
 #[test]
-fn a_fenced_task_of_a_frozen_agent_ends_in_time_and_before_its_replacement_starts() {
+fn fence_stops_the_task_of_a_frozen_agent() {
     let cluster = Cluster::start(2);
-    let (home, book, once, free) = pair(&cluster);
-    process::signal(cluster.agent_pid(home), Signal::SIGSTOP);
-    let took = gone(once, Instant::now());
-    assert!(took < FENCE + Duration::from_secs(1), "{took:?}");
-    assert!(process::is_alive(free), "what has no fence runs on");
-    until(LONG, "why says for what it waits", || {
-        let why = cluster.run(&["why", "once"]).stdout;
-        if why.contains("fence") { Ok(()) } else { Err(why) }
+    let (node_index, journal, fenced_pid, unfenced_pid) = start_fenced_and_unfenced(&cluster);
+    process::signal(cluster.agent_pid(node_index), Signal::SIGSTOP);
+    let elapsed = wait_for_exit(fenced_pid, Instant::now());
+    assert!(elapsed < FENCE + Duration::from_secs(1), "{elapsed:?}");
+    assert!(process::is_alive(unfenced_pid), "the unfenced task keeps running");
+    until(LONG, "`why` mentions the fence", || {
+        let reason = cluster.run(&["why", "once"]).stdout;
+        if reason.contains("fence") { Ok(()) } else { Err(reason) }
     });
-    replaced(&cluster, home, &book);
-    process::signal(cluster.agent_pid(home), Signal::SIGCONT);
-    cluster.wait_job_within(LONG, "once", "one is left", |status| live(status).count() == 1);
-    assert_never_two(&book);
+    wait_for_replacement(&cluster, node_index, &journal);
+    process::signal(cluster.agent_pid(node_index), Signal::SIGCONT);
+    cluster.wait_job_within(LONG, "once", "one allocation remains", |status| live(status).count() == 1);
+    assert_no_overlap(&journal);
 }
 
-/// Promise 47: the same when the agent is killed and does not come back.
+/// A killed agent's fenced task exits in time, before its replacement starts.
 #[test]
-fn a_fenced_task_of_a_killed_agent_ends_in_time_and_before_its_replacement_starts() {
+fn fence_stops_the_task_of_a_killed_agent() {
     let mut cluster = Cluster::start(2);
-    let (home, book, once, free) = pair(&cluster);
-    cluster.kill_agent(home);
-    let took = gone(once, Instant::now());
-    assert!(took < FENCE + Duration::from_secs(1), "{took:?}");
-    assert!(process::is_alive(free), "what has no fence runs on");
-    replaced(&cluster, home, &book);
-    cluster.start_agent(home);
+    let (node_index, journal, fenced_pid, unfenced_pid) = start_fenced_and_unfenced(&cluster);
+    cluster.kill_agent(node_index);
+    let elapsed = wait_for_exit(fenced_pid, Instant::now());
+    assert!(elapsed < FENCE + Duration::from_secs(1), "{elapsed:?}");
+    assert!(process::is_alive(unfenced_pid), "the unfenced task keeps running");
+    wait_for_replacement(&cluster, node_index, &journal);
+    cluster.start_agent(node_index);
     cluster.wait_for_nodes(2);
-    cluster.wait_job_within(LONG, "once", "one is left", |status| live(status).count() == 1);
-    assert_never_two(&book);
+    cluster.wait_job_within(LONG, "once", "one allocation remains", |status| live(status).count() == 1);
+    assert_no_overlap(&journal);
 }
 
-/// An agent that is killed and comes back in time renews the fence: the task notices nothing.
+/// An agent that restarts in time renews the fence, so the task keeps running.
 #[test]
-fn a_fence_holds_on_through_the_death_and_return_of_the_agent() {
+fn fenced_task_survives_a_quick_agent_restart() {
     let mut cluster = Cluster::start(1);
-    let (home, book, once, _) = pair(&cluster);
+    let (node_index, journal, fenced_pid, _) = start_fenced_and_unfenced(&cluster);
     for _ in 0..3 {
-        cluster.kill_agent(home);
-        cluster.start_agent(home);
+        cluster.kill_agent(node_index);
+        cluster.start_agent(node_index);
         cluster.wait_for_nodes(1);
         std::thread::sleep(Duration::from_secs(3));
     }
-    assert!(process::is_alive(once), "{}", cluster.said());
-    assert_eq!(lines(&book).iter().filter(|line| line.1 != once).count(), 0, "nothing else ran");
+    assert!(process::is_alive(fenced_pid), "{}", cluster.logs());
+    assert_eq!(
+        read_journal(&journal).iter().filter(|line| line.1 != fenced_pid).count(),
+        0,
+        "nothing else ran"
+    );
 }
 
-/// When all servers are away fenced work stops by itself, and is there again soon after they are.
+/// A fenced task stops while all servers are down, and starts again soon after they return.
 #[test]
-fn a_fenced_task_stops_when_the_servers_are_away_and_begins_anew_when_they_are_back() {
+fn fenced_task_stops_during_a_server_outage() {
     let mut cluster = Cluster::start(1);
-    let (_, book, once, free) = pair(&cluster);
+    let (_, journal, fenced_pid, unfenced_pid) = start_fenced_and_unfenced(&cluster);
     cluster.kill_server(Signal::SIGKILL);
-    let took = gone(once, Instant::now());
-    assert!(took < FENCE + Duration::from_secs(1), "{took:?}");
-    assert!(process::is_alive(free), "what has no fence runs on");
+    let elapsed = wait_for_exit(fenced_pid, Instant::now());
+    assert!(elapsed < FENCE + Duration::from_secs(1), "{elapsed:?}");
+    assert!(process::is_alive(unfenced_pid), "the unfenced task keeps running");
     cluster.start_server();
-    // What the server knew before says nothing of now.
-    let again = |status: &serde_json::Value| status["running"] == 1 && pids(status) != [once];
-    cluster.wait_job_within(LONG, "once", "it runs again", again);
-    let ended = cluster.run(&["events", "once"]).stdout;
-    assert!(ended.contains("fenced: its node could not reach the servers in time"), "{ended}");
-    until(LONG, "it writes again", || {
-        if lines(&book).last().is_some_and(|line| line.1 != once) {
+    // The server's stored state still shows the old task as running, so wait for a new PID.
+    let again = |status: &serde_json::Value| status["running"] == 1 && pids(status) != [fenced_pid];
+    cluster.wait_job_within(LONG, "once", "the job is running again", again);
+    let events = cluster.run(&["events", "once"]).stdout;
+    assert!(events.contains("fenced: its node could not reach the servers in time"), "{events}");
+    until(LONG, "the new task writes a line", || {
+        if read_journal(&journal).last().is_some_and(|line| line.1 != fenced_pid) {
             Ok(())
         } else {
             Err("not yet".to_owned())
         }
     });
-    assert_never_two(&book);
+    assert_no_overlap(&journal);
 }

@@ -10,25 +10,25 @@ use support::wait::until;
 
 use support::http;
 
-/// What hostile input may cost in memory, whatever there is of it.
-const MEMORY: u64 = 64 << 20;
+/// Maximum growth of the server's memory in bytes under any hostile input.
+const MAX_MEMORY_GROWTH: u64 = 64 << 20;
 
-/// How long anybody may wait for an answer meanwhile.
-const WELL_WITHIN: Duration = Duration::from_secs(2);
+/// Maximum response time during an attack.
+const MAX_LATENCY: Duration = Duration::from_secs(2);
 
-/// Promise 49, for what a server of this version offers: hostile input costs bounded memory, and the server goes on answering.
+/// Hostile input uses bounded memory, and the server keeps responding.
 #[test]
-fn garbage_costs_nothing_and_stops_nobody() {
-    under_watch(|cluster| {
+fn garbage_input_does_not_affect_the_server() {
+    with_monitored_server(|cluster| {
         let noise: Vec<u8> = (0..1u32 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice();
         let giant_frame = [preface, &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1], &noise].concat();
-        let endless_head = [b"GET / HTTP/1.1\r\nX: ".as_slice(), &vec![b'x'; 4 << 20]].concat();
+        let endless_header = [b"GET / HTTP/1.1\r\nX: ".as_slice(), &vec![b'x'; 4 << 20]].concat();
         let cases = [
             noise.clone(),
             [preface, &noise].concat(),
             giant_frame,
-            endless_head,
+            endless_header,
             vec![0x16, 3, 1, 2, 0, 1, 0],
         ];
         for bytes in cases.iter().cycle().take(50) {
@@ -39,57 +39,62 @@ fn garbage_costs_nothing_and_stops_nobody() {
     });
 }
 
-/// A body of 1 GB is refused when it has been read to the bound, with its length told or not, with the token or without.
+/// A 1 GiB body is rejected once the size limit is reached, with or without `Content-Length` and with or
+/// without a token.
 #[test]
-fn a_body_of_a_gigabyte_is_refused_at_its_beginning() {
-    under_watch(|cluster| {
+fn oversized_body_is_rejected_early() {
+    with_monitored_server(|cluster| {
         let token = format!("Authorization: Bearer {}\r\n", cluster.token());
         for (bearer, length) in [(&*token, true), (&token, false), ("", true), ("", false)] {
-            let (sent, answer) = gigabyte(cluster.addr(), bearer, length);
+            let (sent, answer) = send_gigabyte(cluster.addr(), bearer, length);
             let expected = if bearer.is_empty() { " 403 " } else { " 413 " };
-            // The rest of what went out is in the buffers of the two sockets.
-            assert!(sent < 32 << 20, "{sent} bytes were taken");
+            // Most of the bytes that were sent are still in the socket buffers.
+            assert!(sent < 32 << 20, "{sent} bytes were accepted");
             assert!(answer.is_empty() || answer.contains(expected), "{answer}");
         }
     });
 }
 
-/// Sends as much of a gigabyte as is taken; how much that was, and the beginning of the answer.
-fn gigabyte(addr: &str, bearer: &str, length_is_told: bool) -> (u64, String) {
-    let mut stream = TcpStream::connect(addr).expect("it listens");
+/// Sends up to 1 GiB. Returns the number of bytes sent and the start of the response.
+fn send_gigabyte(addr: &str, bearer: &str, with_content_length: bool) -> (u64, String) {
+    let mut stream = TcpStream::connect(addr).expect("the server is listening");
     stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a timeout");
     stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
-    let framing = if length_is_told { "Content-Length: 1073741824" } else { "Transfer-Encoding: chunked" };
+    let framing =
+        if with_content_length { "Content-Length: 1073741824" } else { "Transfer-Encoding: chunked" };
     let head = format!(
         "POST /v1/jobs HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{bearer}{framing}\r\n\r\n"
     );
-    stream.write_all(head.as_bytes()).expect("the head is taken");
-    let mut piece = vec![b'x'; 64 << 10];
-    if !length_is_told {
-        piece = [b"10000\r\n".as_slice(), &piece, b"\r\n"].concat();
+    stream.write_all(head.as_bytes()).expect("the headers are sent");
+    let mut chunk = vec![b'x'; 64 << 10];
+    if !with_content_length {
+        chunk = [b"10000\r\n".as_slice(), &chunk, b"\r\n"].concat();
     }
     let mut sent = 0;
-    while sent < 1 << 30 && stream.write_all(&piece).is_ok() {
-        sent += piece.len() as u64;
+    while sent < 1 << 30 && stream.write_all(&chunk).is_ok() {
+        sent += chunk.len() as u64;
     }
     let mut answer = [0; 200];
     let count = stream.read(&mut answer).unwrap_or(0);
     (sent, String::from_utf8_lossy(&answer[..count]).into_owned())
 }
 
-/// Connections that say nothing are cut off, and who comes while they are there is served.
+/// Idle connections are closed, and other clients are served in the meantime.
 #[test]
-fn idle_connections_keep_nobody_out() {
-    under_watch(|cluster| {
-        // All at once: each one apart would wait for the one before.
-        let connect =
-            || (0..50).map(|_| TcpStream::connect(cluster.addr()).expect("it listens")).collect::<Vec<_>>();
+fn idle_connections_do_not_block_clients() {
+    with_monitored_server(|cluster| {
+        // Connect in parallel, because each sequential connection would wait for the previous one.
+        let connect = || {
+            (0..50)
+                .map(|_| TcpStream::connect(cluster.addr()).expect("the server is listening"))
+                .collect::<Vec<_>>()
+        };
         let idle: Vec<TcpStream> = std::thread::scope(|scope| {
-            let crowd: Vec<_> = (0..30).map(|_| scope.spawn(connect)).collect();
-            crowd.into_iter().flat_map(|part| part.join().expect("it connects")).collect()
+            let threads: Vec<_> = (0..30).map(|_| scope.spawn(connect)).collect();
+            threads.into_iter().flat_map(|part| part.join().expect("the thread does not panic")).collect()
         });
         assert_eq!(idle.len(), 1_500);
-        until(Duration::from_secs(30), "all of them are cut off", || {
+        until(Duration::from_secs(30), "all connections are closed", || {
             let open = idle.iter().filter(|stream| is_open(stream)).count();
             if open == 0 { Ok(()) } else { Err(format!("{open} are open")) }
         });
@@ -101,17 +106,17 @@ fn is_open(mut stream: &TcpStream) -> bool {
     matches!(stream.read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
 }
 
-/// Heads that come a byte at a time are cut off as well.
+/// Connections that send their headers one byte at a time are closed too.
 #[test]
-fn slow_heads_keep_nobody_out() {
-    under_watch(|cluster| {
+fn slow_headers_do_not_block_clients() {
+    with_monitored_server(|cluster| {
         let mut slow: Vec<TcpStream> =
             (0..300).filter_map(|_| TcpStream::connect(cluster.addr()).ok()).collect();
         let head =
             b"GET /health HTTP/1.1\r\nHost: localhost\r\nX-Slow: ".iter().chain(std::iter::repeat(&b'x'));
         let mut head = head.copied();
-        until(Duration::from_secs(20), "all of them are cut off", || {
-            let byte = [head.next().expect("an endless head")];
+        until(Duration::from_secs(20), "all connections are closed", || {
+            let byte = [head.next().expect("the iterator is infinite")];
             slow.retain(|mut stream| is_open(stream) && stream.write_all(&byte).is_ok());
             std::thread::sleep(Duration::from_millis(100));
             if slow.is_empty() { Ok(()) } else { Err(format!("{} are open", slow.len())) }
@@ -119,10 +124,10 @@ fn slow_heads_keep_nobody_out() {
     });
 }
 
-/// A job file that unfolds into billions of values, and documents nested without end, are refused at once.
+/// Job files that expand to billions of values and deeply nested documents are rejected quickly.
 #[test]
-fn bombs_are_refused() {
-    under_watch(|cluster| {
+fn yaml_and_json_bombs_are_rejected() {
+    with_monitored_server(|cluster| {
         let mut bomb = "a0: &a0 [lol, lol, lol, lol, lol, lol, lol, lol, lol]\n".to_owned();
         for level in 1..40 {
             let before = format!("*a{}", level - 1);
@@ -155,64 +160,71 @@ fn bombs_are_refused() {
         ];
         for body in bodies.chain(nested) {
             let begin = Instant::now();
-            let answer =
-                http::ask(cluster.addr(), "POST /v1/jobs", &cluster.token(), &body, Duration::from_secs(10));
-            let shown: String = body.chars().take(60).collect();
-            let answer = answer.unwrap_or_else(|error| panic!("{error}: {shown}"));
+            let answer = http::request(
+                cluster.addr(),
+                "POST /v1/jobs",
+                &cluster.token(),
+                &body,
+                Duration::from_secs(10),
+            );
+            let prefix: String = body.chars().take(60).collect();
+            let answer = answer.unwrap_or_else(|error| panic!("{error}: {prefix}"));
             assert_eq!(
                 (answer.status, &answer.json()["kind"]),
                 (400, &json!("invalid")),
-                "{shown}: {answer:?}"
+                "{prefix}: {answer:?}"
             );
-            assert!(answer.body.len() < 64 << 10, "{shown}: the answer has {} bytes", answer.body.len());
-            assert!(begin.elapsed() < WELL_WITHIN, "{shown}: it took {:?}", begin.elapsed());
+            assert!(answer.body.len() < 64 << 10, "{prefix}: the response has {} bytes", answer.body.len());
+            assert!(begin.elapsed() < MAX_LATENCY, "{prefix}: it took {:?}", begin.elapsed());
         }
     });
 }
 
-/// Does something to a server and asks all the while, and for a while afterwards, how it is.
-fn under_watch(attack: impl FnOnce(&Cluster)) {
+/// Runs `attack` against a server, and checks the server's health and memory use during the attack and
+/// shortly after it.
+fn with_monitored_server(attack: impl FnOnce(&Cluster)) {
     let cluster = Cluster::start(1);
     let (addr, pid) = (cluster.addr().to_owned(), cluster.server_pid());
-    let before = support::process::anonymous_memory(pid).expect("it lives");
-    let (over, most, asked) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let before = support::process::anonymous_memory(pid).expect("the server is running");
+    let (done, peak_memory, probes) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
-        let watch = scope.spawn(|| {
-            let mut wrong = Vec::new();
-            while !over.load(Ordering::Relaxed) {
-                if let Err(error) = well(&addr) {
-                    wrong.push(error);
+        let monitor = scope.spawn(|| {
+            let mut failures = Vec::new();
+            while !done.load(Ordering::Relaxed) {
+                if let Err(error) = probe_health(&addr) {
+                    failures.push(error);
                 }
-                asked.fetch_add(1, Ordering::Relaxed);
-                most.fetch_max(support::process::anonymous_memory(pid).unwrap_or(0), Ordering::Relaxed);
+                probes.fetch_add(1, Ordering::Relaxed);
+                peak_memory
+                    .fetch_max(support::process::anonymous_memory(pid).unwrap_or(0), Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));
             }
-            wrong
+            failures
         });
         let attacked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| attack(&cluster)));
-        let asked_in_it = asked.load(Ordering::Relaxed);
-        until(Duration::from_secs(20), "it was asked some more", || {
-            let more = asked.load(Ordering::Relaxed) - asked_in_it;
-            if more > 3 { Ok(()) } else { Err(format!("{more} answers")) }
+        let probes_during_attack = probes.load(Ordering::Relaxed);
+        until(Duration::from_secs(20), "more health probes have run", || {
+            let more = probes.load(Ordering::Relaxed) - probes_during_attack;
+            if more > 3 { Ok(()) } else { Err(format!("{more} probes")) }
         });
-        over.store(true, Ordering::Relaxed);
-        let wrong = watch.join().expect("the watch does not panic");
+        done.store(true, Ordering::Relaxed);
+        let failures = monitor.join().expect("the monitor does not panic");
         if let Err(panic) = attacked {
             std::panic::resume_unwind(panic);
         }
-        assert!(wrong.is_empty(), "{} of {asked:?} times not well: {wrong:?}", wrong.len());
+        assert!(failures.is_empty(), "{} of {probes:?} health probes failed: {failures:?}", failures.len());
     });
     assert!(is_alive(pid), "the server is dead");
-    let grown = most.load(Ordering::Relaxed).saturating_sub(before);
-    assert!(grown < MEMORY, "from {before} bytes by {grown}");
+    let grown = peak_memory.load(Ordering::Relaxed).saturating_sub(before);
+    assert!(grown < MAX_MEMORY_GROWTH, "memory grew by {grown} bytes from {before}");
     cluster.wait_for_nodes(1);
 }
 
-fn well(addr: &str) -> Result<(), String> {
+fn probe_health(addr: &str) -> Result<(), String> {
     let begin = Instant::now();
-    let answer = http::ask(addr, "GET /health", "", "", Duration::from_secs(10));
+    let answer = http::request(addr, "GET /health", "", "", Duration::from_secs(10));
     match (answer, begin.elapsed()) {
-        (Ok(answer), took) if answer.status == 200 && took < WELL_WITHIN => Ok(()),
-        (answer, took) => Err(format!("after {took:?}: {answer:?}")),
+        (Ok(answer), elapsed) if answer.status == 200 && elapsed < MAX_LATENCY => Ok(()),
+        (answer, elapsed) => Err(format!("after {elapsed:?}: {answer:?}")),
     }
 }

@@ -5,47 +5,51 @@ use nix::sys::signal::Signal;
 use support::cluster::Cluster;
 use support::job;
 use support::process::is_alive;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status().expect("there is cp");
+    let copied = Command::new("cp").arg("-a").args([from, to]).status().expect("cp is installed");
     assert!(copied.success());
 }
 
-fn wait_said(cluster: &Cluster, text: &str) {
-    until(SOON, &format!("somebody says {text:?}"), || {
-        let said = cluster.said();
-        if said.contains(text) { Ok(()) } else { Err(said) }
+fn wait_for_log(cluster: &Cluster, text: &str) {
+    until(DEFAULT_TIMEOUT, &format!("the log contains {text:?}"), || {
+        let logs = cluster.logs();
+        if logs.contains(text) { Ok(()) } else { Err(logs) }
     });
 }
 
-/// Promise 18, where there is one server: it comes back with an old copy of its data directory, in which half of what runs is not known
-/// yet. Its agent stops nothing, neither while the server is behind nor later, when it gives what it starts the numbers of what runs.
+/// A single server restarts from an old copy of its data directory that lacks half of the running
+/// allocations. The agent stops no tasks, neither while the server is behind nor when the server reuses their
+/// allocation IDs.
 #[test]
-fn a_server_with_an_old_copy_of_its_data_stops_nothing() {
+fn server_with_a_stale_data_directory_stops_no_tasks() {
     let mut cluster = Cluster::start(1);
     let mut running = cluster.serve("old", 2, "exec sleep 1000");
-    let aside = cluster.dir().join("aside");
+    let backup_dir = cluster.dir().join("aside");
     cluster.kill_server(Signal::SIGTERM);
-    copy(&cluster.server_dir(), &aside);
+    copy(&cluster.server_dir(), &backup_dir);
     cluster.start_server();
     cluster.wait_for_nodes(1);
     running.extend(cluster.serve("late", 2, "exec sleep 1000"));
 
     cluster.kill_server(Signal::SIGKILL);
-    std::fs::remove_dir_all(cluster.server_dir()).expect("ours");
-    copy(&aside, &cluster.server_dir());
+    std::fs::remove_dir_all(cluster.server_dir()).expect("writable");
+    copy(&backup_dir, &cluster.server_dir());
     cluster.start_server();
-    wait_said(&cluster, "these servers are behind what this agent has seen");
+    wait_for_log(&cluster, "the servers' state is older than what this agent has seen");
     assert_eq!(cluster.run(&["status", "late"]).code, 3, "the copy is old");
-    assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.said());
+    assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.logs());
 
-    // Past what the agent has seen: it follows again.
+    // Advance the revision past the one that the agent has seen, so that it accepts assignments again.
     for number in 0..30 {
         cluster.submit(&format!("name: note{number}\ncount: 0\ncommand: \"true\"\n"));
     }
     cluster.submit(&job::shell("new", 2, "exec sleep 1000"));
-    wait_said(&cluster, "servers use the number of something else that runs here; it goes on");
-    cluster.wait_job("old", "what the copy knows is reported", |status| status["healthy"] == 2);
-    assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.said());
+    wait_for_log(
+        &cluster,
+        "assigned allocation ID conflicts with a different allocation on this node; leaving that one running",
+    );
+    cluster.wait_job("old", "the old job is reported as healthy", |status| status["healthy"] == 2);
+    assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.logs());
 }

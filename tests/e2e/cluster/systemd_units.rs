@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use support::command::{Answer, bare};
+use support::command::{CommandOutput, clean_command};
 
 #[test]
 fn systemd_analyze_accepts_the_units() {
-    let planned = Answer::from(bare(&["up", "--dry-run"]).output().expect("minijob runs"));
+    let planned = CommandOutput::from(clean_command(&["up", "--dry-run"]).output().expect("minijob runs"));
     assert_eq!(planned.code, 0, "{planned:?}");
     let dir = tempfile::tempdir().expect("a directory");
     let mut units = Vec::new();
@@ -18,6 +18,6 @@ fn systemd_analyze_accepts_the_units() {
     }
     assert_eq!(units.len(), 2, "{planned:?}");
     let verified = Command::new("systemd-analyze").arg("verify").args(&units).output();
-    let verified = Answer::from(verified.expect("systemd-analyze is installed"));
+    let verified = CommandOutput::from(verified.expect("systemd-analyze is installed"));
     assert!(verified.code == 0 && !verified.stderr.contains("minijob"), "{verified:?}");
 }

@@ -1,10 +1,10 @@
-//! Consuls that speak TLS and allows nothing without a token: what the manual says is enough.
+//! Consul with TLS and default-deny ACLs, configured as the documentation describes.
 
 use support::cluster::Cluster;
 use support::consul::Consul;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// What docs/discovery.md asks for, and the keys of a template.
+/// The ACL rules from docs/discovery.md, plus read access to the keys that the template uses.
 const RULES: &str = r#"
 service "minijob-agent" { policy = "write" }
 service "web" { policy = "write" }
@@ -12,14 +12,15 @@ node_prefix "" { policy = "read" }
 key_prefix "shop/" { policy = "read" }
 "#;
 
-/// Promise: with a CA and a token that may do no more than it must, services are announced and templates are answered; without, the node says why not.
+/// With the right CA and a minimal token, registration and templates work. With the wrong CA, the node
+/// reports a TLS error.
 #[test]
-fn services_are_announced_with_tls_and_a_token_that_may_do_little() {
+fn registration_works_with_tls_and_minimal_token() {
     let consul = Consul::start_secured();
     consul.put_key("shop/color", "red");
     let mut cluster = Cluster::start(0);
     let dir = cluster.dir().to_owned();
-    std::fs::write(dir.join("token"), consul.token(RULES)).expect("ours");
+    std::fs::write(dir.join("token"), consul.token(RULES)).expect("write the file");
     let config = dir.join("agent.yml");
     let write = |ca: &str| {
         let text = format!(
@@ -27,13 +28,13 @@ fn services_are_announced_with_tls_and_a_token_that_may_do_little() {
             consul.secured_addr(),
             dir.join("token").display(),
         );
-        std::fs::write(&config, text).expect("ours");
+        std::fs::write(&config, text).expect("write the file");
     };
     write("/etc/ssl/certs/ca-certificates.crt");
-    let flags = ["--config", config.to_str().expect("plain characters")];
+    let flags = ["--config", config.to_str().expect("valid UTF-8")];
     cluster.add_agent_with(&flags);
     cluster.wait_for_nodes(1);
-    until(SOON, "the node says that it does not believe it", || {
+    until(DEFAULT_TIMEOUT, "the node reports a TLS error", || {
         let node = cluster.run(&["node", "status", "n0"]).stdout;
         if node.contains("consul.away") && node.contains("TLS") { Ok(()) } else { Err(node) }
     });
@@ -41,8 +42,9 @@ fn services_are_announced_with_tls_and_a_token_that_may_do_little() {
     write(&consul.certificate().display().to_string());
     cluster.start_agent_with(0, &flags);
     let seen = dir.join("seen");
-    std::fs::create_dir(&seen).expect("ours");
-    std::fs::set_permissions(&seen, std::os::unix::fs::PermissionsExt::from_mode(0o777)).expect("ours");
+    std::fs::create_dir(&seen).expect("create the directory");
+    std::fs::set_permissions(&seen, std::os::unix::fs::PermissionsExt::from_mode(0o777))
+        .expect("set permissions");
     cluster.submit(&format!(
         "name: web
 command: /bin/sh
@@ -54,20 +56,21 @@ templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}'}}]
 ",
         seen.display()
     ));
-    until(SOON, "it passes in Consul", || match consul.passing("web")?.len() {
+    until(DEFAULT_TIMEOUT, "the service is passing", || match consul.passing("web")?.len() {
         1 => Ok(()),
         _ => Err(cluster.run(&["why", "web"]).stdout),
     });
-    assert_eq!(std::fs::read_to_string(seen.join("color")).expect("it is written"), "red");
+    assert_eq!(std::fs::read_to_string(seen.join("color")).expect("the task wrote the file"), "red");
 }
 
-/// Promise: of three servers of Consul one may die, its leader too: what runs stays found, and what starts meanwhile is.
+/// When the leader of three Consul servers dies, existing services stay registered and new services can
+/// register.
 #[test]
-fn services_stay_found_when_consuls_leader_dies() {
+fn services_stay_registered_when_consul_leader_dies() {
     let mut servers = Consul::start_three_secured();
-    let leader = servers[0].get("/v1/status/leader").expect("somebody leads").to_string();
+    let leader = servers[0].get("/v1/status/leader").expect("Consul has a leader").to_string();
     let leader = servers.iter().position(|one| leader.contains(&format!(":{}", one.server_port())));
-    servers.swap(0, leader.expect("it is one of them"));
+    servers.swap(0, leader.expect("the leader is one of the servers"));
     let [mut leader, near, far] = servers;
     let mut cluster = Cluster::start(0);
     let config = cluster.dir().join("agent.yml");
@@ -75,20 +78,22 @@ fn services_stay_found_when_consuls_leader_dies() {
         cluster.dir().join("token"),
         near.token(&RULES.replace("service \"web\"", "service_prefix \"\"")),
     )
-    .expect("ours");
+    .expect("write the file");
     let text = format!(
         "registries: {{consul: {{address: 'https://{}', token_file: {}, ca_file: {}}}}}\n",
         near.secured_addr(),
         cluster.dir().join("token").display(),
         near.certificate().display(),
     );
-    std::fs::write(&config, text).expect("ours");
-    cluster.add_agent_with(&["--config", config.to_str().expect("plain characters")]);
+    std::fs::write(&config, text).expect("write the file");
+    cluster.add_agent_with(&["--config", config.to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
-    let found = |name: &str| {
-        until(SOON * 2, "it is found at another server", || match far.passing(name)?.len() {
-            1 => Ok(()),
-            _ => Err(cluster.run(&["node", "status", "n0"]).stdout),
+    let wait_registered = |name: &str| {
+        until(DEFAULT_TIMEOUT * 2, "another Consul server lists the service", || {
+            match far.passing(name)?.len() {
+                1 => Ok(()),
+                _ => Err(cluster.run(&["node", "status", "n0"]).stdout),
+            }
         });
     };
     let service = |name: &str| {
@@ -98,9 +103,9 @@ fn services_stay_found_when_consuls_leader_dies() {
         )
     };
     cluster.submit(&service("before"));
-    found("before");
+    wait_registered("before");
     leader.kill();
     cluster.submit(&service("after"));
-    found("after");
-    found("before");
+    wait_registered("after");
+    wait_registered("before");
 }

@@ -1,11 +1,11 @@
-//! A real Prometheus finds what runs by itself, by both ways that it can be told.
+//! Service discovery by a real Prometheus, through the HTTP API and through Consul.
 
 use support::cluster::Cluster;
 use support::consul::Consul;
 use support::prometheus::Prometheus;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// A service that has a metric, and says where or keeps it to itself.
+/// Returns a job file for a service that serves one metric. `meta` can advertise the metrics path.
 fn service(name: &str, meta: &str) -> String {
     format!(
         "name: {name}
@@ -22,21 +22,20 @@ fn submit_both(cluster: &Cluster) {
     cluster.submit(&service("quiet", ""));
 }
 
-fn wait_for_the_shop_alone(prometheus: &Prometheus) {
-    until(2 * SOON, "it asks the one that has metrics", || {
+fn wait_until_only_shop_is_scraped(prometheus: &Prometheus) {
+    until(2 * DEFAULT_TIMEOUT, "Prometheus scrapes only `shop`", || {
         let jobs = prometheus.jobs_with("up_to_date")?;
         if jobs == ["shop"] { Ok(()) } else { Err(format!("{jobs:?}; {}", prometheus.targets())) }
     });
 }
 
-/// Promise: a service that says where its metrics are is scraped, and another one is not.
 #[test]
-fn prometheus_scrapes_what_says_where_its_metrics_are() {
+fn prometheus_scrapes_only_services_with_metrics_path() {
     let cluster = Cluster::start(1);
     submit_both(&cluster);
     let token = cluster.dir().join("prometheus.token");
-    std::fs::write(&token, cluster.token()).expect("ours");
-    wait_for_the_shop_alone(&Prometheus::start(&format!(
+    std::fs::write(&token, cluster.token()).expect("write the file");
+    wait_until_only_shop_is_scraped(&Prometheus::start(&format!(
         "  - job_name: servers
     http_sd_configs:
       - url: http://{}/v1/sd/prometheus
@@ -48,18 +47,18 @@ fn prometheus_scrapes_what_says_where_its_metrics_are() {
     )));
 }
 
-/// The same by way of Consul, with the rules of `docs/discovery.md`.
+/// Uses the relabeling rules from `docs/discovery.md`.
 #[test]
-fn prometheus_finds_the_same_in_consul() {
+fn prometheus_discovers_services_through_consul() {
     let consul = Consul::start();
     let mut cluster = Cluster::start(0);
     cluster.add_agent_with(&["--consul", &consul.addr()]);
     cluster.wait_for_nodes(1);
     submit_both(&cluster);
     let page = include_str!("../../../docs/discovery.md");
-    let (_, rest) = page.split_once("  - job_name: consul\n").expect("the page has it");
-    let (rules, _) = rest.split_once("```").expect("it ends");
+    let (_, rest) = page.split_once("  - job_name: consul\n").expect("the documentation has the example");
+    let (rules, _) = rest.split_once("```").expect("the code block is closed");
     let rules = rules.replace("127.0.0.1:8500\"", &format!("{}\", refresh_interval: 1s", consul.addr()));
     assert!(rules.contains(&consul.addr()), "{rules}");
-    wait_for_the_shop_alone(&Prometheus::start(&format!("  - job_name: consul\n{rules}")));
+    wait_until_only_shop_is_scraped(&Prometheus::start(&format!("  - job_name: consul\n{rules}")));
 }

@@ -1,4 +1,4 @@
-//! Files that are made on the node say what is true, and whoever reads them is told: against a real Consul, and with a real nginx.
+//! Template rendering and change notification, with a real Consul and a real nginx.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,21 +7,22 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use support::cluster::{Cluster, live};
 use support::consul::Consul;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// A cluster of one node that announces, and whose templates may ask.
-fn announcing(consul: &Consul) -> Cluster {
+/// Starts a one-node cluster that uses `consul` for registration and templates.
+fn cluster_with_consul(consul: &Consul) -> Cluster {
     let mut cluster = Cluster::start(0);
     cluster.add_agent_with(&["--consul", &consul.addr()]);
     cluster.wait_for_nodes(1);
     cluster
 }
 
-/// A folder that tasks may write to.
-fn open_folder(cluster: &Cluster) -> std::path::PathBuf {
+/// Creates a directory that tasks can write to.
+fn writable_dir(cluster: &Cluster) -> std::path::PathBuf {
     let dir = cluster.dir().join("seen");
-    std::fs::create_dir(&dir).expect("ours");
-    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).expect("ours");
+    std::fs::create_dir(&dir).expect("create the directory");
+    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777))
+        .expect("set permissions");
     dir
 }
 
@@ -29,7 +30,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The ports of what runs of a job, in order.
+/// Returns the sorted ports of a job's live allocations.
 fn ports(cluster: &Cluster, job: &str) -> Result<Vec<String>, String> {
     let status = cluster.status(job)?;
     let mut ports: Vec<String> = live(&status).map(|alloc| alloc["ports"]["http"].to_string()).collect();
@@ -46,14 +47,15 @@ resources: {cpu: 1m, memory: 1MiB, memory_limit: none}
 services: [{checks: [{script: ['true'], interval: 1s}]}]
 ";
 
-/// Promise: a file names every place of a service before its task starts, changes with them, and the task is told by its signal.
+/// The file lists all instances of a service before the task starts. When the instances change, the file is
+/// rendered again and the task receives its signal.
 #[test]
-fn a_file_follows_a_service_and_its_task_is_told() {
+fn template_follows_service_and_signals_task() {
     let consul = Consul::start();
-    let cluster = announcing(&consul);
-    let seen = open_folder(&cluster).join("upstreams");
+    let cluster = cluster_with_consul(&consul);
+    let seen = writable_dir(&cluster).join("upstreams");
     cluster.submit(WEB);
-    until(SOON, "both are found", || match consul.passing("web")?.len() {
+    until(DEFAULT_TIMEOUT, "both instances are passing", || match consul.passing("web")?.len() {
         2 => Ok(()),
         count => Err(format!("{count} of 2")),
     });
@@ -70,12 +72,12 @@ templates:
       {{% endfor %}}
       on {{{{ node.address }}}}
     on_change: {{signal: SIGHUP}}
-    quiet: 100ms
+    debounce: 100ms
 ",
         seen = seen.display()
     ));
-    let says = |what: &str, count: usize| {
-        until(SOON, what, || {
+    let wait_for_upstreams = |description: &str, count: usize| {
+        until(DEFAULT_TIMEOUT, description, || {
             let (mut ports, text) = (ports(&cluster, "web")?, read(&seen));
             let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
             let last = lines.pop().unwrap_or_default();
@@ -87,23 +89,24 @@ templates:
             }
         });
     };
-    says("it began with both", 2);
-    let before = cluster.status("proxy").expect("it runs");
+    wait_for_upstreams("the task starts with both instances", 2);
+    let before = cluster.status("proxy").expect("job status");
     assert_eq!(cluster.run(&["scale", "web", "4"]).code, 0);
-    says("it is told of two more", 4);
+    wait_for_upstreams("the task sees the added instances", 4);
     assert_eq!(cluster.run(&["scale", "web", "1"]).code, 0);
-    says("and of those that went", 1);
-    let after = cluster.status("proxy").expect("it runs");
+    wait_for_upstreams("the task sees the scale-down", 1);
+    let after = cluster.status("proxy").expect("job status");
     let pid = |status: &Value| status["allocs"][0]["tasks"][0]["pid"].clone();
-    assert_eq!(pid(&before), pid(&after), "it runs on");
+    assert_eq!(pid(&before), pid(&after), "the task keeps running");
 }
 
-/// Promise: what is only read at the start is replaced one by one, each when the other is well; and a missing key is said.
+/// Without `on_change`, a template change replaces allocations one at a time, each after the previous one is
+/// healthy. `why` reports a missing key.
 #[test]
-fn what_reads_its_file_only_once_is_replaced_one_after_another() {
+fn template_change_restarts_allocations_one_at_a_time() {
     let consul = Consul::start();
-    let cluster = announcing(&consul);
-    let dir = open_folder(&cluster);
+    let cluster = cluster_with_consul(&consul);
+    let dir = writable_dir(&cluster);
     let file = format!(
         "name: shop
 count: 2
@@ -111,72 +114,78 @@ command: /bin/sh
 args: [-c, 'cat color > {dir}/$MINIJOB_ALLOC_INDEX; sleep 1000']
 resources: {{cpu: 1m, memory: 1MiB, memory_limit: none}}
 restart: {{attempts: -1, delay: 500ms, backoff: constant}}
-templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}', quiet: 100ms}}]
+templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}', debounce: 100ms}}]
 ",
         dir = dir.display()
     );
     cluster.submit(&file);
-    until(SOON, "it says what it lacks", || {
-        let why = cluster.run(&["why", "shop"]).stdout;
-        if why.contains("there is no key `shop/color`") { Ok(()) } else { Err(why) }
+    until(DEFAULT_TIMEOUT, "`why` names the missing key", || {
+        let reason = cluster.run(&["why", "shop"]).stdout;
+        if reason.contains("key `shop/color` not found") { Ok(()) } else { Err(reason) }
     });
     consul.put_key("shop/color", "red");
     let colors = || [read(&dir.join("0")), read(&dir.join("1"))];
-    let is = |color: &str| if colors() == [color, color] { Ok(()) } else { Err(format!("{:?}", colors())) };
-    until(SOON, "both have begun with it", || is("red"));
+    let expect_color =
+        |color: &str| if colors() == [color, color] { Ok(()) } else { Err(format!("{:?}", colors())) };
+    until(DEFAULT_TIMEOUT, "both allocations start with the value", || expect_color("red"));
     cluster.wait_job("shop", "both are healthy", |job| {
         live(job).filter(|one| one["healthy"] == true).count() == 2
     });
 
     consul.put_key("shop/color", "blue");
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut fewest = 2;
-    while is("blue").is_err() {
-        assert!(begun.elapsed() < SOON, "{:?}; {}", colors(), cluster.run(&["status", "shop"]).stdout);
-        let status = cluster.status("shop").expect("it runs");
+    while expect_color("blue").is_err() {
+        assert!(
+            start.elapsed() < DEFAULT_TIMEOUT,
+            "{:?}; {}",
+            colors(),
+            cluster.run(&["status", "shop"]).stdout
+        );
+        let status = cluster.status("shop").expect("job status");
         fewest = fewest.min(live(&status).filter(|alloc| alloc["healthy"] == true).count());
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert_eq!(fewest, 1, "one at a time");
+    assert_eq!(fewest, 1, "only one allocation may restart at a time");
     let events = cluster.run(&["events", "shop"]).stdout;
-    assert!(events.contains("what its templates say has changed"), "{events}");
+    assert!(events.contains("its rendered templates changed"), "{events}");
 }
 
-/// Promise: an nginx whose upstreams are a template loses no request while all that is behind it is replaced.
+/// The nginx upstreams come from a template.
 #[test]
-fn an_nginx_loses_no_request_while_what_is_behind_it_is_replaced() {
+fn nginx_drops_no_requests_while_backends_are_replaced() {
     let consul = Consul::start();
-    let cluster = announcing(&consul);
+    let cluster = cluster_with_consul(&consul);
     let example = support::paths::repository().join("examples/nginx.yml");
-    let answer = cluster.run(&["run", example.to_str().expect("plain characters")]);
-    assert_eq!(answer.code, 0, "{answer:?}");
-    let port = cluster.status("proxy").expect("it runs")["allocs"][0]["ports"]["http"].clone();
+    let result = cluster.run(&["run", example.to_str().expect("valid UTF-8")]);
+    assert_eq!(result.code, 0, "{result:?}");
+    let port = cluster.status("proxy").expect("job status")["allocs"][0]["ports"]["http"].clone();
     let url = format!("http://127.0.0.1:{port}/");
     let get = || {
-        let asked = Command::new("curl").args(["-s", "-m", "10", "-w", "%{http_code}", &url]).output();
-        String::from_utf8_lossy(&asked.expect("there is curl").stdout).into_owned()
+        let response = Command::new("curl").args(["-s", "-m", "10", "-w", "%{http_code}", &url]).output();
+        String::from_utf8_lossy(&response.expect("run curl").stdout).into_owned()
     };
-    until(SOON, "it answers", || match get() {
+    until(DEFAULT_TIMEOUT, "the proxy responds", || match get() {
         text if text.ends_with("200") => Ok(()),
         text => Err(text),
     });
-    let before = ports(&cluster, "hello").expect("they run");
+    let before = ports(&cluster, "hello").expect("job status");
     assert_eq!(cluster.run(&["restart", "hello"]).code, 0);
-    let (begun, mut asked) = (Instant::now(), 0);
+    let (start, mut response) = (Instant::now(), 0);
     let is_replaced = || {
-        let status = cluster.status("hello").expect("they run");
-        let now = ports(&cluster, "hello").expect("they run");
+        let status = cluster.status("hello").expect("job status");
+        let now = ports(&cluster, "hello").expect("job status");
         now.len() == 2
             && before.iter().all(|port| !now.contains(port))
             && live(&status).all(|one| one["healthy"] == true)
     };
     while !is_replaced() {
-        assert!(begun.elapsed() < 2 * SOON, "{}", cluster.run(&["status", "hello"]).stdout);
+        assert!(start.elapsed() < 2 * DEFAULT_TIMEOUT, "{}", cluster.run(&["status", "hello"]).stdout);
         for _ in 0..10 {
             let text = get();
-            assert!(text.ends_with("200"), "request {asked}: {text}");
-            asked += 1;
+            assert!(text.ends_with("200"), "request {response}: {text}");
+            response += 1;
         }
     }
-    assert!(asked > 50, "{asked} requests");
+    assert!(response > 50, "{response} requests");
 }

@@ -2,23 +2,24 @@ use std::fs::write;
 
 use serde_json::json;
 use support::cluster::Cluster;
-use support::docker::{Engine, Registry};
+use support::docker::{DockerDaemon, Registry};
 
-const IMAGE: &str = "story/box:1";
+const IMAGE: &str = "e2e/box:1";
 
-/// `run --build` makes the images of a project here. Without a registry the job stays on this machine; with one any node fetches them. The same files restart nothing.
+/// `run --build` builds a project's images locally. Without a registry, the job is pinned to this host; with
+/// one, any node can pull the images. Unchanged files cause no restart.
 #[test]
-fn what_a_project_builds_is_built_before_it_runs() {
-    let engine = Engine::start(&[]);
-    let _inside = engine.enter();
-    engine.image(IMAGE, &json!({}));
-    let socket = engine.socket().to_str().expect("plain characters");
+fn run_build_builds_images_before_submitting() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
+    let socket = docker.socket().to_str().expect("valid UTF-8");
     let mut cluster = Cluster::start(0);
     cluster.add_agent_with(&["--docker-socket", socket]);
     cluster.wait_for_nodes(1);
-    let folder = cluster.dir().join("built");
-    std::fs::create_dir(&folder).expect("writable");
-    let put = |name: &str, text: &str| write(folder.join(name), text).expect("writable");
+    let project_dir = cluster.dir().join("built");
+    std::fs::create_dir(&project_dir).expect("writable");
+    let put = |name: &str, text: &str| write(project_dir.join(name), text).expect("writable");
     put("compose.yml", "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n");
     put(
         "Dockerfile",
@@ -33,17 +34,17 @@ fn what_a_project_builds_is_built_before_it_runs() {
         let args = [&["run", "--docker-socket", socket][..], flags, &["built/compose.yml"]].concat();
         cluster.run(&args)
     };
-    let version = || cluster.status("built").expect("it is there")["version"].clone();
+    let version = || cluster.status("built").expect("job status")["version"].clone();
 
     let refused = run(&[]);
     assert!(refused.code == 2 && refused.stderr.contains("minijob run --build"), "{refused:?}");
     let built = run(&["--build"]);
-    assert!(built.code == 0 && built.stdout.contains("stays on n0"), "{built:?}");
+    assert!(built.code == 0 && built.stdout.contains("pinned to n0"), "{built:?}");
     assert_eq!(cluster.run(&["logs", "built"]).stdout, "one\nfirst\n");
     assert_eq!(run(&["--build"]).code, 0);
-    assert_eq!(version(), 1, "the same files are the same job");
+    assert_eq!(version(), 1, "unchanged files must not create a version");
     put("page", "second\n");
-    let registry = Registry::start(&engine, false);
+    let registry = Registry::start(&docker, false);
     let pushed = run(&["--build", "--push", registry.addr()]);
     assert!(pushed.code == 0 && pushed.stdout.contains("built and pushed"), "{pushed:?}");
     assert_eq!(version(), 2);

@@ -1,15 +1,16 @@
 use serde_json::{Value, json};
 use support::cluster::Cluster;
-use support::docker::Engine;
-use support::wait::{SOON, until};
+use support::docker::DockerDaemon;
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-const IMAGE: &str = "story/box:1";
+const IMAGE: &str = "e2e/box:1";
 
-/// A database that keeps its data, work that is done once when it is there, and a site that waits for that.
+/// A compose project with a database on a volume, a one-time migration that waits for the database, and a
+/// site that waits for the migration.
 const SHOP: &str = r#"name: my_shop
 services:
   db:
-    image: ${IMAGE:?the image of the story}
+    image: ${IMAGE:?the test image}
     command: sh -c 'echo "$$MOTTO" > /data/index.html; exec httpd -f -h /data -p 5432'
     environment: [MOTTO]
     volumes: [data:/data]
@@ -30,36 +31,38 @@ volumes:
   data:
 "#;
 
-/// A project of docker-compose runs as it is: its services find each other by name and wait for each other, what lies beside it travels, its volume keeps its name.
+/// Services resolve each other by name and start in dependency order. Local files are embedded in the job,
+/// and the volume keeps its name.
 #[test]
-fn a_project_of_compose_runs_as_it_is() {
-    let engine = Engine::shared();
-    let _inside = engine.enter();
-    engine.image(IMAGE, &json!({}));
+fn compose_project_runs_unmodified() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
     let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--docker-socket", engine.socket().to_str().expect("plain characters")]);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("docker-compose.yml");
-    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("writable");
+    let project_dir = tempfile::tempdir().expect("a directory");
+    let file = project_dir.path().join("docker-compose.yml");
+    let write =
+        |name: &str, text: &str| std::fs::write(project_dir.path().join(name), text).expect("writable");
     write("docker-compose.yml", SHOP);
     write("greeting", "hello\n");
-    write(".env", "IMAGE=story/box:1\nMOTTO=kept # by the volume\n");
-    let run = cluster.run(&["run", file.to_str().expect("plain characters")]);
+    write(".env", "IMAGE=e2e/box:1\nMOTTO=kept # by the volume\n");
+    let run = cluster.run(&["run", file.to_str().expect("valid UTF-8")]);
     assert_eq!(run.code, 0, "{run:?}");
-    let said = |task: &str| {
+    let log_lines = |task: &str| {
         let logs = cluster.run(&["logs", "my-shop", task]).stdout;
         logs.lines().filter_map(|line| Some(line.split_once(" | ")?.1.to_owned())).collect::<Vec<_>>()
     };
     assert_eq!(
-        (said("migrate"), said("web")),
+        (log_lines("migrate"), log_lines("web")),
         (vec!["kept".into(), "migrated".into()], vec!["hello".into(), "kept".into()])
     );
     let page = std::process::Command::new("busybox")
         .args(["wget", "-qO-", "http://127.0.0.1:18080/greeting"])
         .output();
-    assert_eq!(page.expect("busybox is there").stdout, b"hello\n");
-    let status = cluster.status("my-shop").expect("it is there");
+    assert_eq!(page.expect("run busybox").stdout, b"hello\n");
+    let status = cluster.status("my-shop").expect("job status");
     assert_eq!(
         (&status["healthy"], &status["allocs"][0]["state"]),
         (&1.into(), &"running".into()),
@@ -67,16 +70,16 @@ fn a_project_of_compose_runs_as_it_is() {
     );
 
     assert_eq!(cluster.run(&["stop", "my-shop"]).code, 0);
-    until(SOON, "the engine has nothing of it but its volume", || {
-        // Other stories share the engine.
+    until(DEFAULT_TIMEOUT, "the job's containers are removed", || {
+        // Other tests share the Docker daemon.
         let all =
-            engine.call("GET /containers/json?all=1&filters={\"label\":[\"minijob.name\"]}", &Value::Null)?;
-        let is_of_it =
+            docker.call("GET /containers/json?all=1&filters={\"label\":[\"minijob.name\"]}", &Value::Null)?;
+        let belongs_to_job =
             |it: &&Value| it["Labels"]["minijob.name"].as_str().is_some_and(|it| it.starts_with("my-shop."));
-        let left: Vec<_> = all.as_array().into_iter().flatten().filter(is_of_it).collect();
+        let left: Vec<_> = all.as_array().into_iter().flatten().filter(belongs_to_job).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
-    let volume = engine.call("GET /volumes/my_shop_data", &Value::Null).expect("it is kept");
+    let volume = docker.call("GET /volumes/my_shop_data", &Value::Null).expect("the volume is kept");
     assert_eq!(volume["Name"], "my_shop_data");
-    engine.call("DELETE /volumes/my_shop_data", &Value::Null).expect("it goes");
+    docker.call("DELETE /volumes/my_shop_data", &Value::Null).expect("Docker deletes the object");
 }

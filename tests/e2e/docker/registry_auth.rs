@@ -1,25 +1,25 @@
-//! An image comes from a registry that lets only some in: with what the node knows, and where that is nothing, the registry says so at once.
+//! Pulling images from private and unresponsive registries.
 
 use serde_json::json;
 use support::cluster::Cluster;
-use support::docker::{Engine, Registry};
+use support::docker::{DockerDaemon, Registry};
 
 #[test]
-fn an_image_is_pulled_as_the_node_knows_how_and_else_refused_at_once() {
-    let engine = Engine::shared();
-    let _inside = engine.enter();
-    let registry = Registry::start(engine, true);
-    engine.image("private:1", &json!({ "Cmd": ["sleep", "1000"] }));
-    let (image, _) = registry.push(engine, "private:1", "private:1");
-    engine.forget_image("private:1");
+fn pull_uses_node_credentials_and_fails_fast_without_them() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let registry = Registry::start(docker, true);
+    docker.image("private:1", &json!({ "Cmd": ["sleep", "1000"] }));
+    let (image, _) = registry.push(docker, "private:1", "private:1");
+    docker.remove_image("private:1");
 
-    let dir = tempfile::tempdir().expect("a scratch folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (auth_file, config) = (dir.path().join("registries.json"), dir.path().join("agent.yml"));
-    let engine_keys = json!({ "socket": engine.socket(), "auth_file": auth_file });
-    std::fs::write(&config, format!("docker: {engine_keys}\n")).expect("writable");
+    let docker_config = json!({ "socket": docker.socket(), "auth_file": auth_file });
+    std::fs::write(&config, format!("docker: {docker_config}\n")).expect("writable");
     std::fs::write(&auth_file, "{}").expect("writable");
     let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--config", config.to_str().expect("plain characters")]);
+    cluster.add_agent_with(&["--config", config.to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
 
     let job = format!(
@@ -29,28 +29,29 @@ fn an_image_is_pulled_as_the_node_knows_how_and_else_refused_at_once() {
     assert!(refused.code == 1 && refused.stderr.contains("no basic auth credentials"), "{refused:?}");
     assert!(refused.stderr.contains(&format!("cannot pull {image}")), "{refused:?}");
 
-    // `minijob:open sesame`, as `docker login` writes it. The next pull reads it.
+    // The credentials `minijob:open sesame`, encoded as `docker login` writes them. The file is read on every
+    // pull.
     let entry = json!({ "auths": { registry.addr(): { "auth": "bWluaWpvYjpvcGVuIHNlc2FtZQ==" } } });
     std::fs::write(&auth_file, entry.to_string()).expect("writable");
     assert_eq!(cluster.run(&["restart", "web"]).code, 0);
-    cluster.wait_job("web", "it runs", |status| status["healthy"] == 1);
+    cluster.wait_job("web", "the job is running", |status| status["healthy"] == 1);
     assert_eq!(cluster.run(&["stop", "web"]).code, 0);
 }
 
-/// Promise: who waits for an image sees how far it is. Method: a registry that takes calls and answers none.
+/// Uses a registry that accepts connections but never responds.
 #[test]
-fn an_image_on_its_way_is_seen_in_status() {
-    let engine = Engine::shared();
-    let _inside = engine.enter();
+fn status_shows_image_pull_progress() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let image = format!("{}/far:1", silent.local_addr().expect("it has one"));
+    let image = format!("{}/far:1", silent.local_addr().expect("the value is set"));
     let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--docker-socket", engine.socket().to_str().expect("plain characters")]);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
     cluster.submit(&format!("name: web\nimage: {image}\n"));
-    let is_asked = |status: &serde_json::Value| status["allocs"][0]["tasks"][0]["pull"]["layers"] == 0;
-    cluster.wait_job("web", "the registry is asked", is_asked);
+    let is_pulling = |status: &serde_json::Value| status["allocs"][0]["tasks"][0]["pull"]["layers"] == 0;
+    cluster.wait_job("web", "the pull starts", is_pulling);
     let shown = cluster.run(&["status", "web"]).stdout;
-    assert!(shown.contains("pulls its image: asking the registry"), "{shown}");
+    assert!(shown.contains("pulling image: contacting the registry"), "{shown}");
     assert_eq!(cluster.run(&["stop", "web"]).code, 0);
 }

@@ -4,41 +4,41 @@ use std::process::{Child, Stdio};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::cluster::Cluster;
-use support::command::Answer;
-use support::docker::Engine;
-use support::wait::{SOON, until};
+use support::command::CommandOutput;
+use support::docker::DockerDaemon;
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-const IMAGE: &str = "story/box:1";
+const IMAGE: &str = "e2e/box:1";
 
-/// What the database does: it makes its data once, and whoever has another volume has other data.
+/// The database script. It generates random data once per volume, so a different volume has different data.
 const DB: &str = "[ -f /data/index.html ] || cat /proc/sys/kernel/random/uuid > /data/index.html; exec httpd -f -h /data -p 5432";
 
-/// A project that runs as `docker compose up` has started it, and a cluster whose only node is this machine.
-struct Moving<'e> {
-    engine: &'e Engine,
+/// A running compose project, and a single-node cluster on the same host.
+struct Project<'e> {
+    engine: &'e DockerDaemon,
     cluster: Cluster,
     port: u16,
 }
 
-impl<'e> Moving<'e> {
-    fn start(engine: &'e Engine, port: u16) -> Self {
+impl<'e> Project<'e> {
+    fn start(engine: &'e DockerDaemon, port: u16) -> Self {
         engine.image(IMAGE, &json!({}));
         let mut cluster = Cluster::start(0);
-        cluster.add_agent_with(&["--docker-socket", engine.socket().to_str().expect("plain characters")]);
+        cluster.add_agent_with(&["--docker-socket", engine.socket().to_str().expect("valid UTF-8")]);
         cluster.wait_for_nodes(1);
-        let moving = Self { engine, cluster, port };
+        let project = Self { engine, cluster, port };
         let ports = json!({ "5432/tcp": [{ "HostPort": port.to_string() }] });
-        moving.compose(
+        project.start_container(
             "db",
             &["sh", "-c", DB],
             json!({ "Binds": ["shop_data:/data"], "PortBindings": ports }),
         );
-        moving.compose("web", &["sleep", "1000"], json!({}));
-        moving
+        project.start_container("web", &["sleep", "1000"], json!({}));
+        project
     }
 
-    /// Makes a container as docker-compose does.
-    fn compose(&self, service: &str, command: &[&str], mut host: Value) {
+    /// Creates and starts a container as docker-compose does.
+    fn start_container(&self, service: &str, command: &[&str], mut host: Value) {
         host["RestartPolicy"] = json!({ "Name": "always" });
         let labels = json!({
             "com.docker.compose.project": "shop",
@@ -57,178 +57,195 @@ impl<'e> Moving<'e> {
         self.engine.call(&format!("POST /containers/shop_{service}_1/start"), &Value::Null).expect("started");
     }
 
-    /// Returns the command that takes over, with a database that runs this.
-    fn command(&self, db: &str) -> std::process::Command {
-        self.run(db, &["--take-over", "--timeout", "20s"])
+    /// Returns the `run --take-over` command, with `db` as the database script.
+    fn take_over_command(&self, db: &str) -> std::process::Command {
+        self.run_command(db, &["--take-over", "--timeout", "20s"])
     }
 
-    /// Returns the command that runs the project, with a database that runs this.
-    fn run(&self, db: &str, options: &[&str]) -> std::process::Command {
+    /// Returns the `run` command for the project, with `db` as the database script.
+    fn run_command(&self, db: &str, options: &[&str]) -> std::process::Command {
         let file = format!(
             "name: shop\nservices:\n  db:\n    image: {IMAGE}\n    command: [sh, -c, {}]\n    volumes: [data:/data]\n    ports: ['{}:5432']\n    restart: always\n  web:\n    image: {IMAGE}\n    command: sleep 1000\n    depends_on: [db]\n    restart: always\nvolumes: {{data: }}\n",
             json!(db),
             self.port
         );
         std::fs::write(self.cluster.dir().join("compose.yml"), file).expect("writable");
-        let socket = self.engine.socket().to_str().expect("plain characters");
+        let socket = self.engine.socket().to_str().expect("valid UTF-8");
         self.cluster.command(&[&["run", "--docker-socket", socket, "compose.yml"], options].concat())
     }
 
-    fn take_over(&self, db: &str) -> Answer {
-        self.command(db).output().expect("it runs").into()
+    fn take_over(&self, db: &str) -> CommandOutput {
+        self.take_over_command(db).output().expect("run the command").into()
     }
 
-    /// Starts to take over, and returns the command when it has said something.
-    fn until_said(&self, db: &str, what: &str) -> Child {
-        let mut child =
-            self.command(db).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+    /// Starts a take-over and returns the process once it has printed `text`.
+    fn take_over_until(&self, db: &str, text: &str) -> Child {
+        let mut child = self
+            .take_over_command(db)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("run the command");
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.contains(what)), "it never said `{what}`");
-        // Somebody must go on reading what it says.
+        assert!(lines.any(|line| line.contains(text)), "the command never printed `{text}`");
+        // Keep draining stdout so that the process does not block.
         std::thread::spawn(move || lines.for_each(drop));
         child
     }
 
     fn data(&self) -> String {
         let url = format!("http://127.0.0.1:{}/", self.port);
-        until(SOON, "the database answers", || {
+        until(DEFAULT_TIMEOUT, "the database answers", || {
             let page = std::process::Command::new("busybox").args(["wget", "-qO-", &url]).output();
-            let page = page.expect("busybox is there");
+            let page = page.expect("run busybox");
             let text = String::from_utf8_lossy(&page.stdout).into_owned();
             if page.status.success() { Ok(text) } else { Err(format!("{page:?}")) }
         })
     }
 
-    /// Returns whether both containers of the project run, and the restart policy of both.
+    /// Returns the running flag and the restart policy of each of the project's containers.
     fn containers(&self) -> Vec<(bool, String)> {
-        let of = |service: &str| {
+        let inspect = |service: &str| {
             let found = self.engine.call(&format!("GET /containers/shop_{service}_1/json"), &Value::Null);
-            let found = found.expect("it is kept");
+            let found = found.expect("the original container is kept");
             let policy = found["HostConfig"]["RestartPolicy"]["Name"].as_str().expect("a policy").to_owned();
             (found["State"]["Running"] == true, policy)
         };
-        vec![of("db"), of("web")]
+        vec![inspect("db"), inspect("web")]
     }
 
-    fn is_as_before(&self) {
+    fn assert_unchanged(&self) {
         assert_eq!(self.containers(), vec![(true, "always".to_owned()); 2]);
-        assert_eq!(self.notes(), 0, "nothing is left to remember");
+        assert_eq!(self.take_over_records(), 0, "the take-over record must be removed");
     }
 
-    fn has_moved(&self) {
+    fn assert_taken_over(&self) {
         assert_eq!(self.containers(), vec![(false, "unless-stopped".to_owned()); 2]);
-        assert_eq!(self.notes(), 0, "nothing is left to remember");
-        let status = self.cluster.status("shop").expect("it is there");
+        assert_eq!(self.take_over_records(), 0, "the take-over record must be removed");
+        let status = self.cluster.status("shop").expect("job status");
         assert_eq!(status["health"], "healthy", "{status}");
     }
 
-    fn notes(&self) -> usize {
+    fn take_over_records(&self) -> usize {
         let found =
             self.engine.call("GET /volumes?filters={\"label\":[\"minijob.take-over=shop\"]}", &Value::Null);
-        found.expect("an answer")["Volumes"].as_array().map_or(0, Vec::len)
+        found.expect("Docker responds")["Volumes"].as_array().map_or(0, Vec::len)
     }
 }
 
-/// A running project becomes a job with its data and its ports, and its containers stay what they are: stopped, also when the engine starts anew.
+/// The job keeps the project's data and ports. The original containers stay stopped, even after a Docker
+/// restart.
 #[test]
-fn a_running_project_of_compose_becomes_a_job() {
-    let engine = Engine::start(&[]);
-    let _inside = engine.enter();
-    let moving = Moving::start(&engine, 18090);
-    let data = moving.data();
-    let moved = moving.take_over(DB);
+fn take_over_turns_compose_project_into_job() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let project = Project::start(&docker, 18090);
+    let data = project.data();
+    let moved = project.take_over(DB);
     assert_eq!(moved.code, 0, "{moved:?}");
     assert!(moved.stdout.contains("docker rm shop_db_1 shop_web_1"), "{moved:?}");
-    moving.has_moved();
-    assert_eq!(moving.data(), data);
+    project.assert_taken_over();
+    assert_eq!(project.data(), data);
 
-    let again = moving.take_over(DB);
-    assert!(again.code == 1 && again.stderr.contains("is a job already"), "{again:?}");
-    engine.stop();
-    engine.begin();
-    assert_eq!(moving.containers(), vec![(false, "unless-stopped".to_owned()); 2]);
-    assert_eq!(moving.data(), data, "the job is there again");
+    let again = project.take_over(DB);
+    assert!(again.code == 1 && again.stderr.contains("is already a job"), "{again:?}");
+    docker.stop();
+    docker.ensure_running();
+    assert_eq!(project.containers(), vec![(false, "unless-stopped".to_owned()); 2]);
+    assert_eq!(project.data(), data, "the job must recover with its data");
 }
 
-/// What would be missing afterwards is said before anything is touched; what does not get healthy, and what a person interrupts, is undone.
+/// A service missing from the job is reported before anything changes. A take-over that fails or is
+/// interrupted is rolled back.
 #[test]
-fn a_project_that_cannot_move_runs_on_as_before() {
-    let engine = Engine::start(&[]);
-    let _inside = engine.enter();
-    let moving = Moving::start(&engine, 18091);
-    let data = moving.data();
-    moving.compose("worker", &["sleep", "1000"], json!({}));
-    let incomplete = moving.take_over(DB);
+fn failed_take_over_leaves_project_running() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let project = Project::start(&docker, 18091);
+    let data = project.data();
+    project.start_container("worker", &["sleep", "1000"], json!({}));
+    let incomplete = project.take_over(DB);
     assert!(incomplete.code == 1 && incomplete.stderr.contains("no service `worker`"), "{incomplete:?}");
-    engine.call("DELETE /containers/shop_worker_1?force=1", &Value::Null).expect("it goes");
-    moving.is_as_before();
+    docker.call("DELETE /containers/shop_worker_1?force=1", &Value::Null).expect("Docker deletes the object");
+    project.assert_unchanged();
 
-    let broken = moving.take_over("exec no-such-program");
-    assert!(broken.code == 1 && broken.stdout.contains("run again as before"), "{broken:?}");
-    moving.is_as_before();
-    assert_eq!(moving.data(), data);
-
-    let mut child = moving.until_said(DB, "stopping shop_db_1");
-    support::process::signal(child.id(), Signal::SIGINT);
-    assert_eq!(child.wait().expect("it ends").code(), Some(130));
-    moving.is_as_before();
-    assert_eq!(moving.data(), data);
-    assert_eq!(moving.cluster.status("shop").expect("it is kept")["health"], "stopped");
-}
-
-/// Whoever comes after a command that was killed goes on from there, or back to where it began.
-#[test]
-fn a_move_that_was_killed_is_carried_on_or_undone() {
-    let engine = Engine::start(&[]);
-    let _inside = engine.enter();
-    let moving = Moving::start(&engine, 18092);
-    let data = moving.data();
-    for line in ["stopping shop_web_1", "stopping shop_db_1", "submitted"] {
-        let mut child = moving.until_said(DB, line);
-        child.kill().expect("it runs");
-        child.wait().expect("it ends");
-        let broken = moving.take_over("exec no-such-program");
-        assert!(broken.code == 1 && broken.stdout.contains("run again as before"), "{line}: {broken:?}");
-        moving.is_as_before();
-        assert_eq!(moving.data(), data, "{line}");
-    }
-    let mut child = moving.until_said(DB, "submitted");
-    child.kill().expect("it runs");
-    child.wait().expect("it ends");
-    let moved = moving.take_over(DB);
-    assert_eq!(moved.code, 0, "{moved:?}");
-    moving.has_moved();
-    assert_eq!(moving.data(), data);
-}
-
-/// Promise: two databases never write to the same files, also where docker-compose runs one of them.
-#[test]
-fn a_project_of_compose_never_runs_beside_itself() {
-    let engine = Engine::start(&[]);
-    let _inside = engine.enter();
-    let moving = Moving::start(&engine, 18093);
-    let data = moving.data();
-    let beside: Answer = moving.run(DB, &["--detach"]).output().expect("it runs").into();
+    let broken = project.take_over("exec no-such-program");
     assert!(
-        beside.code == 1 && beside.stderr.contains("docker-compose runs shop on this machine"),
-        "{beside:?}"
+        broken.code == 1 && broken.stdout.contains("rolled back: the containers of shop are running again"),
+        "{broken:?}"
     );
-    assert!(beside.stderr.contains("--take-over") && moving.cluster.status("shop").is_err(), "{beside:?}");
+    project.assert_unchanged();
+    assert_eq!(project.data(), data);
 
-    // A job file says nothing of a project: the node sees what its volume is used for.
+    let mut child = project.take_over_until(DB, "stopping shop_db_1");
+    support::process::signal(child.id(), Signal::SIGINT);
+    assert_eq!(child.wait().expect("wait for exit").code(), Some(130));
+    project.assert_unchanged();
+    assert_eq!(project.data(), data);
+    assert_eq!(project.cluster.status("shop").expect("job status")["health"], "stopped");
+}
+
+/// After a take-over is killed, the next one either completes it or rolls it back.
+#[test]
+fn killed_take_over_is_resumed_or_rolled_back() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let project = Project::start(&docker, 18092);
+    let data = project.data();
+    for line in ["stopping shop_web_1", "stopping shop_db_1", "submitted"] {
+        let mut child = project.take_over_until(DB, line);
+        child.kill().expect("kill the process");
+        child.wait().expect("wait for exit");
+        let broken = project.take_over("exec no-such-program");
+        assert!(
+            broken.code == 1
+                && broken.stdout.contains("rolled back: the containers of shop are running again"),
+            "{line}: {broken:?}"
+        );
+        project.assert_unchanged();
+        assert_eq!(project.data(), data, "{line}");
+    }
+    let mut child = project.take_over_until(DB, "submitted");
+    child.kill().expect("kill the process");
+    child.wait().expect("wait for exit");
+    let moved = project.take_over(DB);
+    assert_eq!(moved.code, 0, "{moved:?}");
+    project.assert_taken_over();
+    assert_eq!(project.data(), data);
+}
+
+/// Two databases must never write to the same volume, even if docker-compose runs one of them.
+#[test]
+fn job_never_shares_volume_with_running_compose_project() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let project = Project::start(&docker, 18093);
+    let data = project.data();
+    let conflict: CommandOutput =
+        project.run_command(DB, &["--detach"]).output().expect("run the command").into();
+    assert!(
+        conflict.code == 1 && conflict.stderr.contains("docker-compose is already running shop on this host"),
+        "{conflict:?}"
+    );
+    assert!(
+        conflict.stderr.contains("--take-over") && project.cluster.status("shop").is_err(),
+        "{conflict:?}"
+    );
+
+    // A plain job file names no compose project, so the node must detect the volume conflict.
     let file = format!(
         "name: other\nimage: {IMAGE}\nargs: [sh, -c, {}]\nvolumes: {{data: {{docker: shop_data}}}}\nmounts: [{{volume: data, to: /data}}]\nrestart: {{attempts: -1, delay: 1s}}\n",
         json!("cat /data/index.html; exec sleep 1000")
     );
-    moving.cluster.submit(&file);
-    let waiting = moving.cluster.wait_job("other", "it is told why", |status| {
-        status.to_string().contains("shop_db_1 of docker-compose uses the volume shop_data")
+    project.cluster.submit(&file);
+    let waiting = project.cluster.wait_job("other", "the status reports the volume conflict", |status| {
+        status.to_string().contains("volume shop_data is in use by docker-compose container shop_db_1")
     });
     assert_eq!(waiting["healthy"], 0, "{waiting}");
-    engine.call("POST /containers/shop_db_1/stop", &Value::Null).expect("it stops");
-    moving.cluster.wait_job("other", "it begins", |status| status["healthy"] == 1);
-    until(SOON, "it has the data", || {
-        let said = moving.cluster.run(&["logs", "other"]).stdout;
-        if said.trim() == data.trim() { Ok(()) } else { Err(said) }
+    docker.call("POST /containers/shop_db_1/stop", &Value::Null).expect("stop the container");
+    project.cluster.wait_job("other", "the job is healthy", |status| status["healthy"] == 1);
+    until(DEFAULT_TIMEOUT, "the job reads the volume", || {
+        let output = project.cluster.run(&["logs", "other"]).stdout;
+        if output.trim() == data.trim() { Ok(()) } else { Err(output) }
     });
 }

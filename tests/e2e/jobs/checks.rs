@@ -3,19 +3,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::cluster::{Cluster, live};
-use support::docker::Engine;
-use support::wait::{SOON, until};
+use support::docker::DockerDaemon;
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// A directory that tasks may write to, whoever they run as.
-fn open_dir(cluster: &Cluster, name: &str) -> PathBuf {
+/// Creates a directory that tasks can write to as any user.
+fn writable_dir(cluster: &Cluster, name: &str) -> PathBuf {
     let dir = cluster.dir().join(name);
-    std::fs::create_dir(&dir).expect("ours");
-    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).expect("ours");
+    std::fs::create_dir(&dir).expect("create the directory");
+    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777))
+        .expect("set permissions");
     dir
 }
 
-/// A server of files, which is well as long as there is a file `health`.
-fn server(dir: &Path, more: &str) -> String {
+/// Returns a job file for a file server that is healthy while the file `health` exists.
+fn server(dir: &Path, extra: &str) -> String {
     format!(
         "name: web
 command: busybox
@@ -23,7 +24,7 @@ args: [httpd, -f, -h, {}, -p, '${{port.http}}']
 ports: {{http: {{}}}}
 resources: {{cpu: 1m, memory: 1MiB, memory_limit: none}}
 services: [{{port: http, checks: [{{http: /health, interval: 1s, failures: 2}}]}}]
-{more}
+{extra}
 ",
         dir.display()
     )
@@ -33,72 +34,80 @@ fn task(status: &Value) -> &Value {
     &status["allocs"][0]["tasks"][0]
 }
 
-/// Promise: a server that runs and answers badly is not healthy, and says why; it is again when it answers well. The agent may come back
-/// meanwhile.
+/// A failing HTTP check marks the task unhealthy, with the reason, until the check passes again. An agent
+/// restart does not affect health.
 #[test]
-fn a_server_that_turns_bad_is_unhealthy_and_says_why() {
+fn failing_http_check_marks_task_unhealthy_with_reason() {
     let mut cluster = Cluster::start(1);
-    let dir = open_dir(&cluster, "pages");
+    let dir = writable_dir(&cluster, "pages");
     let health = dir.join("health");
-    std::fs::write(&health, "fine\n").expect("ours");
+    std::fs::write(&health, "fine\n").expect("write the file");
     let run = cluster.submit_with(&server(&dir, ""), &[]);
     assert_eq!(run.code, 0, "{run:?}");
-    assert_eq!(task(&cluster.status("web").expect("it is there"))["checked"]["verdict"], "passing");
+    assert_eq!(task(&cluster.status("web").expect("job status"))["health"]["status"], "passing");
 
     cluster.kill_agent(0);
     cluster.start_agent(0);
-    let until_known = Instant::now() + Duration::from_secs(4);
-    while Instant::now() < until_known {
-        let status = cluster.status("web").expect("it is there");
-        assert_eq!(status["healthy"], 1, "an agent that comes back changes nothing: {status}");
+    let deadline = Instant::now() + Duration::from_secs(4);
+    while Instant::now() < deadline {
+        let status = cluster.status("web").expect("job status");
+        assert_eq!(status["healthy"], 1, "an agent restart must not affect health: {status}");
         std::thread::sleep(Duration::from_millis(100));
     }
 
-    std::fs::remove_file(&health).expect("it is there");
-    let status = cluster.wait_job("web", "it is failing", |status| status["health"] == "failing");
-    let why = "web.web.0 on ";
-    let said = status["why"].as_str().unwrap_or_default();
-    assert!(said.starts_with(why) && said.contains("is unhealthy: GET /health: 404 Not Found"), "{said}");
-    assert_eq!((&status["running"], &status["healthy"]), (&1.into(), &0.into()), "it runs on: {status}");
+    std::fs::remove_file(&health).expect("remove the file");
+    let status = cluster.wait_job("web", "the job is failing", |status| status["health"] == "failing");
+    let prefix = "web.web.0 on ";
+    let message = status["message"].as_str().unwrap_or_default();
+    assert!(
+        message.starts_with(prefix) && message.contains("is unhealthy: GET /health: 404 Not Found"),
+        "{message}"
+    );
+    assert_eq!(
+        (&status["running"], &status["healthy"]),
+        (&1.into(), &0.into()),
+        "the task must keep running: {status}"
+    );
     assert!(cluster.run(&["status", "web"]).stdout.contains("unhealthy"));
     assert!(cluster.run(&["why", "web.web.0"]).stdout.contains("404 Not Found"));
     assert!(cluster.run(&["events", "web"]).stdout.contains("is unhealthy: GET /health: 404"));
 
-    std::fs::write(&health, "fine\n").expect("ours");
-    let status = cluster.wait_job("web", "it is healthy again", |status| status["health"] == "healthy");
-    assert_eq!(task(&status)["attempt"], 1, "nobody asked for a restart: {status}");
+    std::fs::write(&health, "fine\n").expect("write the file");
+    let status = cluster.wait_job("web", "the job is healthy again", |status| status["health"] == "healthy");
+    assert_eq!(task(&status)["attempt"], 1, "the task must not restart: {status}");
 }
 
-/// Promise: a new version that does not pass its checks takes the place of one allocation, and the others go on.
+/// A new version that fails its checks replaces only one allocation. The others keep running the old version.
 #[test]
-fn a_version_that_is_not_well_goes_no_further() {
+fn unhealthy_version_halts_rolling_update() {
     let cluster = Cluster::start(1);
-    let (good, bad) = (open_dir(&cluster, "good"), open_dir(&cluster, "bad"));
-    std::fs::write(good.join("health"), "fine\n").expect("ours");
+    let (good, bad) = (writable_dir(&cluster, "good"), writable_dir(&cluster, "bad"));
+    std::fs::write(good.join("health"), "fine\n").expect("write the file");
     let run = cluster.submit_with(&server(&good, "count: 3"), &[]);
     assert_eq!(run.code, 0, "{run:?}");
     cluster.submit(&server(&bad, "count: 3"));
-    cluster.wait_job("web", "the new version is not well", |status| status["health"] == "failing");
+    cluster.wait_job("web", "the new version is unhealthy", |status| status["health"] == "failing");
     std::thread::sleep(Duration::from_secs(2));
-    let status = cluster.status("web").expect("it is there");
+    let status = cluster.status("web").expect("job status");
     let versions: Vec<(&Value, &Value)> =
         live(&status).map(|alloc| (&alloc["version"], &alloc["healthy"])).collect();
     let old = versions.iter().filter(|(version, healthy)| **version == 1 && **healthy == true).count();
     assert_eq!((old, versions.len()), (2, 3), "{status}");
 
-    std::fs::write(bad.join("health"), "mended\n").expect("ours");
-    cluster.wait_job("web", "all are of the new version", |status| {
+    std::fs::write(bad.join("health"), "fixed\n").expect("write the file");
+    cluster.wait_job("web", "all allocations run the new version", |status| {
         status["health"] == "healthy" && live(status).all(|alloc| alloc["version"] == 2)
     });
 }
 
-/// Promise: a script sees what its task sees, and a task that stays unwell is restarted as after any failure, with the reason.
+/// A script check runs in the task's environment. With `check_restart`, a task that stays unhealthy is
+/// restarted, with the check output as the exit reason.
 #[test]
-fn a_task_whose_script_fails_is_restarted() {
+fn failing_script_check_restarts_task() {
     let cluster = Cluster::start(1);
-    let dir = open_dir(&cluster, "flags");
+    let dir = writable_dir(&cluster, "flags");
     let (flag, seen) = (dir.join("flag"), dir.join("seen"));
-    // Each start makes the flag, so that the second one is well again.
+    // Every start creates the flag, so the second attempt is healthy again.
     let file = format!(
         "name: bot
 command: /bin/sh
@@ -115,26 +124,26 @@ services:
     );
     let run = cluster.submit_with(&file, &[]);
     assert_eq!(run.code, 0, "{run:?}");
-    assert_eq!(std::fs::read_to_string(&seen).expect("it was asked"), "seen bot\n");
-    std::fs::remove_file(&flag).expect("it is there");
-    let status = cluster
-        .wait_job("bot", "it runs again", |status| task(status)["attempt"] == 2 && status["healthy"] == 1);
-    let end = &task(&status)["last_end"]["reason"]["check_failed"]["message"];
+    assert_eq!(std::fs::read_to_string(&seen).expect("the check script ran"), "seen bot\n");
+    std::fs::remove_file(&flag).expect("remove the file");
+    let status = cluster.wait_job("bot", "the job is running again", |status| {
+        task(status)["attempt"] == 2 && status["healthy"] == 1
+    });
+    let end = &task(&status)["last_exit"]["reason"]["check_failed"]["message"];
     assert_eq!(end, "script sh: exit code 3: the flag is gone", "{status}");
-    let told = cluster.run(&["events", "bot"]).stdout;
-    assert!(told.contains("restarted, because a check failed: script sh: exit code 3"), "{told}");
+    let events = cluster.run(&["events", "bot"]).stdout;
+    assert!(events.contains("restarted, because a check failed: script sh: exit code 3"), "{events}");
 }
 
-/// Promise: a container is as healthy as its own health check says, from its first answer to its last, and who waits for that waits as
-/// long.
+/// A container's health follows its Docker health check, and dependent tasks wait for that check to pass.
 #[test]
-fn a_container_is_as_healthy_as_it_says() {
-    const IMAGE: &str = "story/box:1";
-    let engine = Engine::shared();
-    let _inside = engine.enter();
-    engine.image(IMAGE, &json!({}));
+fn container_health_follows_docker_health_check() {
+    const IMAGE: &str = "e2e/box:1";
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
     let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--docker-socket", engine.socket().to_str().expect("plain characters")]);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
     let file = format!(
         "name: shop
@@ -152,20 +161,20 @@ tasks:
 "
     );
     cluster.submit(&file);
-    let named = |status: &Value, name: &str| {
+    let task_named = |status: &Value, name: &str| {
         let tasks = status["allocs"][0]["tasks"].as_array().cloned().unwrap_or_default();
         tasks.into_iter().find(|task| task["name"] == name).unwrap_or_default()
     };
-    let status = until(SOON, "db runs", || {
+    let status = until(DEFAULT_TIMEOUT, "db runs", || {
         let status = cluster.status("shop")?;
-        if named(&status, "db")["phase"] == "running" { Ok(status) } else { Err(status.to_string()) }
+        if task_named(&status, "db")["phase"] == "running" { Ok(status) } else { Err(status.to_string()) }
     });
-    assert_eq!(named(&status, "db")["checked"]["verdict"], "starting", "{status}");
-    assert_eq!(named(&status, "web")["phase"], "waiting", "{status}");
-    cluster.wait_job("shop", "all of it is healthy", |status| status["health"] == "healthy");
+    assert_eq!(task_named(&status, "db")["health"]["status"], "starting", "{status}");
+    assert_eq!(task_named(&status, "web")["phase"], "waiting", "{status}");
+    cluster.wait_job("shop", "all allocations are healthy", |status| status["health"] == "healthy");
     let status = cluster.wait_job("shop", "db is unhealthy", |status| status["health"] == "failing");
-    let said = status["why"].as_str().unwrap_or_default();
-    assert!(said.ends_with("task db is unhealthy: the container's health check: not ready"), "{said}");
+    let message = status["message"].as_str().unwrap_or_default();
+    assert!(message.ends_with("task db is unhealthy: the container's health check: not ready"), "{message}");
     assert_eq!(cluster.run(&["stop", "shop"]).code, 0);
-    cluster.wait_job("shop", "it has ended", |status| live(status).count() == 0);
+    cluster.wait_job("shop", "the allocation is terminal", |status| live(status).count() == 0);
 }

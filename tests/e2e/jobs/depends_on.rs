@@ -3,26 +3,27 @@ use std::path::Path;
 use support::cluster::Cluster;
 use support::job;
 
-fn why<'s>(status: &'s serde_json::Value, group: &str) -> &'s str {
-    status["groups"][group]["waiting"]["why"].as_str().unwrap_or_default()
+fn wait_message<'s>(status: &'s serde_json::Value, group: &str) -> &'s str {
+    status["groups"][group]["waiting"]["message"].as_str().unwrap_or_default()
 }
 
-/// A line of shell that writes the time at which it began, in nanoseconds.
-fn note(dir: &Path, name: &str) -> String {
+/// Returns a shell command that appends the current time, in nanoseconds, to a file.
+fn record_time(dir: &Path, name: &str) -> String {
     format!("date +%s%N >> {}/{name}", dir.display())
 }
 
-/// Returns the times that a script has noted.
-fn noted(dir: &Path, name: &str) -> Vec<u128> {
+/// Returns the times written by `record_time`.
+fn recorded_times(dir: &Path, name: &str) -> Vec<u128> {
     let text = std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// A directory that tasks may write to, whoever they run as.
-fn open_dir(cluster: &Cluster) -> std::path::PathBuf {
+/// Creates a directory that tasks can write to as any user.
+fn writable_dir(cluster: &Cluster) -> std::path::PathBuf {
     let dir = cluster.dir().join("noted");
-    std::fs::create_dir(&dir).expect("ours");
-    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).expect("ours");
+    std::fs::create_dir(&dir).expect("create the directory");
+    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777))
+        .expect("set permissions");
     dir
 }
 
@@ -30,13 +31,14 @@ fn resources() -> &'static str {
     "resources: {cpu: 1m, memory: 1MiB, memory_limit: none}"
 }
 
-/// Promise: a group begins when what it depends on is as it must be, says meanwhile for what it waits, and is not held up again.
+/// A group is placed only once its dependency is met, and reports the dependency while it waits. Allocations
+/// that were already placed no longer depend on it.
 #[test]
-fn web_is_placed_when_db_is_healthy_and_goes_on_without_it() {
+fn group_waits_for_healthy_dependency_only_when_first_placed() {
     let cluster = Cluster::start(1);
-    let dir = open_dir(&cluster);
-    let (gate, db, web) = (dir.join("gate"), note(&dir, "db"), note(&dir, "web"));
-    // A prestart task holds `db` up, so that it begins late.
+    let dir = writable_dir(&cluster);
+    let (gate, db, web) = (dir.join("gate"), record_time(&dir, "db"), record_time(&dir, "web"));
+    // A prestart task delays `db` until the gate file exists.
     let text = format!(
         "name: shop
 groups:
@@ -58,72 +60,84 @@ groups:
         limits = resources(),
     );
     let planned = cluster.dir().join("shop.yml");
-    std::fs::write(&planned, &text).expect("ours");
+    std::fs::write(&planned, &text).expect("write the file");
     let plan = cluster.run(&["plan", &planned.to_string_lossy()]);
-    assert!(plan.stdout.contains("waits for group `db` to be healthy: 0 of 1 is"), "{plan:?}");
+    assert!(plan.stdout.contains("waiting for group `db` to be healthy: 0 of 1 is"), "{plan:?}");
 
     cluster.submit(&text);
-    let waits = "waits for group `db` to be healthy: 0 of 1 is";
-    let status = cluster.wait_job("shop", "web waits for db", |status| why(status, "web") == waits);
+    let wait_text = "waiting for group `db` to be healthy: 0 of 1 is";
+    let status =
+        cluster.wait_job("shop", "web waits for db", |status| wait_message(status, "web") == wait_text);
     assert_eq!(status["groups"]["web"]["waiting"]["count"], 2, "{status}");
     for command in ["status", "why"] {
         let shown = cluster.run(&[command, "shop"]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(shown.contains(waits), "{command}: {shown}");
+        assert!(shown.contains(wait_text), "{command}: {shown}");
     }
-    assert!(noted(&dir, "web").is_empty());
+    assert!(recorded_times(&dir, "web").is_empty());
 
-    std::fs::write(&gate, "").expect("ours");
-    cluster.wait_job("shop", "all of it is healthy", |status| status["health"] == "healthy");
-    let (db_at, web_at) = (noted(&dir, "db"), noted(&dir, "web"));
+    std::fs::write(&gate, "").expect("write the file");
+    cluster.wait_job("shop", "all allocations are healthy", |status| status["health"] == "healthy");
+    let (db_at, web_at) = (recorded_times(&dir, "db"), recorded_times(&dir, "web"));
     assert_eq!((db_at.len(), web_at.len()), (1, 2));
     assert!(web_at.iter().all(|at| *at > db_at[0]), "{db_at:?} {web_at:?}");
 
     assert_eq!(cluster.run(&["scale", "shop/db", "0"]).code, 0);
-    cluster.wait_job("shop", "db is gone, web runs on", |status| status["running"] == 2);
+    cluster.wait_job("shop", "db is stopped and web keeps running", |status| status["running"] == 2);
     assert_eq!(cluster.run(&["restart", "shop.web.0"]).code, 0);
     cluster.wait_job("shop", "web.0 was replaced without db", |status| {
-        status["groups"]["web"]["healthy"] == 2 && noted(&dir, "web").len() == 3
+        status["groups"]["web"]["healthy"] == 2 && recorded_times(&dir, "web").len() == 3
     });
     assert_eq!(cluster.run(&["scale", "shop/web", "3"]).code, 0);
-    let status = cluster.wait_job("shop", "one more waits", |status| !why(status, "web").is_empty());
-    assert_eq!(why(&status, "web"), "waits for group `db`, which is scaled to 0");
+    let status = cluster.wait_job("shop", "the additional allocation is waiting", |status| {
+        !wait_message(status, "web").is_empty()
+    });
+    assert_eq!(wait_message(&status, "web"), "waiting for group `db`, which is scaled to 0");
     assert_eq!(status["groups"]["web"]["healthy"], 2, "{status}");
 }
 
-/// Promise: work that ends comes first, also when it is another job that is submitted later; what was changed meanwhile runs on.
+/// A job can depend on the completion of another job, even one that is submitted later. During an update, the
+/// old version runs until the dependency is met again.
 #[test]
-fn web_is_placed_when_migrate_is_completed() {
+fn job_waits_for_dependency_to_complete() {
     let cluster = Cluster::start(1);
-    let dir = open_dir(&cluster);
+    let dir = writable_dir(&cluster);
     let gate = dir.join("gate");
     let web = |release: u32| {
-        let more = "depends_on: {job: migrate, condition: completed}";
-        job::with("web", "service", 1, &format!("{}; exec sleep 100{release}", note(&dir, "web")), more)
+        let extra = "depends_on: {job: migrate, condition: completed}";
+        job::with(
+            "web",
+            "service",
+            1,
+            &format!("{}; exec sleep 100{release}", record_time(&dir, "web")),
+            extra,
+        )
     };
     cluster.submit(&web(1));
-    let status = cluster.wait_job("web", "it waits", |status| !why(status, "web").is_empty());
-    assert_eq!(why(&status, "web"), "waits for job `migrate`, which does not exist");
+    let status =
+        cluster.wait_job("web", "the job is waiting", |status| !wait_message(status, "web").is_empty());
+    assert_eq!(wait_message(&status, "web"), "waiting for job `migrate`, which does not exist");
 
     let script =
-        format!("while ! test -e {}; do sleep 0.05; done; {}", gate.display(), note(&dir, "migrate"));
+        format!("while ! test -e {}; do sleep 0.05; done; {}", gate.display(), record_time(&dir, "migrate"));
     cluster.submit(&job::batch("migrate", &script));
-    let waits = "waits for job `migrate` to be completed: 0 of 1 is";
-    cluster.wait_job("web", "it waits for the work", |status| why(status, "web") == waits);
-    std::fs::write(&gate, "").expect("ours");
-    let status = cluster.wait_job("web", "it runs", |status| status["healthy"] == 1);
-    assert!(noted(&dir, "web")[0] > noted(&dir, "migrate")[0]);
+    let wait_text = "waiting for job `migrate` to be completed: 0 of 1 is";
+    cluster.wait_job("web", "web waits for the migration", |status| wait_message(status, "web") == wait_text);
+    std::fs::write(&gate, "").expect("write the file");
+    let status = cluster.wait_job("web", "the job is running", |status| status["healthy"] == 1);
+    assert!(recorded_times(&dir, "web")[0] > recorded_times(&dir, "migrate")[0]);
 
-    // A new version of both: the old one runs until the new migration is over.
-    std::fs::remove_file(&gate).expect("ours");
+    // Update both jobs. The old `web` keeps running until the new migration completes.
+    std::fs::remove_file(&gate).expect("remove the file");
     cluster.submit(&job::batch("migrate", &format!("{script}; echo again")));
     cluster.submit(&web(2));
-    let later = cluster.wait_job("web", "the new one waits", |status| why(status, "web") == waits);
+    let later = cluster
+        .wait_job("web", "the new version is waiting", |status| wait_message(status, "web") == wait_text);
     assert_eq!(
         (&later["running"], &later["allocs"][0]["id"]),
         (&1.into(), &status["allocs"][0]["id"]),
         "{later}"
     );
-    std::fs::write(&gate, "").expect("ours");
-    cluster.wait_job("web", "the new one is healthy", |status| status["health"] == "healthy");
-    assert_eq!((noted(&dir, "web").len(), noted(&dir, "migrate").len()), (2, 2));
+    std::fs::write(&gate, "").expect("write the file");
+    cluster.wait_job("web", "the new version is healthy", |status| status["health"] == "healthy");
+    assert_eq!((recorded_times(&dir, "web").len(), recorded_times(&dir, "migrate").len()), (2, 2));
 }

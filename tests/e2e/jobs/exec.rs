@@ -5,24 +5,23 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use support::cluster::Cluster;
-use support::command::Answer;
+use support::command::CommandOutput;
 use support::process;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 use support::http;
 
-/// Commands that a node runs beside tasks at one time.
-const AT_ONCE: usize = 16;
+/// Maximum number of concurrent exec commands on a node.
+const MAX_CONCURRENT_EXECS: usize = 16;
 
-/// Promise 9: `signal` reaches a running allocation, and says why where there is nothing to reach.
 #[test]
-fn a_signal_reaches_the_task_and_what_cannot_be_reached_says_why() {
+fn signal_reaches_task_or_reports_why_not() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "trap 'echo got hup' HUP; echo ready; while true; do sleep 0.05; done");
-    logged(&cluster, "web", "ready");
+    wait_for_log(&cluster, "web", "ready");
     let sent = cluster.run(&["signal", "web", "--signal", "SIGHUP"]);
     assert_eq!(sent.code, 0, "{sent:?}");
-    logged(&cluster, "web", "got hup");
+    wait_for_log(&cluster, "web", "got hup");
     let posted = post(&cluster, "/v1/allocs/web.web.0/signal", r#"{"signal": "hup"}"#);
     assert_eq!(
         (posted["signal"].as_str(), posted["task"].as_str()),
@@ -30,32 +29,33 @@ fn a_signal_reaches_the_task_and_what_cannot_be_reached_says_why() {
         "{posted}"
     );
 
-    let refused = |args: &[&str], code: i32, said: &str| {
-        let answer = cluster.run(args);
-        assert!(answer.code == code && answer.stderr.contains(said), "{args:?}: {answer:?}");
+    let assert_rejected = |args: &[&str], code: i32, message: &str| {
+        let result = cluster.run(args);
+        assert!(result.code == code && result.stderr.contains(message), "{args:?}: {result:?}");
     };
-    refused(&["signal", "wbe", "-s", "HUP"], 3, "did you mean `web`?");
-    refused(&["signal", "web", "shipper", "-s", "HUP"], 3, "it has web");
-    refused(&["signal", "web", "-s", "SIGHPU"], 2, "no signal");
+    assert_rejected(&["signal", "wbe", "-s", "HUP"], 3, "did you mean `web`?");
+    assert_rejected(&["signal", "web", "shipper", "-s", "HUP"], 3, "available tasks: web");
+    assert_rejected(&["signal", "web", "-s", "SIGHPU"], 2, "is not a valid signal");
     cluster.submit(&support::job::batch("once", "true"));
-    cluster.wait_job("once", "it is done", |status| status["allocs"][0]["state"] == "complete");
-    refused(&["signal", "once", "-s", "HUP"], 1, "nothing of `once` runs");
-    refused(&["exec", "once", "--", "true"], 1, "nothing of `once` runs");
+    cluster.wait_job("once", "the job is complete", |status| status["allocs"][0]["state"] == "complete");
+    assert_rejected(&["signal", "once", "-s", "HUP"], 1, "job `once` has no running allocations");
+    assert_rejected(&["exec", "once", "--", "true"], 1, "job `once` has no running allocations");
 }
 
-/// Promise 9: `exec` runs beside the task as the task runs, and passes on what the command says and ends with.
+/// `exec` runs in the task's environment, and forwards the command's output and exit code.
 #[test]
-fn a_command_runs_as_its_task_does_and_its_end_is_passed_on() {
+fn exec_runs_in_task_environment_and_forwards_exit_code() {
     let cluster = Cluster::start(1);
     let pids = cluster.serve("web", 1, "exec sleep 1000");
     let run = |command: &[&str]| cluster.run(&[&["exec", "web", "--"], command].concat());
-    let answer = run(&["sh", "-c", "echo $MINIJOB_ALLOC_INDEX $PWD; echo oops >&2; exit 7"]);
-    assert_eq!((answer.code, answer.stderr.trim()), (7, "oops"), "{answer:?}");
-    assert!(answer.stdout.starts_with("0 /") && answer.stdout.trim().ends_with("tasks/web"), "{answer:?}");
+    let result = run(&["sh", "-c", "echo $MINIJOB_ALLOC_INDEX $PWD; echo oops >&2; exit 7"]);
+    assert_eq!((result.code, result.stderr.trim()), (7, "oops"), "{result:?}");
+    assert!(result.stdout.starts_with("0 /") && result.stdout.trim().ends_with("tasks/web"), "{result:?}");
 
-    // Same user, same control groups.
-    let of_task = std::fs::read_to_string(format!("/proc/{}/cgroup", pids[0])).expect("it runs");
-    assert_eq!(run(&["cat", "/proc/self/cgroup"]).stdout, of_task);
+    // The command has the task's user and cgroups.
+    let task_value =
+        std::fs::read_to_string(format!("/proc/{}/cgroup", pids[0])).expect("process is running");
+    assert_eq!(run(&["cat", "/proc/self/cgroup"]).stdout, task_value);
     assert_eq!(run(&["id", "-u"]).stdout.trim(), uid(pids[0]));
 
     assert_eq!(run(&["sh", "-c", "kill -TERM $$"]).code, 128 + 15);
@@ -68,92 +68,90 @@ fn a_command_runs_as_its_task_does_and_its_end_is_passed_on() {
     assert_eq!(unfinished.code, 2, "{unfinished:?}");
 }
 
-/// What goes in comes out whole, its end included, far beyond what any queue on the way holds.
+/// The input is much larger than any buffer on the path. All of it must arrive, followed by EOF.
 #[test]
-fn standard_input_is_passed_on_with_its_end() {
+fn exec_forwards_stdin_and_eof() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "exec sleep 1000");
     let mut child = exec(&cluster, &["-i", "web", "--", "sh", "-c", "cat; echo the end"]);
     let mut input = child.stdin.take().expect("piped");
     let text: String = (0..200_000).map(|number| format!("line {number}\n")).collect();
     let sent = text.clone();
-    let feeding = std::thread::spawn(move || input.write_all(sent.as_bytes()).expect("it reads"));
-    let answer: Answer = child.wait_with_output().expect("it ends").into();
+    let feeding = std::thread::spawn(move || input.write_all(sent.as_bytes()).expect("write to stdin"));
+    let result: CommandOutput = child.wait_with_output().expect("wait for exit").into();
     feeding.join().expect("all was sent");
-    assert_eq!(answer.code, 0, "{}", answer.stderr);
-    assert!(answer.stdout == text + "the end\n", "{} bytes came back", answer.stdout.len());
+    assert_eq!(result.code, 0, "{}", result.stderr);
+    assert!(result.stdout == text + "the end\n", "{} bytes came back", result.stdout.len());
 }
 
-/// A client that dies, and a task that ends, take their command with them.
 #[test]
-fn a_command_ends_with_its_client_and_with_its_task() {
+fn exec_command_dies_with_client_or_task() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "exec sleep 1000");
     let mut client = exec(&cluster, &["web", "--", "sh", "-c", "trap '' HUP; sleep 2000 & echo $$ $!; wait"]);
-    let pids = two_pids(&mut client);
-    client.kill().expect("it runs");
-    client.wait().expect("it ends");
-    gone(&pids, "it ignores SIGHUP, and is killed with its children");
+    let pids = read_pids(&mut client);
+    client.kill().expect("kill the process");
+    client.wait().expect("wait for exit");
+    wait_for_exit(&pids, "the command and its children are killed despite ignoring SIGHUP");
 
     let mut client =
         exec(&cluster, &["web", "--", "sh", "-c", "trap '' HUP TERM; sleep 2000 & echo $$ $!; wait"]);
-    let pids = two_pids(&mut client);
+    let pids = read_pids(&mut client);
     assert_eq!(cluster.run(&["stop", "web"]).code, 0);
-    let answer: Answer = client.wait_with_output().expect("it ends").into();
-    assert_ne!(answer.code, 0, "{answer:?}");
-    gone(&pids, "the task was stopped");
+    let result: CommandOutput = client.wait_with_output().expect("wait for exit").into();
+    assert_ne!(result.code, 0, "{result:?}");
+    wait_for_exit(&pids, "the command exits with its task");
 }
 
-/// A command does not outlive the agent that runs it; its task does.
 #[test]
-fn a_command_ends_with_its_agent_and_the_task_does_not() {
+fn exec_command_dies_with_agent_but_task_survives() {
     let mut cluster = Cluster::start(1);
     let task = cluster.serve("web", 1, "exec sleep 1000");
     let mut client = exec(&cluster, &["web", "--", "sh", "-c", "echo $$ $$; exec sleep 2000"]);
-    let pids = two_pids(&mut client);
+    let pids = read_pids(&mut client);
     cluster.kill_agent(0);
-    gone(&pids, "the agent was killed");
-    let answer: Answer = client.wait_with_output().expect("it ends").into();
-    assert!(answer.code == 4 && answer.stderr.contains("connection to the agent broke"), "{answer:?}");
-    assert!(process::is_alive(task[0]), "the task goes on");
+    wait_for_exit(&pids, "the command exits with the agent");
+    let result: CommandOutput = client.wait_with_output().expect("wait for exit").into();
+    assert!(result.code == 4 && result.stderr.contains("connection to the agent broke"), "{result:?}");
+    assert!(process::is_alive(task[0]), "the task must keep running");
 }
 
-/// With a terminal: it has a name, the size of the client's, follows its changes, and Ctrl-C goes to the command. The client's own is
-/// as it was afterwards.
+/// With `-t`, the command gets a terminal that follows the client's window size, and receives Ctrl-C. The
+/// client's terminal is restored afterwards.
 #[test]
-fn a_terminal_is_passed_through_and_restored() {
+fn exec_forwards_and_restores_terminal() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "exec sleep 1000");
-    let answer =
+    let result =
         in_terminal(&cluster, &["exec", "-it", "web", "--", "sh", "-c", "tty; stty size; echo $TERM"], "");
-    assert!(answer.stdout.contains("/dev/pts/") && answer.stdout.contains("41 83"), "{answer:?}");
-    assert!(answer.stdout.contains("vt-of-test"), "{answer:?}");
+    assert!(result.stdout.contains("/dev/pts/") && result.stdout.contains("41 83"), "{result:?}");
+    assert!(result.stdout.contains("vt-of-test"), "{result:?}");
 
     let script = "trap 'echo interrupted; exit 9' INT; trap 'stty size' WINCH; echo ready; while true; do sleep 0.1; done";
     let steps = "wait ready\nsize 50 90\nwait 50 90\nsend \\x03\nwait interrupted\n";
-    let answer = in_terminal(&cluster, &["exec", "-it", "web", "--", "sh", "-c", script], steps);
-    assert_eq!(answer.code, 9, "{answer:?}");
+    let result = in_terminal(&cluster, &["exec", "-it", "web", "--", "sh", "-c", script], steps);
+    assert_eq!(result.code, 9, "{result:?}");
     for signal in ["TERM", "HUP"] {
         let steps = format!("wait ready\nkill {signal}\n");
-        let answer = in_terminal(
+        let result = in_terminal(
             &cluster,
             &["exec", "-it", "web", "--", "sh", "-c", "echo ready; sleep 1000"],
             &steps,
         );
-        assert!(answer.code > 128, "{answer:?}");
+        assert!(result.code > 128, "{result:?}");
     }
     let no_terminal = cluster.run(&["exec", "-it", "web", "--", "true"]);
-    assert!(no_terminal.code == 2 && no_terminal.stderr.contains("leave out -t"), "{no_terminal:?}");
+    assert!(no_terminal.code == 2 && no_terminal.stderr.contains("remove -t"), "{no_terminal:?}");
 }
 
-/// A command that says a lot to somebody who does not read is held back; nobody else is.
+/// A client that does not read its output blocks only its own command.
 #[test]
-fn a_slow_reader_delays_no_heartbeat() {
+fn slow_exec_reader_does_not_delay_heartbeats() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "exec sleep 1000");
     let mut client = exec(&cluster, &["web", "--", "sh", "-c", "echo $$ $$; exec yes"]);
-    let (pids, begin) = (two_pids(&mut client), Instant::now());
-    // Longer than a silent node is believed.
+    let (pids, begin) = (read_pids(&mut client), Instant::now());
+    // Run for longer than the heartbeat timeout.
     while begin.elapsed() < Duration::from_secs(6) {
         let nodes = cluster.http("/v1/nodes").expect("the server answers");
         assert_eq!(nodes["items"][0]["liveness"], "up", "{nodes}");
@@ -161,37 +159,36 @@ fn a_slow_reader_delays_no_heartbeat() {
         assert_eq!(signalled.code, 0, "{signalled:?}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    let agent = support::process::anonymous_memory(cluster.agent_pid(0)).expect("it runs");
+    let agent = support::process::anonymous_memory(cluster.agent_pid(0)).expect("process is running");
     assert!(agent < 16 << 20, "the agent holds {agent} bytes");
-    assert!(process::is_alive(pids[0]), "it waits for its reader");
-    client.kill().expect("it runs");
-    client.wait().expect("it ends");
-    gone(&pids, "its client is gone");
+    assert!(process::is_alive(pids[0]), "the command must block, not exit");
+    client.kill().expect("kill the process");
+    client.wait().expect("wait for exit");
+    wait_for_exit(&pids, "the command exits with its client");
 }
 
-/// As many commands as a node runs at once, and no more.
 #[test]
-fn commands_of_a_node_are_bounded() {
+fn concurrent_exec_commands_are_limited() {
     let cluster = Cluster::start(1);
     cluster.serve("web", 1, "exec sleep 1000");
-    let begin = |_| {
+    let start_client = |_| {
         let mut client = exec(&cluster, &["web", "--", "sh", "-c", "echo $$ $$; exec sleep 2000"]);
-        two_pids(&mut client);
+        read_pids(&mut client);
         client
     };
-    let mut clients: Vec<Child> = (0..AT_ONCE).map(begin).collect();
+    let mut clients: Vec<Child> = (0..MAX_CONCURRENT_EXECS).map(start_client).collect();
     let refused = cluster.run(&["exec", "web", "--", "true"]);
-    assert!(refused.code == 4 && refused.stderr.contains("as many commands as it may"), "{refused:?}");
-    let mut one = clients.pop().expect("there are some");
+    assert!(refused.code == 4 && refused.stderr.contains("too many concurrent exec commands"), "{refused:?}");
+    let mut one = clients.pop().expect("at least one client");
     process::signal(one.id(), Signal::SIGTERM);
-    one.wait().expect("it ends");
-    until(SOON, "there is room again", || {
-        let answer = cluster.run(&["exec", "web", "--", "true"]);
-        if answer.code == 0 { Ok(()) } else { Err(format!("{answer:?}")) }
+    one.wait().expect("wait for exit");
+    until(DEFAULT_TIMEOUT, "a new command is accepted", || {
+        let result = cluster.run(&["exec", "web", "--", "true"]);
+        if result.code == 0 { Ok(()) } else { Err(format!("{result:?}")) }
     });
     for mut client in clients {
-        client.kill().expect("it runs");
-        client.wait().expect("it ends");
+        client.kill().expect("kill the process");
+        client.wait().expect("wait for exit");
     }
 }
 
@@ -201,57 +198,59 @@ fn exec(cluster: &Cluster, args: &[&str]) -> Child {
     command.spawn().expect("the program runs")
 }
 
-/// Reads the two numbers that a command prints first, and leaves the rest unread.
-fn two_pids(client: &mut Child) -> Vec<u32> {
+/// Reads the two PIDs on the command's first output line, and leaves the rest unread.
+fn read_pids(client: &mut Child) -> Vec<u32> {
     let stdout = client.stdout.as_mut().expect("piped");
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
         let mut byte = [0];
-        if stdout.read(&mut byte).expect("it prints") == 0 {
-            let mut said = String::new();
-            client.stderr.as_mut().expect("piped").read_to_string(&mut said).ok();
-            panic!("it ended: {said}");
+        if stdout.read(&mut byte).expect("read stdout") == 0 {
+            let mut output = String::new();
+            client.stderr.as_mut().expect("piped").read_to_string(&mut output).ok();
+            panic!("the client exited early: {output}");
         }
         line.push(byte[0]);
     }
     String::from_utf8_lossy(&line).split_whitespace().map(|pid| pid.parse().expect("a number")).collect()
 }
 
-fn gone(pids: &[u32], why: &str) {
-    until(SOON, why, || match pids.iter().find(|pid| process::is_alive(**pid)) {
+fn wait_for_exit(pids: &[u32], description: &str) {
+    until(DEFAULT_TIMEOUT, description, || match pids.iter().find(|pid| process::is_alive(**pid)) {
         None => Ok(()),
-        Some(pid) => {
-            Err(format!("{pid} is there: {:?}", std::fs::read_to_string(format!("/proc/{pid}/stat"))))
-        }
+        Some(pid) => Err(format!(
+            "process {pid} is still alive: {:?}",
+            std::fs::read_to_string(format!("/proc/{pid}/stat"))
+        )),
     });
 }
 
-fn logged(cluster: &Cluster, job: &str, text: &str) {
-    until(SOON, "the task says so", || {
-        let answer = cluster.run(&["logs", job]);
-        if answer.stdout.contains(text) { Ok(()) } else { Err(format!("{answer:?}")) }
+fn wait_for_log(cluster: &Cluster, job: &str, text: &str) {
+    until(DEFAULT_TIMEOUT, "the logs contain the text", || {
+        let result = cluster.run(&["logs", job]);
+        if result.stdout.contains(text) { Ok(()) } else { Err(format!("{result:?}")) }
     });
 }
 
 fn uid(pid: u32) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("Uid:")).expect("every process has one");
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("process is running");
+    let line = status.lines().find_map(|line| line.strip_prefix("Uid:")).expect("a Uid line");
     line.split_whitespace().next().expect("a number").to_owned()
 }
 
 fn post(cluster: &Cluster, path: &str, body: &str) -> serde_json::Value {
-    http::ask(cluster.addr(), &format!("POST {path}"), &cluster.token(), body, SOON)
+    http::request(cluster.addr(), &format!("POST {path}"), &cluster.token(), body, DEFAULT_TIMEOUT)
         .expect("the server answers")
         .json()
 }
 
-/// Runs the program at a terminal of 41 rows and 83 columns, does the steps, and sees that the terminal is as it was.
-fn in_terminal(cluster: &Cluster, args: &[&str], steps: &str) -> Answer {
+/// Runs minijob in a terminal of 41 rows and 83 columns, performs `steps`, and asserts that the terminal is
+/// restored.
+fn in_terminal(cluster: &Cluster, args: &[&str], steps: &str) -> CommandOutput {
     let driver = Path::new(env!("CARGO_MANIFEST_DIR")).join("jobs/terminal.py");
-    let of_program = cluster.command(args);
+    let minijob = cluster.command(args);
     let mut command = std::process::Command::new("python3");
-    command.arg(driver).arg(of_program.get_program()).args(of_program.get_args()).env("TERM", "vt-of-test");
-    for (name, value) in of_program.get_envs() {
+    command.arg(driver).arg(minijob.get_program()).args(minijob.get_args()).env("TERM", "vt-of-test");
+    for (name, value) in minijob.get_envs() {
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),
@@ -259,9 +258,9 @@ fn in_terminal(cluster: &Cluster, args: &[&str], steps: &str) -> Answer {
     }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("python3 runs");
-    child.stdin.take().expect("piped").write_all(steps.as_bytes()).expect("it reads");
-    let answer: Answer = child.wait_with_output().expect("it ends").into();
-    let last = BufReader::new(answer.stderr.as_bytes()).lines().map_while(Result::ok).last();
-    assert_eq!(last.as_deref(), Some("restored"), "{answer:?}");
-    answer
+    child.stdin.take().expect("piped").write_all(steps.as_bytes()).expect("write to stdin");
+    let result: CommandOutput = child.wait_with_output().expect("wait for exit").into();
+    let last = BufReader::new(result.stderr.as_bytes()).lines().map_while(Result::ok).last();
+    assert_eq!(last.as_deref(), Some("restored"), "{result:?}");
+    result
 }

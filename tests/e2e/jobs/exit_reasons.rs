@@ -2,30 +2,32 @@ use nix::sys::signal::Signal;
 use support::cluster::{Cluster, pids};
 use support::job;
 
-/// Promise 6: killed from outside and stopped by us are different reasons; a stop that needed SIGKILL is a stop.
+/// An external SIGKILL and a requested stop have different exit reasons. A stop that escalates to SIGKILL
+/// still counts as a stop.
 #[test]
-fn killed_from_outside_and_stopped_by_us_are_told_apart() {
+fn external_kill_and_stop_have_different_exit_reasons() {
     let cluster = Cluster::start(1);
     cluster.submit(&job::with("victim", "service", 1, "exec sleep 1000", "restart: {delay: 30s}"));
-    let status = cluster.wait_job("victim", "it runs", |status| status["running"] == 1);
+    let status = cluster.wait_job("victim", "the job is running", |status| status["running"] == 1);
     support::process::signal(pids(&status)[0], Signal::SIGKILL);
-    let status = cluster.wait_job("victim", "its end is known", |status| {
-        status["allocs"][0]["tasks"][0]["last_end"].is_object()
+    let status = cluster.wait_job("victim", "the exit is reported", |status| {
+        status["allocs"][0]["tasks"][0]["last_exit"].is_object()
     });
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_end"]["reason"]["signal"], 9, "{status}");
+    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"]["signal"], 9, "{status}");
 
     let stubborn = "trap '' TERM; while true; do sleep 0.05; done";
     cluster.submit(&job::with("stubborn", "service", 1, stubborn, "stop_timeout: 500ms"));
-    cluster.wait_job("stubborn", "it runs", |status| status["healthy"] == 1);
+    cluster.wait_job("stubborn", "the job is running", |status| status["healthy"] == 1);
     assert_eq!(cluster.run(&["stop", "stubborn"]).code, 0);
-    let status =
-        cluster.wait_job("stubborn", "it has ended", |status| status["allocs"][0]["state"] == "stopped");
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_end"]["reason"], "stopped", "{status}");
+    let status = cluster.wait_job("stubborn", "the allocation is terminal", |status| {
+        status["allocs"][0]["state"] == "stopped"
+    });
+    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "stopped", "{status}");
 }
 
-/// Promise 6: what the kernel killed for its memory and what ran for too long are two more reasons, and people read all four.
+/// OOM kills and `max_run` timeouts have their own exit reasons, which `status` displays.
 #[test]
-fn memory_and_time_are_reasons_of_their_own() {
+fn oom_and_timeout_have_distinct_exit_reasons() {
     let cluster = Cluster::start(1);
     let once = "restart: {attempts: 0}\nreschedule: {attempts: 0}";
     let late = cluster.submit_with(
@@ -39,8 +41,8 @@ fn memory_and_time_are_reasons_of_their_own() {
         &["--wait", "--exit-code"],
     );
     assert_eq!(late.code, 124, "{late:?}");
-    let status = cluster.status("late").expect("it is there");
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_end"]["reason"], "timeout", "{status}");
+    let status = cluster.status("late").expect("job status");
+    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "timeout", "{status}");
     assert!(cluster.run(&["status", "late"]).stdout.contains("max_run"), "{status}");
 
     support::process::require_root();
@@ -50,8 +52,8 @@ fn memory_and_time_are_reasons_of_their_own() {
     );
     let greedy = cluster.submit_with(&greedy, &["--wait", "--exit-code"]);
     assert_eq!(greedy.code, 137, "{greedy:?}");
-    let status = cluster.status("greedy").expect("it is there");
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_end"]["reason"], "oom", "{status}");
+    let status = cluster.status("greedy").expect("job status");
+    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
     let shown = cluster.run(&["status", "greedy"]).stdout;
     assert!(shown.contains("memory"), "{shown}");
 }

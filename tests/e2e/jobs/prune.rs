@@ -1,9 +1,10 @@
 use support::cluster::Cluster;
 use support::job;
 
-/// `run --prune DIR` stops what came from the directory and is no longer in it, says which, and leaves the rest alone.
+/// `run --prune DIR` stops and reports jobs whose files were removed from the directory. Other jobs are
+/// unaffected.
 #[test]
-fn what_is_no_longer_in_a_directory_is_stopped() {
+fn prune_stops_jobs_removed_from_directory() {
     let cluster = Cluster::start(1);
     let dir = cluster.dir().join("jobs");
     std::fs::create_dir(&dir).expect("a directory");
@@ -17,9 +18,9 @@ fn what_is_no_longer_in_a_directory_is_stopped() {
     std::fs::remove_file(dir.join("goes.yml")).expect("removed");
     let second = cluster.run(&["run", "--prune", "--detach", "jobs"]);
     assert_eq!(second.code, 0, "{second:?}");
-    assert!(second.stdout.contains("goes: is no longer in the directory and is stopped"), "{second:?}");
-    cluster.wait_job("goes", "it is stopped", |status| status["health"] == "stopped");
+    assert!(second.stdout.contains("goes: stopping, no longer defined in the directory"), "{second:?}");
+    cluster.wait_job("goes", "the job is stopped", |status| status["health"] == "stopped");
     for name in ["stays", "alone"] {
-        cluster.wait_job(name, "it runs on", |status| status["healthy"] == 1);
+        cluster.wait_job(name, "the task keeps running", |status| status["healthy"] == 1);
     }
 }

@@ -5,51 +5,50 @@ use nix::mount::{MsFlags, mount};
 use support::cluster::Cluster;
 use support::disk::with_own_mounts;
 use support::job;
-use support::notes::Notes;
-use support::wait::{SOON, until};
+use support::markers::Markers;
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// Output goes to the node's journal and to a file of the node beside what is kept, and goes on when the keeper was killed.
+/// Output is forwarded to journald and to a file in addition to the regular logs. Forwarding resumes after
+/// the executor is killed.
 #[test]
 fn output_also_goes_to_the_journal_and_to_a_file() {
     with_own_mounts(|| {
-        // The journal of this story: nobody else sees this /run.
+        // Mount a private /run, so that the test can provide its own journal socket.
         let nothing = None::<&str>;
-        mount(Some("run"), "/run", Some("tmpfs"), MsFlags::empty(), nothing).expect("root may");
-        std::fs::create_dir_all("/run/systemd/journal").expect("it is empty");
-        let journal = UnixDatagram::bind("/run/systemd/journal/socket").expect("nobody has it");
-        journal.set_read_timeout(Some(Duration::from_secs(20))).expect("it is set");
+        mount(Some("run"), "/run", Some("tmpfs"), MsFlags::empty(), nothing).expect("mount a tmpfs on /run");
+        std::fs::create_dir_all("/run/systemd/journal").expect("create the directory");
+        let journal = UnixDatagram::bind("/run/systemd/journal/socket").expect("bind the journal socket");
+        journal.set_read_timeout(Some(Duration::from_secs(20))).expect("set the read timeout");
         let entry = || {
             let mut bytes = [0; 4096];
-            let length = journal.recv(&mut bytes).expect("an entry comes");
+            let length = journal.recv(&mut bytes).expect("receive a journal entry");
             String::from_utf8_lossy(&bytes[..length]).into_owned()
         };
         let expected = |priority: u8, text: &str| {
             format!("SYSLOG_IDENTIFIER=talk.talk.0/talk\nPRIORITY={priority}\nMESSAGE={text}\n")
         };
 
-        let cluster = Cluster::start_patient(1);
-        let notes = Notes::new(cluster.dir());
+        let cluster = Cluster::start_with_long_timeout(1);
+        let notes = Markers::new(cluster.dir());
         let script = format!(
             "echo out; while ! test -e {0}1; do sleep 0.05; done; echo err >&2; while ! test -e {0}2; do sleep 0.05; done; echo later; exec sleep 100000",
             notes.path("go")
         );
-        let more = format!("logs: {{file: {}, to: journald}}", notes.path("talk.log"));
-        cluster.submit(&job::with("talk", "service", 1, &script, &more));
+        let extra = format!("logs: {{file: {}, to: journald}}", notes.path("talk.log"));
+        cluster.submit(&job::with("talk", "service", 1, &script, &extra));
         assert_eq!(entry(), expected(6, "out"));
         notes.write("go1");
         assert_eq!(entry(), expected(3, "err"));
-        cluster.kill_keeper(0);
+        cluster.kill_executor(0);
         notes.write("go2");
-        assert_eq!(entry(), expected(6, "later"), "the next keeper goes on");
+        assert_eq!(entry(), expected(6, "later"), "the new executor must continue forwarding");
         let file = || std::fs::read_to_string(notes.path("talk.log")).unwrap_or_default();
-        until(
-            SOON,
-            "the file has it all",
-            || if file() == "out\nerr\nlater\n" { Ok(()) } else { Err(file()) },
-        );
+        until(DEFAULT_TIMEOUT, "the file contains all lines", || {
+            if file() == "out\nerr\nlater\n" { Ok(()) } else { Err(file()) }
+        });
         let kept = cluster.run(&["logs", "talk"]).stdout;
         assert!(kept.contains("out\n") && kept.contains("err\n") && kept.contains("later\n"), "{kept}");
-        let status = cluster.status("talk").expect("it is there");
+        let status = cluster.status("talk").expect("job status");
         assert_eq!(status["allocs"][0]["tasks"][0]["attempt"], 1, "{status}");
     });
 }

@@ -1,14 +1,14 @@
 use support::cluster::Cluster;
 
-/// Promise 26: what cannot be placed waits, says why with counts, and is placed when the cause goes away.
+/// A job that cannot be placed waits and reports the reason. It is placed once the cause is removed.
 #[test]
-fn what_has_no_room_says_why_and_is_placed_when_there_is_some() {
+fn blocked_job_reports_reason_and_is_placed_later() {
     let mut cluster = Cluster::start(1);
     let text = "name: greedy\ncommand: /bin/sleep\nargs: ['1000']\nresources: {memory: 900TiB}\n";
     cluster.submit(text);
-    let status = cluster.wait_job("greedy", "it waits", |status| status["health"] == "waiting");
+    let status = cluster.wait_job("greedy", "the job is waiting", |status| status["health"] == "waiting");
     assert_eq!(
-        status["groups"]["greedy"]["waiting"]["why"], "the only node lacks memory (900TiB asked)",
+        status["groups"]["greedy"]["waiting"]["message"], "the only node lacks memory (900TiB requested)",
         "{status}"
     );
     let shown = cluster.run(&["status", "greedy"]).stdout;
@@ -16,28 +16,27 @@ fn what_has_no_room_says_why_and_is_placed_when_there_is_some() {
 
     let none = Cluster::start(0);
     none.submit(&support::job::shell("early", 1, "exec sleep 1000"));
-    none.wait_job("early", "it waits", |status| status["health"] == "waiting");
+    none.wait_job("early", "the job is waiting", |status| status["health"] == "waiting");
     drop(none);
 
     cluster.submit(&support::job::shell("greedy", 1, "exec sleep 1000"));
-    cluster.wait_job("greedy", "it runs", |status| status["running"] == 1);
+    cluster.wait_job("greedy", "the job is running", |status| status["running"] == 1);
     cluster.add_agent();
     cluster.wait_for_nodes(2);
 }
 
-/// A job that waits for a node is placed as soon as one registers.
 #[test]
-fn the_first_node_gets_what_waited_for_it() {
+fn waiting_job_is_placed_when_first_node_registers() {
     let mut cluster = Cluster::start(0);
     cluster.submit(&support::job::shell("early", 1, "exec sleep 1000"));
-    cluster.wait_job("early", "it waits", |status| status["health"] == "waiting");
+    cluster.wait_job("early", "the job is waiting", |status| status["health"] == "waiting");
     cluster.add_agent();
-    cluster.wait_job("early", "it runs", |status| status["running"] == 1);
+    cluster.wait_job("early", "the job is running", |status| status["running"] == 1);
 }
 
-/// Promise 27: a static port in use: the second job waits, naming the holder, and starts after the first has really ended.
+/// A job whose static port is in use waits and names the holder. It starts only after the holder has exited.
 #[test]
-fn a_static_port_is_handed_over() {
+fn job_waits_for_static_port_to_be_released() {
     let cluster = Cluster::start(1);
     let job = |name: &str| {
         support::job::with(
@@ -49,13 +48,16 @@ fn a_static_port_is_handed_over() {
         )
     };
     cluster.submit(&job("first"));
-    cluster.wait_job("first", "it is healthy", |status| status["healthy"] == 1);
+    cluster.wait_job("first", "the job is healthy", |status| status["healthy"] == 1);
     cluster.submit(&job("second"));
-    let status = cluster.wait_job("second", "it waits", |status| status["health"] == "waiting");
-    let why = status["groups"]["second"]["waiting"]["why"].as_str().unwrap_or_default();
-    assert!(why.contains("port 18080") && why.contains("first.first.0"), "{why}");
+    let status = cluster.wait_job("second", "the job is waiting", |status| status["health"] == "waiting");
+    let reason = status["groups"]["second"]["waiting"]["message"].as_str().unwrap_or_default();
+    assert!(reason.contains("port 18080") && reason.contains("first.first.0"), "{reason}");
     assert_eq!(cluster.run(&["stop", "first"]).code, 0);
-    cluster.wait_job("second", "it runs", |status| status["running"] == 1);
-    let first = cluster.status("first").expect("known");
-    assert_eq!(first["allocs"][0]["state"], "stopped", "the first had ended before: {first}");
+    cluster.wait_job("second", "the job is running", |status| status["running"] == 1);
+    let first = cluster.status("first").expect("job status");
+    assert_eq!(
+        first["allocs"][0]["state"], "stopped",
+        "the first job must stop before the second starts: {first}"
+    );
 }

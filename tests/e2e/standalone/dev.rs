@@ -5,11 +5,11 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use support::command::bare;
+use support::command::clean_command;
 use support::process;
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// `minijob dev hello.yml`, started as a newcomer does, with its own place for temporary files.
+/// A running `minijob dev hello.yml` with a private temporary directory.
 struct Dev {
     child: Child,
     dir: tempfile::TempDir,
@@ -21,11 +21,11 @@ impl Dev {
         let file = dir.path().join("hello.yml");
         std::fs::write(&file, support::job::shell("hello", 2, "while true; do echo hello; sleep 0.1; done"))
             .expect("writable");
-        let mut command = bare(&["dev", "--listen", "127.0.0.1:0", &file.to_string_lossy()]);
+        let mut command = clean_command(&["dev", "--listen", "127.0.0.1:0", &file.to_string_lossy()]);
         command.env("TMPDIR", dir.path()).env("XDG_RUNTIME_DIR", dir.path()).process_group(0);
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("run the command");
         let dev = Self { child, dir };
-        until(SOON, "two tasks run", || {
+        until(DEFAULT_TIMEOUT, "two tasks run", || {
             let tasks = dev.tasks();
             if tasks.len() >= 2 { Ok(()) } else { Err(format!("{tasks:?}")) }
         });
@@ -42,10 +42,10 @@ impl Dev {
             .collect()
     }
 
-    fn all_gone(&self, at_most: Duration) {
-        until(at_most, "nothing of it runs and its directory is gone", || {
+    fn wait_for_cleanup(&self, timeout: Duration) {
+        until(timeout, "all processes have exited and the directory is removed", || {
             let left = process::mentioning(self.dir.path());
-            let dirs = temporary(self.dir.path());
+            let dirs = dev_dirs(self.dir.path());
             if left.is_empty() && dirs.is_empty() { Ok(()) } else { Err(format!("{left:?} {dirs:?}")) }
         });
     }
@@ -54,19 +54,19 @@ impl Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         self.child.kill().ok();
-        let mut said = String::new();
+        let mut output = String::new();
         if std::thread::panicking()
             && let Some(stderr) = &mut self.child.stderr
         {
-            stderr.read_to_string(&mut said).ok();
-            eprintln!("{said}");
+            stderr.read_to_string(&mut output).ok();
+            eprintln!("{output}");
         }
-        process::sweep(self.dir.path());
+        process::kill_mentioning(self.dir.path());
         self.child.wait().ok();
     }
 }
 
-fn temporary(dir: &Path) -> Vec<String> {
+fn dev_dirs(dir: &Path) -> Vec<String> {
     let names = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -75,27 +75,26 @@ fn temporary(dir: &Path) -> Vec<String> {
     names.filter(|name| name.starts_with("minijob-dev-") && !name.ends_with(".json")).collect()
 }
 
-fn contains(hay: &[u8], needle: &[u8]) -> bool {
-    hay.windows(needle.len()).any(|window| window == needle)
+fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+    haystack.windows(needle.len()).any(|window| window == needle)
 }
 
-/// Ctrl-C ends everything that `dev` started.
 #[test]
 fn ctrl_c_leaves_nothing_behind() {
     let mut dev = Dev::start();
     process::signal(dev.child.id(), Signal::SIGINT);
-    let code = until(SOON, "dev has ended", || {
-        dev.child.try_wait().ok().flatten().ok_or_else(|| "it runs".to_owned())
+    let code = until(DEFAULT_TIMEOUT, "dev has exited", || {
+        dev.child.try_wait().ok().flatten().ok_or_else(|| "still running".to_owned())
     });
     assert_eq!(code.code(), Some(0));
-    dev.all_gone(Duration::from_secs(5));
+    dev.wait_for_cleanup(Duration::from_secs(5));
 }
 
-/// kill -9 of `dev` too: the parent of its tasks ends them soon after.
+/// After `dev` is killed, the executor stops the tasks and cleans up.
 #[test]
 fn kill_9_leaves_nothing_behind() {
     let mut dev = Dev::start();
     process::signal(dev.child.id(), Signal::SIGKILL);
     dev.child.wait().ok();
-    dev.all_gone(Duration::from_secs(30));
+    dev.wait_for_cleanup(Duration::from_secs(30));
 }

@@ -2,12 +2,12 @@ use std::path::Path;
 
 use support::process;
 use support::terminal::{Terminal, Window};
-use support::wait::{SOON, until};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// What a newcomer does first, as the examples say it, in two terminals: what can be seen, that the commands which are shown work as
-/// they stand there, and that Ctrl-C ends just what it was typed at, and in the end everything.
+/// Follows the quick start in two terminals. The suggested commands work as printed, Ctrl-C stops only the
+/// foreground command, and stopping `dev` cleans up everything.
 #[test]
-fn a_newcomers_first_session_goes_as_it_is_shown_and_leaves_nothing() {
+fn quick_start_works_as_documented_and_cleans_up() {
     let dir = tempfile::Builder::new().prefix("minijob-e2e-newcomer-").tempdir().expect("a directory");
     let long = dir.path().join("long.yml");
     std::fs::write(&long, support::job::batch("long", "echo it began; exec sleep 1000")).expect("writable");
@@ -16,8 +16,8 @@ fn a_newcomers_first_session_goes_as_it_is_shown_and_leaves_nothing() {
     let (first, second) = (terminal.open("first"), terminal.open("second"));
 
     first.type_line("minijob dev examples/hello.yml");
-    let screen = first.sees(&[
-        "Ctrl-C stops everything it started",
+    let screen = first.wait_for_text(&[
+        "press Ctrl-C to stop the cluster and its tasks",
         "hello: healthy",
         "next, in another terminal:",
         "hello.hello.0/hello | hello number 3 from instance 0",
@@ -25,53 +25,53 @@ fn a_newcomers_first_session_goes_as_it_is_shown_and_leaves_nothing() {
     ]);
     let shown = |command: &str| {
         let line = screen.lines().map(str::trim).find(|line| line.starts_with(command));
-        line.unwrap_or_else(|| panic!("`{command}` is shown: {screen}")).to_owned()
+        line.unwrap_or_else(|| panic!("`{command}` is not shown: {screen}")).to_owned()
     };
     let logs = shown("minijob logs -f hello");
-    looks_at_hello(&second, &shown("minijob status hello"), &logs);
-    // The address, where it is not the usual one.
+    check_status_and_logs(&second, &shown("minijob status hello"), &logs);
+    // The commands include `--addr` only if the address is not the default.
     let addr = logs.split_once(" --addr ").map(|(_, addr)| format!(" --addr {addr}")).unwrap_or_default();
-    runs_and_does_not_wait(&second, &addr, &long);
+    check_resubmit_and_detach(&second, &addr, &long);
 
     let before = first.screen().matches("from instance 1").count();
-    first.sees(&[&format!("hello number {} from instance 1", before + 2)]);
+    first.wait_for_text(&[&format!("hello number {} from instance 1", before + 2)]);
     first.press("C-c");
     first.prompt(0);
-    let names = std::fs::read_dir(dir.path()).expect("it is there").flatten();
+    let names = std::fs::read_dir(dir.path()).expect("list the directory").flatten();
     let names: Vec<String> = names.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-    assert!(names.iter().all(|name| name == "tmux" || name == "long.yml"), "all gone: {names:?}");
+    assert!(names.iter().all(|name| name == "tmux" || name == "long.yml"), "leftover files: {names:?}");
     second.type_line(&format!("minijob status{addr}"));
     let screen = second.prompt(4);
-    for word in ["error: no server can be reached at ", "hint: try `minijob dev`"] {
+    for word in ["error: no server can be reached at ", "hint: start a local cluster with `minijob dev`"] {
         assert!(screen.contains(word), "{screen}");
     }
     terminal.close();
-    until(SOON, "nothing runs any more", || match process::mentioning(dir.path()) {
+    until(DEFAULT_TIMEOUT, "all processes have exited", || match process::mentioning(dir.path()) {
         none if none.is_empty() => Ok(()),
         some => Err(format!("{some:?}")),
     });
 }
 
-/// Types the two commands that `dev` has shown.
-fn looks_at_hello(window: &Window<'_>, status: &str, logs: &str) {
+/// Runs the `status` and `logs` commands that `dev` suggested.
+fn check_status_and_logs(window: &Window<'_>, status: &str, logs: &str) {
     window.type_line(status);
     let screen = window.prompt(0);
     for word in ["hello.hello.0", "hello.hello.1", "healthy", "1 of 4"] {
         assert!(screen.contains(word), "{screen}");
     }
     window.type_line(logs);
-    let screen = window.sees(&[
+    let screen = window.wait_for_text(&[
         "hello.hello.0/hello | hello number 1 from instance 0",
         "hello.hello.1/hello | hello number 1 from instance 1",
     ]);
-    let begun = screen.matches("from instance 0").count();
-    window.sees(&[&format!("hello number {} from instance 0", begun + 2)]);
+    let seen = screen.matches("from instance 0").count();
+    window.wait_for_text(&[&format!("hello number {} from instance 0", seen + 2)]);
     window.press("C-c");
     window.prompt(130);
 }
 
-/// Runs the same again, and something that takes long.
-fn runs_and_does_not_wait(window: &Window<'_>, addr: &str, long: &Path) {
+/// Resubmits the example, then submits a long batch job and detaches with Ctrl-C.
+fn check_resubmit_and_detach(window: &Window<'_>, addr: &str, long: &Path) {
     window.type_line(&format!("minijob run examples/hello.yml{addr}"));
     let screen = window.prompt(0);
     assert!(
@@ -79,17 +79,17 @@ fn runs_and_does_not_wait(window: &Window<'_>, addr: &str, long: &Path) {
         "{screen}"
     );
     window.type_line(&format!("minijob run --wait {}{addr}", long.display()));
-    window.sees(&["long.long.0: running on dev", "long  1 wanted, 1 running"]);
+    window.wait_for_text(&["long.long.0: running on dev", "long  1 desired, 1 running"]);
     window.press("C-c");
     let screen = window.prompt(130);
-    let left = "long: not followed any more; it goes on. `minijob status long` shows how it is";
-    assert!(screen.contains(left), "{screen}");
+    let detached = "long: detached; the job keeps running. Check it with `minijob status long`";
+    assert!(screen.contains(detached), "{screen}");
     window.type_line(&format!("minijob status{addr}"));
     let screen = window.prompt(0);
     let row = |job: &str| screen.lines().find(|line| line.starts_with(job)).unwrap_or_default().to_owned();
     assert!(row("long ").contains("batch") && row("hello ").contains("service"), "{screen}");
     window.type_line(&format!("minijob logs -f long{addr}"));
-    window.sees(&["\nit began"]);
+    window.wait_for_text(&["\nit began"]);
     window.press("C-c");
     window.prompt(130);
 }

@@ -1,4 +1,4 @@
-//! Random faults, one after another and two at a time: each is begun, lasts, and is undone.
+//! Injects random faults in rounds of two overlapping faults. Each fault is undone after a while.
 
 mod schedule;
 
@@ -7,132 +7,132 @@ use std::time::{Duration, Instant};
 use crate::cluster::Cluster;
 use crate::inject::clock::WallClock;
 
-pub(crate) use schedule::{Fault, Round, Who, schedule};
+pub(crate) use schedule::{Fault, Round, Target, schedule};
 
-/// What does the faults of a schedule to a cluster of three.
+/// Applies the faults of a schedule to a cluster of three hosts.
 pub(crate) struct Chaos {
     clocks: Vec<WallClock>,
-    /// From whom nothing arrives at whom, by every fault that lasts.
+    /// The `(from, to)` host pairs that active faults have blocked.
     cuts: Vec<(usize, usize)>,
-    begin: Instant,
+    started_at: Instant,
 }
 
-/// What ends a fault.
+/// The action that undoes a fault.
 #[derive(Debug)]
 enum Undo {
     StartServer(usize),
     ThawServer(usize),
-    Mend(Vec<(usize, usize)>),
+    Reconnect(Vec<(usize, usize)>),
     ThawAgent(usize),
     StartAgent(usize),
     PowerOn(usize),
-    Smooth,
+    RestoreNetwork,
     Clock(usize),
-    /// What it was about was not there.
+    /// The fault had no effect, because its target was not running.
     Nothing,
 }
 
 impl Chaos {
-    /// Prepares the machines, before anything runs on them.
+    /// Prepares the hosts. Call this before starting any daemons.
     pub(crate) fn prepare(cluster: &mut Cluster) -> Self {
-        let clocks = cluster.machines.iter_mut().map(WallClock::prepare).collect();
-        Self { clocks, cuts: Vec::new(), begin: Instant::now() }
+        let clocks = cluster.hosts.iter_mut().map(WallClock::prepare).collect();
+        Self { clocks, cuts: Vec::new(), started_at: Instant::now() }
     }
 
-    /// Lets a round happen, and undoes all of it.
+    /// Runs one round and undoes both of its faults.
     pub(crate) fn play(&mut self, cluster: &mut Cluster, round: &Round) {
-        let lasting = self.begin(cluster, round.lasting);
+        let outer = self.inject(cluster, round.outer);
         std::thread::sleep(round.before);
-        let brief = self.begin(cluster, round.brief);
+        let inner = self.inject(cluster, round.inner);
         std::thread::sleep(round.during);
-        self.end(cluster, brief);
+        self.undo(cluster, inner);
         std::thread::sleep(round.after);
-        self.end(cluster, lasting);
+        self.undo(cluster, outer);
         std::thread::sleep(round.pause);
     }
 
-    fn begin(&mut self, cluster: &mut Cluster, fault: Fault) -> Undo {
+    fn inject(&mut self, cluster: &mut Cluster, fault: Fault) -> Undo {
         let undo = match fault {
-            Fault::KillServer(one) => kill_server(cluster, number_of(cluster, one)),
-            Fault::FreezeServer(one) => freeze_server(cluster, number_of(cluster, one)),
+            Fault::KillServer(one) => kill_server(cluster, host_index(cluster, one)),
+            Fault::FreezeServer(one) => freeze_server(cluster, host_index(cluster, one)),
             Fault::Isolate(one) => {
-                let one = number_of(cluster, one);
+                let one = host_index(cluster, one);
                 self.cut(cluster, cluster.others(one).iter().flat_map(|other| both(one, *other)).collect())
             }
             Fault::Cut(one, other) => self.cut(cluster, both(one, other).into()),
             Fault::CutOneWay(from, to) => self.cut(cluster, vec![(from, to)]),
             Fault::FreezeAgent(one) => {
-                let number = number_of(cluster, one);
-                cluster.machines[number].freeze_agent(true);
+                let number = host_index(cluster, one);
+                cluster.hosts[number].freeze_agent(true);
                 Undo::ThawAgent(number)
             }
             Fault::KillAgent(one) => {
-                let number = number_of(cluster, one);
+                let number = host_index(cluster, one);
                 cluster.kill_agent(number);
                 Undo::StartAgent(number)
             }
-            Fault::KillMachine(one) => {
-                let number = number_of(cluster, one);
-                cluster.kill_machine(number);
+            Fault::KillHost(one) => {
+                let number = host_index(cluster, one);
+                cluster.kill_host(number);
                 Undo::PowerOn(number)
             }
             Fault::Slow => {
-                cluster.worsen(Duration::from_millis(20), 20);
-                Undo::Smooth
+                cluster.degrade_network(Duration::from_millis(20), 20);
+                Undo::RestoreNetwork
             }
             Fault::Clock(number, hours) => {
                 self.clocks[number].jump(hours);
                 Undo::Clock(number)
             }
         };
-        self.tell(&format!("{fault:?}: ended by {undo:?}"));
+        self.log(&format!("{fault:?}: will be undone by {undo:?}"));
         undo
     }
 
-    fn end(&mut self, cluster: &mut Cluster, undo: Undo) {
-        self.tell(&format!("{undo:?}"));
+    fn undo(&mut self, cluster: &mut Cluster, undo: Undo) {
+        self.log(&format!("{undo:?}"));
         match undo {
             Undo::StartServer(number) => cluster.start_server(number),
-            Undo::ThawServer(number) => cluster.machines[number].freeze_server(false),
-            Undo::Mend(cuts) => {
+            Undo::ThawServer(number) => cluster.hosts[number].freeze_server(false),
+            Undo::Reconnect(cuts) => {
                 for cut in cuts {
-                    // Once: another fault may have cut the same.
+                    // Remove only one entry, because another fault may block the same pair.
                     let at = self.cuts.iter().position(|one| *one == cut).expect("it was cut");
                     self.cuts.swap_remove(at);
                 }
                 cluster.cut_exactly(&self.cuts);
             }
-            Undo::ThawAgent(number) => cluster.machines[number].freeze_agent(false),
+            Undo::ThawAgent(number) => cluster.hosts[number].freeze_agent(false),
             Undo::StartAgent(number) => cluster.start_agent(number),
             Undo::PowerOn(number) => {
                 cluster.power_on(number);
                 cluster.start_server(number);
                 cluster.start_agent(number);
             }
-            Undo::Smooth => cluster.smooth(),
+            Undo::RestoreNetwork => cluster.restore_network(),
             Undo::Clock(number) => self.clocks[number].jump(0),
             Undo::Nothing => {}
         }
     }
 
-    #[allow(clippy::print_stdout, reason = "who looks at a failed run wants to know when what was done")]
-    fn tell(&self, what: &str) {
-        println!("{:?} {what}", self.begin.elapsed());
+    #[allow(clippy::print_stdout, reason = "a failed run needs a timeline of the faults")]
+    fn log(&self, message: &str) {
+        println!("{:?} {message}", self.started_at.elapsed());
     }
 
     fn cut(&mut self, cluster: &mut Cluster, cuts: Vec<(usize, usize)>) -> Undo {
         self.cuts.extend(&cuts);
         cluster.cut_exactly(&self.cuts);
-        Undo::Mend(cuts)
+        Undo::Reconnect(cuts)
     }
 }
 
-fn number_of(cluster: &Cluster, who: Who) -> usize {
-    let busy = |number: &usize| cluster.machines[*number].space.pids().len();
-    match who {
-        Who::Leader => cluster.leader(),
-        Who::Busiest => (0..cluster.machines.len()).max_by_key(busy).expect("there are machines"),
-        Who::Machine(number) => number,
+fn host_index(cluster: &Cluster, target: Target) -> usize {
+    let busy = |number: &usize| cluster.hosts[*number].netns.pids().len();
+    match target {
+        Target::Leader => cluster.leader(),
+        Target::Busiest => (0..cluster.hosts.len()).max_by_key(busy).expect("there are machines"),
+        Target::Host(number) => number,
     }
 }
 
@@ -141,7 +141,7 @@ fn both(one: usize, other: usize) -> [(usize, usize); 2] {
 }
 
 fn kill_server(cluster: &mut Cluster, number: usize) -> Undo {
-    if cluster.machines[number].server.is_none() {
+    if cluster.hosts[number].server.is_none() {
         return Undo::Nothing;
     }
     cluster.kill_server(number);
@@ -149,9 +149,9 @@ fn kill_server(cluster: &mut Cluster, number: usize) -> Undo {
 }
 
 fn freeze_server(cluster: &Cluster, number: usize) -> Undo {
-    if cluster.machines[number].server.is_none() {
+    if cluster.hosts[number].server.is_none() {
         return Undo::Nothing;
     }
-    cluster.machines[number].freeze_server(true);
+    cluster.hosts[number].freeze_server(true);
     Undo::ThawServer(number)
 }

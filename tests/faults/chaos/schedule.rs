@@ -1,152 +1,155 @@
-//! Which fault comes when: drawn from a seed, so that what was found is found again.
+//! Generates fault schedules from a seed, so that failures can be reproduced.
 
 use std::time::Duration;
 
 use support::rng::Rng;
 
-/// Whom it happens to.
+/// The host that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Who {
-    /// The machine whose server leads when it happens.
+pub(crate) enum Target {
+    /// The host of the current leader.
     Leader,
-    /// The machine on which most runs.
+    /// The host with the most processes.
     Busiest,
-    /// That machine.
-    Machine(usize),
+    /// The host with this index.
+    Host(usize),
 }
 
-/// Something that happens to machines, and is undone after a while.
+/// A temporary fault.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// A server's process is killed.
-    KillServer(Who),
-    /// A server's process stands still.
-    FreezeServer(Who),
-    /// Nothing passes between a machine and the others.
-    Isolate(Who),
-    /// Nothing passes between two machines.
+    /// Kills a server process.
+    KillServer(Target),
+    /// Suspends a server process.
+    FreezeServer(Target),
+    /// Partitions a host from all other hosts.
+    Isolate(Target),
+    /// Partitions two hosts from each other.
     Cut(usize, usize),
-    /// Nothing that the first sends arrives at the second.
+    /// Drops all packets from the first host to the second.
     CutOneWay(usize, usize),
-    /// An agent's process stands still.
-    FreezeAgent(Who),
-    /// An agent's process is killed.
-    KillAgent(Who),
-    /// A machine's power is cut.
-    KillMachine(Who),
-    /// Packets come late, and some never.
+    /// Suspends an agent process.
+    FreezeAgent(Target),
+    /// Kills an agent process.
+    KillAgent(Target),
+    /// Cuts a host's power.
+    KillHost(Target),
+    /// Delays all packets and drops some.
     Slow,
-    /// A machine's time of day is so many hours ahead.
+    /// Shifts a host's wall clock by a number of hours.
     Clock(usize, i64),
 }
 
-/// Two faults, one inside the other.
+/// Two faults, one nested inside the other.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Round {
-    /// The outer one, about agents or machines: long enough for their work to be replaced.
-    pub(crate) lasting: Fault,
-    /// How long after it the inner one begins.
+    /// The outer fault affects agents or hosts, and lasts long enough for their allocations to be
+    /// rescheduled.
+    pub(crate) outer: Fault,
+    /// The delay between the outer and the inner fault.
     pub(crate) before: Duration,
-    /// The inner one, about servers.
-    pub(crate) brief: Fault,
-    /// How long that lasts.
+    /// The inner fault affects servers.
+    pub(crate) inner: Fault,
+    /// The duration of the inner fault.
     pub(crate) during: Duration,
-    /// How long the outer one goes on alone.
+    /// How long the outer fault continues after the inner one ends.
     pub(crate) after: Duration,
-    /// How long nothing is wrong then.
+    /// The fault-free time at the end of the round.
     pub(crate) pause: Duration,
 }
 
-/// Returns that many rounds for three machines. Kinds of faults are dealt like cards: none comes again before all others have.
+/// Returns a schedule for three hosts. Fault kinds are drawn without replacement, so none repeats before all
+/// others have occurred.
 pub(crate) fn schedule(seed: u64, rounds: usize) -> Vec<Round> {
-    let mut dice = Rng::new(seed, "faults");
-    let (mut lasting, mut brief) = (Deck::of(LASTING), Deck::of(BRIEF));
-    let span = |dice: &mut Rng, low, high| Duration::from_millis(dice.within(low, high));
+    let mut rng = Rng::new(seed, "faults");
+    let (mut outer, mut inner) = (Deck::new(OUTER_FAULTS), Deck::new(INNER_FAULTS));
+    let span = |rng: &mut Rng, low, high| Duration::from_millis(rng.within(low, high));
     (0..rounds)
         .map(|_| Round {
-            lasting: lasting.deal(&mut dice),
-            before: span(&mut dice, 500, 2500),
-            brief: brief.deal(&mut dice),
-            during: span(&mut dice, 1500, 4500),
-            after: span(&mut dice, 3000, 6000),
-            pause: span(&mut dice, 500, 2500),
+            outer: outer.deal(&mut rng),
+            before: span(&mut rng, 500, 2500),
+            inner: inner.deal(&mut rng),
+            during: span(&mut rng, 1500, 4500),
+            after: span(&mut rng, 3000, 6000),
+            pause: span(&mut rng, 500, 2500),
         })
         .collect()
 }
 
-/// Makes a fault of its kind.
-type Card = fn(&mut Rng) -> Fault;
+/// Generates a fault of one kind.
+type FaultGenerator = fn(&mut Rng) -> Fault;
 
-const LASTING: &[Card] = &[
-    |dice| Fault::Isolate(with_work(dice)),
-    |dice| Fault::FreezeAgent(with_work(dice)),
-    |dice| Fault::KillMachine(with_work(dice)),
-    |dice| Fault::KillAgent(with_work(dice)),
+const OUTER_FAULTS: &[FaultGenerator] = &[
+    |rng| Fault::Isolate(likely_busy_host(rng)),
+    |rng| Fault::FreezeAgent(likely_busy_host(rng)),
+    |rng| Fault::KillHost(likely_busy_host(rng)),
+    |rng| Fault::KillAgent(likely_busy_host(rng)),
     |_| Fault::Slow,
-    |dice| Fault::Clock(machine(dice), *dice.pick(&[-5, 3, 200])),
+    |rng| Fault::Clock(random_host(rng), *rng.pick(&[-5, 3, 200])),
 ];
 
-const BRIEF: &[Card] = &[
-    |_| Fault::KillServer(Who::Leader),
-    |dice| Fault::KillServer(Who::Machine(machine(dice))),
-    |_| Fault::FreezeServer(Who::Leader),
-    |dice| Fault::FreezeServer(Who::Machine(machine(dice))),
-    |_| Fault::Isolate(Who::Leader),
-    |dice| two(dice, Fault::Cut),
-    |dice| two(dice, Fault::CutOneWay),
+const INNER_FAULTS: &[FaultGenerator] = &[
+    |_| Fault::KillServer(Target::Leader),
+    |rng| Fault::KillServer(Target::Host(random_host(rng))),
+    |_| Fault::FreezeServer(Target::Leader),
+    |rng| Fault::FreezeServer(Target::Host(random_host(rng))),
+    |_| Fault::Isolate(Target::Leader),
+    |rng| random_pair(rng, Fault::Cut),
+    |rng| random_pair(rng, Fault::CutOneWay),
 ];
 
-fn machine(dice: &mut Rng) -> usize {
-    dice.below(3) as usize
+fn random_host(rng: &mut Rng) -> usize {
+    rng.below(3) as usize
 }
 
-/// A machine, rather one that has something to lose: work that was replaced does not come back.
-fn with_work(dice: &mut Rng) -> Who {
-    let one = machine(dice);
-    if dice.chance(700) { Who::Busiest } else { Who::Machine(one) }
+/// Picks a host, preferring the busiest one. Rescheduled allocations do not move back, so a random host may
+/// be empty.
+fn likely_busy_host(rng: &mut Rng) -> Target {
+    let one = random_host(rng);
+    if rng.chance(700) { Target::Busiest } else { Target::Host(one) }
 }
 
-fn two(dice: &mut Rng, fault: fn(usize, usize) -> Fault) -> Fault {
-    let one = machine(dice);
-    fault(one, (one + 1 + dice.below(2) as usize) % 3)
+fn random_pair(rng: &mut Rng, violation: fn(usize, usize) -> Fault) -> Fault {
+    let one = random_host(rng);
+    violation(one, (one + 1 + rng.below(2) as usize) % 3)
 }
 
-/// Cards, dealt in random order, and shuffled when all have been.
+/// Draws fault generators in random order, and refills once all have been used.
 struct Deck {
-    all: &'static [Card],
-    left: Vec<Card>,
+    all: &'static [FaultGenerator],
+    remaining: Vec<FaultGenerator>,
 }
 
 impl Deck {
-    fn of(all: &'static [Card]) -> Self {
-        Self { all, left: Vec::new() }
+    fn new(all: &'static [FaultGenerator]) -> Self {
+        Self { all, remaining: Vec::new() }
     }
 
-    fn deal(&mut self, dice: &mut Rng) -> Fault {
-        if self.left.is_empty() {
-            self.left = self.all.to_vec();
+    fn deal(&mut self, rng: &mut Rng) -> Fault {
+        if self.remaining.is_empty() {
+            self.remaining = self.all.to_vec();
         }
-        let next = dice.below(self.left.len() as u64) as usize;
-        self.left.swap_remove(next)(dice)
+        let next = rng.below(self.remaining.len() as u64) as usize;
+        self.remaining.swap_remove(next)(rng)
     }
 }
 
 #[test]
-fn a_seed_says_what_happens_and_every_kind_has_its_turn() {
+fn schedule_is_deterministic_and_covers_every_fault_kind() {
     assert_eq!(schedule(7, 20), schedule(7, 20));
     assert_ne!(schedule(7, 20), schedule(8, 20));
     for seed in 0..50 {
-        let kinds = |of: fn(&Round) -> Fault| {
-            let kinds = schedule(seed, LASTING.len())
+        let kinds = |select: fn(&Round) -> Fault| {
+            let kinds = schedule(seed, OUTER_FAULTS.len())
                 .iter()
-                .map(of)
-                .map(|fault| std::mem::discriminant(&fault))
+                .map(select)
+                .map(|violation| std::mem::discriminant(&violation))
                 .collect::<Vec<_>>();
             kinds.into_iter().collect::<std::collections::HashSet<_>>().len()
         };
-        assert_eq!(kinds(|round| round.lasting), LASTING.len(), "seed {seed}");
-        assert!(kinds(|round| round.brief) >= 3, "seed {seed}");
+        assert_eq!(kinds(|round| round.outer), OUTER_FAULTS.len(), "seed {seed}");
+        assert!(kinds(|round| round.inner) >= 3, "seed {seed}");
         let rounds = schedule(seed, 20);
-        assert!(rounds.iter().all(|round| !matches!(round.brief, Fault::Cut(one, other) if one == other)));
+        assert!(rounds.iter().all(|round| !matches!(round.inner, Fault::Cut(one, other) if one == other)));
     }
 }

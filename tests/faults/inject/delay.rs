@@ -1,36 +1,37 @@
-//! A slow and lossy network: what arrives at a machine arrives late, or not at all.
+//! Simulates a slow and lossy network by delaying and dropping incoming packets.
 
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::net::SlowLane;
+use crate::net::DelayQueue;
 
 impl Cluster {
-    /// Everything that arrives at any machine has waited for `delay`, the same each time, and of a thousand packets `lost` do not arrive.
-    pub(crate) fn worsen(&mut self, delay: Duration, lost: u32) {
-        for machine in &mut self.machines {
-            machine.slow_lane.get_or_insert_with(|| SlowLane::open(&machine.space, delay));
-            machine.filter.is_slow = true;
-            machine.filter.loses = lost;
-            machine.filter_again();
+    /// Delays incoming packets on every host by `delay`, and drops `loss_permille` of every 1000. Only the
+    /// first call sets the delay.
+    pub(crate) fn degrade_network(&mut self, delay: Duration, loss_permille: u32) {
+        for host in &mut self.hosts {
+            host.delay_queue.get_or_insert_with(|| DelayQueue::open(&host.netns, delay));
+            host.filter.is_slow = true;
+            host.filter.loss_permille = loss_permille;
+            host.apply_filter();
         }
     }
 
-    /// Everything arrives at once again.
-    pub(crate) fn smooth(&mut self) {
-        for machine in &mut self.machines {
-            (machine.filter.is_slow, machine.filter.loses) = (false, 0);
-            machine.filter_again();
+    /// Removes the delay and the packet loss.
+    pub(crate) fn restore_network(&mut self) {
+        for host in &mut self.hosts {
+            (host.filter.is_slow, host.filter.loss_permille) = (false, 0);
+            host.apply_filter();
         }
     }
 }
 
-/// How long a machine's packets to another and back take.
+/// Measures the round-trip time between two hosts with a TCP handshake.
 pub(crate) fn round_trip(cluster: &Cluster, from: usize, to: usize) -> Duration {
-    let space = cluster.machines[from].space.clone();
-    let target: std::net::SocketAddr = cluster.machines[to].server_address().parse().expect("an address");
+    let netns = cluster.hosts[from].netns.clone();
+    let target: std::net::SocketAddr = cluster.hosts[to].server_address().parse().expect("an address");
     let connected = std::thread::spawn(move || {
-        space.settle();
+        netns.enter_thread();
         let begin = std::time::Instant::now();
         let _stream = std::net::TcpStream::connect(target).expect("its server listens");
         begin.elapsed()

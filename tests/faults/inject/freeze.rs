@@ -1,24 +1,24 @@
-//! Processes that stand still and go on later, as on a host that is overloaded or moves a virtual machine.
+//! Suspends and resumes processes, as happens on an overloaded host or during a VM migration.
 
 use nix::sys::signal::Signal;
 use support::daemon::Daemon;
 use support::process::signal;
 
-use crate::machine::Machine;
+use crate::host::Host;
 
-impl Machine {
-    /// Lets its server stand still, or go on.
+impl Host {
+    /// Suspends or resumes the server.
     pub(crate) fn freeze_server(&self, is_frozen: bool) {
         freeze(self.server.as_ref(), is_frozen);
     }
 
-    /// Lets its agent stand still, or go on. Its tasks go on.
+    /// Suspends or resumes the agent. Its tasks keep running.
     pub(crate) fn freeze_agent(&self, is_frozen: bool) {
         freeze(self.agent.as_ref(), is_frozen);
     }
 }
 
 fn freeze(daemon: Option<&Daemon>, is_frozen: bool) {
-    let how = if is_frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
-    signal(daemon.expect("it runs").pid(), how);
+    let sig = if is_frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
+    signal(daemon.expect("it runs").pid(), sig);
 }

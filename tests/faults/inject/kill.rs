@@ -1,50 +1,51 @@
-//! Processes that are killed, alone or with everything on their machine.
+//! Kills single daemons or whole hosts.
 
 use nix::sys::signal::Signal;
 
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Kills a machine's server and nothing else.
+    /// Kills only the server of a host.
     pub(crate) fn kill_server(&mut self, number: usize) {
-        self.end_server(number, Signal::SIGKILL);
+        self.stop_server(number, Signal::SIGKILL);
     }
 
-    /// Ends a machine's server with a signal, and waits until it has ended.
-    pub(crate) fn end_server(&mut self, number: usize, how: Signal) {
-        let machine = &mut self.machines[number];
-        let daemon = machine.server.take().expect("it runs");
-        machine.remember(&daemon);
-        daemon.kill(how);
+    /// Signals the server of a host and waits for it to exit.
+    pub(crate) fn stop_server(&mut self, number: usize, signal: Signal) {
+        let host = &mut self.hosts[number];
+        let daemon = host.server.take().expect("it runs");
+        host.save_log(&daemon);
+        daemon.kill(signal);
     }
 
-    /// Kills a machine's agent and nothing else: its keeper and its tasks go on.
+    /// Kills only the agent of a host. Its executor and tasks keep running.
     pub(crate) fn kill_agent(&mut self, number: usize) {
-        self.end_agent(number, Signal::SIGKILL);
+        self.stop_agent(number, Signal::SIGKILL);
     }
 
-    /// Ends a machine's agent with a signal, and waits until it has ended.
-    pub(crate) fn end_agent(&mut self, number: usize, how: Signal) {
-        let machine = &mut self.machines[number];
-        let daemon = machine.agent.take().expect("it runs");
-        machine.remember(&daemon);
-        daemon.kill(how);
+    /// Signals the agent of a host and waits for it to exit.
+    pub(crate) fn stop_agent(&mut self, number: usize, signal: Signal) {
+        let host = &mut self.hosts[number];
+        let daemon = host.agent.take().expect("it runs");
+        host.save_log(&daemon);
+        daemon.kill(signal);
     }
 
-    /// Kills everything of a machine - server, agent, keeper, tasks - and pulls its wire, as when its power is cut: nobody is told.
-    pub(crate) fn kill_machine(&mut self, number: usize) {
-        self.net.wire(number, false);
-        let machine = &mut self.machines[number];
-        machine.space.kill_all();
-        for daemon in [machine.server.take(), machine.agent.take()].into_iter().flatten() {
-            machine.remember(&daemon);
+    /// Simulates a power loss: disconnects the host, then kills its server, agent, executor and tasks. Peers
+    /// see no connection resets.
+    pub(crate) fn kill_host(&mut self, number: usize) {
+        self.net.set_connected(number, false);
+        let host = &mut self.hosts[number];
+        host.netns.kill_all();
+        for daemon in [host.server.take(), host.agent.take()].into_iter().flatten() {
+            host.save_log(&daemon);
             daemon.kill(Signal::SIGKILL);
         }
     }
 
-    /// Puts a machine's wire back and gives it another boot; nothing runs on it yet.
+    /// Reconnects a host and gives it a new boot ID, without starting any daemons.
     pub(crate) fn power_on(&mut self, number: usize) {
-        self.machines[number].boot_anew();
-        self.net.wire(number, true);
+        self.hosts[number].reset_boot_id();
+        self.net.set_connected(number, true);
     }
 }

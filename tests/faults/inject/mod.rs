@@ -1,4 +1,4 @@
-//! What can happen to a machine. One file per kind of fault; each can be undone.
+//! Fault injection, with one module per kind of fault. Every fault can be undone.
 
 pub(crate) mod clock;
 pub(crate) mod delay;

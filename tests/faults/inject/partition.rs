@@ -1,42 +1,42 @@
-//! Packets that do not arrive: between two machines, both ways or one. Who sends is not told.
+//! Network partitions between hosts, in one or both directions. Packets are dropped silently.
 
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Nothing that `from` sends arrives at `to` any more; the other way is as it was.
+    /// Drops all packets from `from` to `to`. The other direction is unchanged.
     pub(crate) fn cut_one_way(&mut self, from: usize, to: usize) {
-        let machine = &mut self.machines[to];
-        machine.filter.deaf_to.insert(from + 1);
-        machine.filter_again();
+        let host = &mut self.hosts[to];
+        host.filter.blocked.insert(from + 1);
+        host.apply_filter();
     }
 
-    /// Nothing passes between two machines.
+    /// Drops all packets between two hosts.
     pub(crate) fn cut(&mut self, one: usize, other: usize) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Nothing passes between a machine and all others; people at the desk still reach it.
+    /// Partitions a host from all other hosts. It stays reachable from the admin namespace.
     pub(crate) fn isolate(&mut self, number: usize) {
         for other in self.others(number) {
             self.cut(number, other);
         }
     }
 
-    /// Of all that is sent only this does not arrive: from the first of each pair at the second.
+    /// Replaces all partitions with the given `(from, to)` pairs.
     pub(crate) fn cut_exactly(&mut self, cuts: &[(usize, usize)]) {
-        for (number, machine) in self.machines.iter_mut().enumerate() {
-            machine.filter.deaf_to =
+        for (number, host) in self.hosts.iter_mut().enumerate() {
+            host.filter.blocked =
                 cuts.iter().filter(|(_, to)| *to == number).map(|(from, _)| from + 1).collect();
-            machine.filter_again();
+            host.apply_filter();
         }
     }
 
-    /// Everything arrives again.
+    /// Removes all partitions.
     pub(crate) fn heal(&mut self) {
-        for machine in &mut self.machines {
-            machine.filter.deaf_to.clear();
-            machine.filter_again();
+        for host in &mut self.hosts {
+            host.filter.blocked.clear();
+            host.apply_filter();
         }
     }
 }

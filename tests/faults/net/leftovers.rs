@@ -1,4 +1,5 @@
-//! What a run leaves when it is killed: namespaces with processes, mounts and directories. Their names say whose they are.
+//! Removes the namespaces, processes, mounts and directories of killed runs. Their names identify the owning
+//! process.
 
 use std::path::Path;
 
@@ -6,28 +7,28 @@ use nix::mount::{MntFlags, umount2};
 use support::process::is_alive;
 
 use super::PREFIX;
-use super::space::{SPACES, Space};
+use super::netns::{NETNS_DIR, Netns};
 
-/// Removes what belongs to processes that are gone.
+/// Removes the leftovers of all runs whose process has exited.
 pub(super) fn sweep() {
-    let mut names = names_in(Path::new(SPACES));
+    let mut names = names_in(Path::new(NETNS_DIR));
     names.extend(names_in(&std::env::temp_dir()));
     let mut dead: Vec<String> = names.iter().filter_map(|name| run_of(name)).collect();
     dead.sort();
     dead.dedup();
-    for run in dead.iter().filter(|run| owner(run).is_some_and(|pid| !is_run(pid))) {
+    for run in dead.iter().filter(|run| owner(run).is_some_and(|pid| !is_test_process(pid))) {
         remove(&std::env::temp_dir().join(run));
     }
 }
 
-/// Removes everything of a run, by its directory: processes, namespaces, mounts, files.
+/// Removes the processes, namespaces, mounts and files of the run that owns `dir`.
 pub(super) fn remove(dir: &Path) {
     let run = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let is_of_run = |name: &str| run_of(name).as_ref() == Some(&run);
-    for space in names_in(Path::new(SPACES)).iter().filter(|name| is_of_run(name)) {
-        Space::of(space).remove();
+    for netns in names_in(Path::new(NETNS_DIR)).iter().filter(|name| is_of_run(name)) {
+        Netns::from_name(netns).remove();
     }
-    crate::booted::sweep(is_of_run);
+    crate::systemd_host::sweep(is_of_run);
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let below = |path: &&str| Path::new(path).starts_with(dir);
     for path in mounts.lines().filter_map(|line| line.split(' ').nth(1)).filter(below) {
@@ -36,7 +37,7 @@ pub(super) fn remove(dir: &Path) {
     std::fs::remove_dir_all(dir).ok();
 }
 
-/// The run that a name is of: the prefix, the owner's process and the number of the run in it.
+/// Extracts the run ID from a name: the prefix, the owner's PID and the run number.
 fn run_of(name: &str) -> Option<String> {
     let rest = name.strip_prefix(PREFIX)?;
     let mut parts = rest.splitn(3, '-');
@@ -50,8 +51,9 @@ fn owner(run: &str) -> Option<u32> {
     run.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()
 }
 
-/// Whether a process is there and runs these tests: numbers come again.
-fn is_run(pid: u32) -> bool {
+/// Returns whether a PID belongs to a running fault test. The process name is checked because PIDs are
+/// reused.
+fn is_test_process(pid: u32) -> bool {
     let comm = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     is_alive(pid) && comm.starts_with("faults")
 }
@@ -62,7 +64,7 @@ fn names_in(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_name_says_whose_it_is() {
+fn name_identifies_its_run_and_owner() {
     let run = format!("{PREFIX}17-3");
     for name in [run.clone(), format!("{run}-m0"), format!("{run}-switch")] {
         assert_eq!(run_of(&name), Some(run.clone()));

@@ -1,20 +1,20 @@
-//! Programs of the system, and what they say when they do not.
+//! Runs system programs and panics with their error output if they fail.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Runs `ip` with these words.
+/// Runs `ip` with whitespace-separated arguments.
 ///
 /// # Panics
-/// When it fails, with what it said.
-pub(crate) fn ip(words: &str) {
-    run(Command::new("ip").args(words.split_whitespace()), "");
+/// If the command fails.
+pub(crate) fn ip(args: &str) {
+    run(Command::new("ip").args(args.split_whitespace()), "");
 }
 
-/// Runs a program that reads a text.
+/// Runs a program with `text` on its standard input.
 ///
 /// # Panics
-/// When it fails, with what it said; when it is missing, with what installs it.
+/// If the program fails or is not installed.
 pub(crate) fn run(command: &mut Command, text: &str) {
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let program = command.get_program().to_string_lossy().into_owned();
@@ -23,6 +23,6 @@ pub(crate) fn run(command: &mut Command, text: &str) {
         child.unwrap_or_else(|error| panic!("{program}: {error}; tests/run installs what is needed"));
     child.stdin.take().expect("piped").write_all(text.as_bytes()).expect("it reads");
     let output = child.wait_with_output().expect("it ends");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}{text}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}{text}");
 }

@@ -3,31 +3,31 @@ use std::time::Duration;
 use crate::cluster::Cluster;
 use crate::inject::clock::WallClock;
 
-/// The time of day jumps by hours on one machine, forth and back, under the leader and its agent and then under a follower and its
-/// agent: no node is lost, nothing is started again, nobody stands for election, and what is submitted runs.
+/// The wall clock jumps forward and back by hours, first on the leader's host and then on a follower's. No
+/// node is lost, no task restarts, no election starts, and new jobs still run.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_clock_that_jumps_loses_no_node_and_restarts_nothing() {
-    let mut cluster = Cluster::bare(3, 3);
-    let clocks: Vec<_> = cluster.machines.iter_mut().map(WallClock::prepare).collect();
-    cluster.form();
+fn clock_jumps_lose_no_node_and_restart_no_task() {
+    let mut cluster = Cluster::new(3, 3);
+    let clocks: Vec<_> = cluster.hosts.iter_mut().map(WallClock::prepare).collect();
+    cluster.bootstrap();
     cluster.serve("web", 3);
-    let (before, leader, elections) = (cluster.sleepers(), cluster.leader(), cluster.elections());
+    let (before, leader, elections) = (cluster.task_pids(), cluster.leader(), cluster.elections());
     let mut number = 0;
-    for machine in [leader, cluster.others(leader)[0]] {
+    for host in [leader, cluster.others(leader)[0]] {
         for hours in [5, -5, 0] {
-            clocks[machine].jump(hours);
-            // Longer than the silence after which a node is lost.
+            clocks[host].jump(hours);
+            // Wait longer than the node timeout.
             std::thread::sleep(Duration::from_secs(5));
             cluster.wait_for_nodes(3);
             number += 1;
             let name = format!("during{number}");
             cluster.submit(&support::job::batch(&name, "true"));
-            cluster.wait_job(&name, "it runs and ends", |status| status["health"] == "complete");
-            assert_eq!(cluster.sleepers(), before, "{hours} hours on machine {machine}");
+            cluster.wait_job(&name, "the job completes", |status| status["health"] == "complete");
+            assert_eq!(cluster.task_pids(), before, "{hours} hours on host {host}");
         }
     }
     assert_eq!((cluster.leader(), cluster.elections()), (leader, elections));
     let events = cluster.run(&["events"]).stdout;
-    assert!(!events.contains("is lost"), "{events}");
+    assert!(!events.contains("is not responding"), "{events}");
 }

@@ -2,127 +2,130 @@ use std::time::{Duration, Instant};
 
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
-use crate::inject::disk::{SlowSyncs, small};
-use crate::writer::{Writer, note};
+use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::inject::disk::{SlowSyncs, small_disk};
+use crate::writer::{Writer, empty_job};
 
-/// A follower whose disk takes two seconds for what takes milliseconds stalls nobody: a majority is enough.
+/// A follower whose syncs take two seconds does not delay writes, because the other two servers form a
+/// quorum.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_slow_disk_under_a_follower_does_not_stall_writes() {
-    let mut cluster = Cluster::bare(3, 3);
-    let disks: Vec<_> = cluster.machines.iter_mut().map(SlowSyncs::prepare).collect();
-    cluster.form();
+fn slow_follower_disk_does_not_stall_writes() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter_mut().map(SlowSyncs::prepare).collect();
+    cluster.bootstrap();
     let leader = cluster.leader();
     let slow = cluster.others(leader)[0];
-    disks[slow].take(Duration::from_secs(2));
-    let begin = Instant::now();
-    let writer = Writer::start(cluster.person_on(leader));
+    disks[slow].set_delay(Duration::from_secs(2));
+    let start = Instant::now();
+    let writer = Writer::start(cluster.user_on(leader));
     std::thread::sleep(Duration::from_secs(15));
-    let written = writer.finish();
-    let gap = written.longest_gap(begin);
-    println!("{} writes, the longest pause {gap:?}", written.acknowledged.len());
-    assert_eq!(written.refused, [""; 0]);
-    assert!(gap < Duration::from_secs(2), "not one waited for the slow disk: {gap:?}");
+    let writes = writer.finish();
+    let gap = writes.longest_gap(start);
+    println!("{} writes, the longest pause {gap:?}", writes.acknowledged.len());
+    assert_eq!(writes.refused, [""; 0]);
+    assert!(gap < Duration::from_secs(2), "no write may wait for the slow disk: {gap:?}");
     assert_eq!(cluster.leader(), leader);
-    disks[slow].take(Duration::ZERO);
+    disks[slow].set_delay(Duration::ZERO);
     cluster.wait_for_servers(3);
-    written.is_kept_by(&cluster);
+    writes.assert_durable(&cluster);
 }
 
-/// The disk under both followers takes a second for what takes milliseconds. Every write waits for one of them, but they hear the leader, and say so: it leads on.
+/// Syncs take one second on both followers. Every write waits for one of them, but they still answer
+/// heartbeats, so the leader stays in place.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn slow_disks_under_both_followers_do_not_depose_the_leader() {
-    let mut cluster = Cluster::bare(3, 3);
-    let disks: Vec<_> = cluster.machines.iter_mut().map(SlowSyncs::prepare).collect();
-    cluster.form();
+fn slow_follower_disks_do_not_depose_the_leader() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter_mut().map(SlowSyncs::prepare).collect();
+    cluster.bootstrap();
     let (leader, elections) = (cluster.leader(), cluster.elections());
     let others = cluster.others(leader);
-    others.iter().for_each(|other| disks[*other].take(Duration::from_secs(1)));
-    let writer = Writer::start(cluster.person_on(leader));
+    others.iter().for_each(|other| disks[*other].set_delay(Duration::from_secs(1)));
+    let writer = Writer::start(cluster.user_on(leader));
     std::thread::sleep(Duration::from_secs(15));
-    let written = writer.finish();
-    others.iter().for_each(|other| disks[*other].take(Duration::ZERO));
-    assert_eq!(written.refused, [""; 0]);
-    assert!(written.acknowledged.len() > 3, "{written:?}");
-    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "nobody stood for election");
-    assert!(!cluster.said().contains("does not lead any more"), "nor did it give up");
+    let writes = writer.finish();
+    others.iter().for_each(|other| disks[*other].set_delay(Duration::ZERO));
+    assert_eq!(writes.refused, [""; 0]);
+    assert!(writes.acknowledged.len() > 3, "{writes:?}");
+    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "no election may start");
+    assert!(!cluster.logs().contains("lost leadership"), "the leader must not step down");
 }
 
-/// The disk under the leader is nearly full: it takes no writes, so it lets one lead that does. Nobody has to type a command again, and the lead stays
-/// where it went. Where no disk has room it stays, too, and writes are refused with the reason.
+/// A leader with a nearly full disk rejects writes, so it transfers leadership to a server with free space.
+/// No command fails, and leadership does not move back. If all disks are nearly full, the leader stays and
+/// rejects writes with the reason.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_leader_with_little_disk_lets_one_lead_that_has_room() {
-    let mut cluster = Cluster::bare(3, 3);
-    let disks: Vec<_> = cluster.machines.iter().map(|machine| small(machine, DISK)).collect();
-    cluster.form();
+fn leader_with_low_disk_space_transfers_leadership() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter().map(|host| small_disk(host, DISK_SIZE)).collect();
+    cluster.bootstrap();
     let first = cluster.leader();
-    let writer = Writer::start(cluster.person());
-    disks[first].leave(LITTLE);
-    let heir = until(LONG, "another leads", || match cluster.leader() {
-        leader if leader == first => Err(format!("s{leader} leads on")),
+    let writer = Writer::start(cluster.user());
+    disks[first].leave_free(LOW_FREE_SPACE);
+    let new_leader = until(LONG_TIMEOUT, "another server is the leader", || match cluster.leader() {
+        leader if leader == first => Err(format!("s{leader} is still the leader")),
         leader => Ok(leader),
     });
     std::thread::sleep(Duration::from_secs(5));
-    let written = writer.finish();
-    assert_eq!(written.refused, [""; 0], "no command had to be typed again");
-    assert_eq!(cluster.leader(), heir);
+    let writes = writer.finish();
+    assert_eq!(writes.refused, [""; 0], "no write may fail");
+    assert_eq!(cluster.leader(), new_leader);
     disks[first].empty();
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(cluster.leader(), heir, "room elsewhere is no reason to go back");
-    written.is_kept_by(&cluster);
+    assert_eq!(cluster.leader(), new_leader, "leadership must not move back when space is freed");
+    writes.assert_durable(&cluster);
 
-    // The leader's last: as long as one of the others has room it is better.
-    cluster.others(heir).iter().for_each(|number| disks[*number].leave(LITTLE));
-    disks[heir].leave(LITTLE);
+    // Fill the leader's disk last. Otherwise it would transfer leadership to a server that still has space.
+    cluster.others(new_leader).iter().for_each(|number| disks[*number].leave_free(LOW_FREE_SPACE));
+    disks[new_leader].leave_free(LOW_FREE_SPACE);
     std::thread::sleep(Duration::from_secs(3));
-    let refused = cluster.person().submit(&note("refused"));
-    assert!(refused.code != 0 && refused.stderr.contains("takes no writes below"), "{refused:?}");
-    assert_eq!(cluster.leader(), heir, "nobody is better");
+    let refused = cluster.user().submit(&empty_job("refused"));
+    assert!(refused.code != 0 && refused.stderr.contains("rejects writes below"), "{refused:?}");
+    assert_eq!(cluster.leader(), new_leader, "no other server has more free space");
 }
 
-/// The disk under the leader is full. It cannot keep anything any more, so another leads, and writes go on. With room again, and started
-/// again, it is what it was.
+/// The leader's disk is full, so it cannot persist its log. Another server takes over and writes continue.
+/// The old leader recovers once it has free space and is restarted.
 #[test]
-fn a_full_disk_under_the_leader_lets_another_lead() {
-    let mut cluster = Cluster::bare(3, 3);
-    let disks: Vec<_> = cluster.machines.iter().map(|machine| small(machine, DISK)).collect();
-    cluster.form();
+fn full_leader_disk_causes_failover() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter().map(|host| small_disk(host, DISK_SIZE)).collect();
+    cluster.bootstrap();
     cluster.serve("web", 3);
-    let before = cluster.sleepers();
-    // Something always happens, and must be remembered.
+    let before = cluster.task_pids();
+    // A crash-looping job keeps the leader writing to its log.
     cluster.submit(&support::job::shell("busy", 3, "sleep 0.3; exit 1"));
     let leader = cluster.leader();
     let others = cluster.others(leader);
     disks[leader].fill();
-    let mut kept = Vec::new();
-    until(LONG, "another leads, and takes writes", || {
-        let name = format!("note{}", kept.len());
-        let answer = cluster.person_on(others[0]).submit(&note(&name));
-        if answer.code == 0 {
-            kept.push(name);
+    let mut acknowledged = Vec::new();
+    until(LONG_TIMEOUT, "a new leader accepts writes", || {
+        let name = format!("note{}", acknowledged.len());
+        let output = cluster.user_on(others[0]).submit(&empty_job(&name));
+        if output.code == 0 {
+            acknowledged.push(name);
         }
         let now = cluster.leader();
-        if now != leader && answer.code == 0 { Ok(()) } else { Err(format!("s{now} leads; {answer:?}")) }
+        if now != leader && output.code == 0 { Ok(()) } else { Err(format!("s{now} leads; {output:?}")) }
     });
-    cluster.submit(&note("after"));
-    kept.push("after".into());
+    cluster.submit(&empty_job("after"));
+    acknowledged.push("after".into());
     assert_eq!(cluster.run(&["stop", "busy"]).code, 0);
     disks[leader].empty();
     cluster.kill_server(leader);
     cluster.start_server(leader);
     cluster.wait_for_servers(3);
-    for name in &kept {
+    for name in &acknowledged {
         assert!(cluster.status(name).is_ok(), "{name} was acknowledged");
     }
     cluster.wait_settled("web", &[0, 1, 2], 3);
-    assert_eq!(cluster.sleepers(), before, "no task was touched");
+    assert_eq!(cluster.task_pids(), before, "no task may restart");
 }
 
-/// Less than what a server keeps free for itself.
-const LITTLE: u64 = 400 << 20;
+/// Less free space than a server reserves.
+const LOW_FREE_SPACE: u64 = 400 << 20;
 
-/// The disk under a server: more than what a server keeps free for itself.
-const DISK: u64 = 640 << 20;
+/// The size of each server's disk, which is larger than the reserve.
+const DISK_SIZE: u64 = 640 << 20;

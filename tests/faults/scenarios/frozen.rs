@@ -2,52 +2,53 @@ use std::time::Duration;
 
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
-use crate::writer::{Writer, note};
+use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::writer::{Writer, empty_job};
 
-/// Promise 20: the leader's process stands still. Another leads; when the first goes on it acknowledges nothing that is not kept, and
-/// nothing is disturbed.
+/// The leader's process is suspended, and another server takes over. When the old leader resumes, no
+/// acknowledged write is lost and no task restarts.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_leader_that_stands_still_is_replaced_and_does_no_harm_when_it_goes_on() {
-    let cluster = Cluster::of_three();
+fn frozen_leader_is_replaced_and_resumes_safely() {
+    let cluster = Cluster::start_three();
     cluster.serve("web", 3);
-    let before = cluster.sleepers();
+    let before = cluster.task_pids();
     let leader = cluster.leader();
     let others = cluster.others(leader);
-    cluster.machines[leader].freeze_server(true);
-    let writer = Writer::start(cluster.person_on(others[0]));
-    until(LONG, "another leads", || {
-        let answer = cluster.person_on(others[0]).submit(&note("after"));
-        if answer.code == 0 { Ok(()) } else { Err(format!("{answer:?}")) }
+    cluster.hosts[leader].freeze_server(true);
+    let writer = Writer::start(cluster.user_on(others[0]));
+    until(LONG_TIMEOUT, "a new leader accepts writes", || {
+        let output = cluster.user_on(others[0]).submit(&empty_job("after"));
+        if output.code == 0 { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    // Longer than a node may be silent: its own agent has found the others.
+    // Wait longer than the node timeout. The agent on the frozen leader's host must switch to another server.
     std::thread::sleep(Duration::from_secs(6));
-    cluster.machines[leader].freeze_server(false);
-    let late = cluster.person_on(leader).submit(&note("late"));
-    assert_eq!(late.code, 0, "it passes on what it is asked: {late:?}");
+    cluster.hosts[leader].freeze_server(false);
+    let late = cluster.user_on(leader).submit(&empty_job("late"));
+    assert_eq!(late.code, 0, "the old leader must forward the write: {late:?}");
     std::thread::sleep(Duration::from_secs(2));
-    let written = writer.finish();
-    assert!(written.acknowledged.len() > 10, "{written:?}");
+    let writes = writer.finish();
+    assert!(writes.acknowledged.len() > 10, "{writes:?}");
     cluster.wait_for_servers(3);
-    written.is_kept_by(&cluster);
+    writes.assert_durable(&cluster);
     assert!(cluster.status("late").is_ok() && cluster.status("after").is_ok());
     cluster.wait_settled("web", &[0, 1, 2], 3);
-    assert_eq!(cluster.sleepers(), before, "no node was lost, no task started again");
+    assert_eq!(cluster.task_pids(), before, "no node may be lost and no task may restart");
 }
 
-/// Promise 15: an agent's process stands still, its tasks go on: replaced, and settled when it goes on.
+/// An agent's process is suspended while its tasks keep running. Its allocations are rescheduled, and no
+/// duplicates remain after it resumes.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn an_agent_that_stands_still_is_replaced_and_settled_when_it_goes_on() {
-    let cluster = Cluster::of_three();
+fn frozen_agent_is_replaced_without_duplicates() {
+    let cluster = Cluster::start_three();
     cluster.serve("web", 3);
     let leader = cluster.leader();
     let others = cluster.others(leader);
     let frozen = others[0];
-    cluster.machines[frozen].freeze_agent(true);
+    cluster.hosts[frozen].freeze_agent(true);
     cluster.wait_settled_elsewhere("web", &[leader, others[1]], 3);
-    cluster.machines[frozen].freeze_agent(false);
+    cluster.hosts[frozen].freeze_agent(false);
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 3);
 }

@@ -3,58 +3,58 @@ use std::time::{Duration, Instant};
 use crate::cluster::Cluster;
 use crate::writer::Writer;
 
-/// What a story allows where 1.5 s are promised: two cores, three servers, three agents, and whoever else is on this machine.
-const SOON: Duration = Duration::from_secs(20);
+/// The target is 1.5 s. This limit is generous because six daemons share two cores with other load.
+const MAX_WRITE_GAP: Duration = Duration::from_secs(20);
 
-/// Promise 16 and 20: the leader's server is killed. Writes go on within seconds, what was acknowledged is there, and no task notices.
+/// The leader is killed. Writes resume within seconds, no acknowledged write is lost, and no task restarts.
 #[test]
-fn the_leaders_server_is_killed_and_writes_go_on() {
-    let mut cluster = Cluster::of_three();
+fn writes_continue_after_leader_is_killed() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 6);
-    let before = cluster.sleepers();
-    let writer = Writer::start(cluster.person());
+    let before = cluster.task_pids();
+    let writer = Writer::start(cluster.user());
     std::thread::sleep(Duration::from_secs(1));
     let leader = cluster.leader();
     let killed = Instant::now();
     cluster.kill_server(leader);
     std::thread::sleep(Duration::from_secs(8));
-    let written = writer.finish();
-    let gap = written.longest_gap(killed);
+    let writes = writer.finish();
+    let gap = writes.longest_gap(killed);
     println!("no write was acknowledged for {gap:?}");
-    assert!(gap < SOON, "{gap:?}");
-    assert_eq!(written.refused, [""; 0], "no command had to be typed again");
-    written.is_kept_by(&cluster);
-    assert_eq!(cluster.sleepers(), before, "nobody was touched");
+    assert!(gap < MAX_WRITE_GAP, "{gap:?}");
+    assert_eq!(writes.refused, [""; 0], "no write may fail");
+    writes.assert_durable(&cluster);
+    assert_eq!(cluster.task_pids(), before, "no task may restart");
 
     cluster.start_server(leader);
     cluster.wait_for_servers(3);
-    written.is_kept_by(&cluster);
+    writes.assert_durable(&cluster);
     cluster.wait_settled("web", &[0, 1, 2], 6);
-    assert_eq!(cluster.sleepers(), before, "nor when it came back");
+    assert_eq!(cluster.task_pids(), before, "no task may restart when the old leader returns");
 }
 
-/// Promise 16 and 15: the leader's whole machine disappears, with its agent and its tasks. Its work runs elsewhere; when the machine is
-/// back there is exactly one set.
+/// The leader's whole host fails, including its agent and tasks. Its allocations are rescheduled, and no
+/// duplicates remain after the host returns.
 #[test]
-fn the_leaders_machine_disappears_and_its_work_runs_elsewhere() {
-    let mut cluster = Cluster::of_three();
+fn leader_host_failure_reschedules_its_allocations() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 6);
     let leader = cluster.leader();
     let others = cluster.others(leader);
-    let left: Vec<u32> = {
-        let all = cluster.sleepers();
-        others.iter().flat_map(|number| cluster.machines[*number].of_these(&all)).collect()
+    let remaining: Vec<u32> = {
+        let all = cluster.task_pids();
+        others.iter().flat_map(|number| cluster.hosts[*number].local_pids(&all)).collect()
     };
-    assert_eq!(left.len(), 4);
-    cluster.kill_machine(leader);
+    assert_eq!(remaining.len(), 4);
+    cluster.kill_host(leader);
     let died = Instant::now();
-    cluster.submit(&crate::writer::note("after"));
-    println!("a write after {:?}", died.elapsed());
+    cluster.submit(&crate::writer::empty_job("after"));
+    println!("first write succeeded after {:?}", died.elapsed());
     cluster.wait_settled_elsewhere("web", &others, 6);
     println!("everything ran again after {:?}", died.elapsed());
     assert!(died.elapsed() < Duration::from_secs(45), "{:?}", died.elapsed());
-    let now = cluster.sleepers();
-    assert!(left.iter().all(|pid| now.contains(pid)), "what ran elsewhere was not touched");
+    let now = cluster.task_pids();
+    assert!(remaining.iter().all(|pid| now.contains(pid)), "tasks on the other hosts must not restart");
 
     cluster.power_on(leader);
     cluster.start_server(leader);
@@ -62,25 +62,25 @@ fn the_leaders_machine_disappears_and_its_work_runs_elsewhere() {
     cluster.wait_for_servers(3);
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 6);
-    assert!(cluster.status("after").is_ok(), "acknowledged, so remembered");
+    assert!(cluster.status("after").is_ok(), "the acknowledged write must survive");
 }
 
-/// Two of five machines disappear, the leader's among them. Whichever server an agent asks next, it finds the new leader before its lease
-/// is over: only those two nodes are lost.
+/// Two of five hosts fail, including the leader's. Whichever server an agent tries next, it finds the new
+/// leader before its lease expires, so only those two nodes are lost.
 #[test]
-fn agents_find_the_new_leader_in_time_although_the_next_server_is_gone_too() {
-    let mut cluster = Cluster::bare(5, 5);
-    cluster.form();
+fn agents_find_new_leader_despite_second_dead_server() {
+    let mut cluster = Cluster::new(5, 5);
+    cluster.bootstrap();
     cluster.serve("web", 5);
     let leader = cluster.leader();
-    // Agents have asked the first of their list, and go on behind it.
+    // Agents start with the first server in their list and then try the following ones.
     let next = if leader == 1 { 2 } else { 1 };
-    let left: Vec<usize> = cluster.others(leader).into_iter().filter(|number| *number != next).collect();
-    cluster.kill_machine(next);
-    cluster.kill_machine(leader);
-    let untouched = cluster.sleepers();
-    cluster.wait_settled_elsewhere("web", &left, 5);
+    let remaining: Vec<usize> = cluster.others(leader).into_iter().filter(|number| *number != next).collect();
+    cluster.kill_host(next);
+    cluster.kill_host(leader);
+    let untouched = cluster.task_pids();
+    cluster.wait_settled_elsewhere("web", &remaining, 5);
     assert_eq!(cluster.nodes_lost(), 2);
-    let now = cluster.sleepers();
+    let now = cluster.task_pids();
     assert!(untouched.iter().all(|pid| now.contains(pid)), "{untouched:?}, and now {now:?}");
 }

@@ -2,61 +2,68 @@ use std::time::{Duration, Instant};
 
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
+use crate::cluster::{Cluster, LONG_TIMEOUT};
 
-/// Of the ten agents. The last four are one rack.
+/// Indexes among the ten hosts. The last four hosts form one rack.
 const VANISHING: [usize; 4] = [3, 4, 5, 6];
 const RACK: [usize; 4] = [6, 7, 8, 9];
 const ALL: usize = 20;
 
-/// Promise 21: four of ten machines, of several failure domains, vanish at once. The brake holds what they ran, people are told, and what comes
-/// back runs on as it was. An order releases it. A whole failure domain that vanishes is replaced at once.
+/// Four of ten hosts, from several failure domains, fail at once. Rescheduling pauses, `status` shows a
+/// warning, and tasks on returning hosts keep running. An operator can resume rescheduling. The loss of one
+/// whole failure domain is rescheduled immediately.
 #[test]
-fn many_machines_vanish_at_once_and_the_brake_holds_until_they_are_back_or_somebody_says_so() {
-    let mut cluster = Cluster::bare(10, 3);
+fn mass_node_loss_pauses_rescheduling_until_return_or_resume() {
+    let mut cluster = Cluster::new(10, 3);
     for number in RACK {
         let rack = ("MINIJOB_FAILURE_DOMAIN".to_owned(), "rack".to_owned());
-        cluster.machines[number].environment.push(rack);
+        cluster.hosts[number].environment.push(rack);
     }
-    cluster.form();
-    // By racks first: a quarter of them runs in the rack of four.
+    cluster.bootstrap();
+    // Allocations are spread by failure domain first, so the rack gets fewer than its share by host count.
     cluster.serve("web", ALL as u32);
-    let before = cluster.sleepers();
+    let before = cluster.task_pids();
 
-    // A switch is pulled: they run, and nobody hears of them.
+    // Simulate a switch failure: the hosts keep running but are unreachable.
     for number in VANISHING {
-        cluster.net.wire(number, false);
+        cluster.net.set_connected(number, false);
     }
-    wait_for_brake(&cluster);
+    wait_for_reschedule_pause(&cluster);
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(cluster.sleepers(), before, "nothing was begun anew");
+    assert_eq!(cluster.task_pids(), before, "no allocation may be rescheduled");
     for number in VANISHING {
-        cluster.net.wire(number, true);
+        cluster.net.set_connected(number, true);
     }
     cluster.wait_for_nodes(10);
-    let everywhere: Vec<usize> = (0..10).collect();
-    cluster.wait_settled("web", &everywhere, ALL);
-    assert_eq!(cluster.sleepers(), before, "nor when they came back");
-    until(LONG, "the brake lets go when nothing is held", || match warnings(&cluster) {
-        said if said.is_empty() => Ok(()),
-        said => Err(said),
+    let all_hosts: Vec<usize> = (0..10).collect();
+    cluster.wait_settled("web", &all_hosts, ALL);
+    assert_eq!(cluster.task_pids(), before, "no task may restart when the hosts return");
+    until(LONG_TIMEOUT, "the pause ends because no lost allocations remain", || match warnings(&cluster) {
+        text if text.is_empty() => Ok(()),
+        text => Err(text),
     });
 
-    // This time they are gone.
-    VANISHING.into_iter().for_each(|number| cluster.kill_machine(number));
-    wait_for_brake(&cluster);
-    let left = cluster.sleepers().len();
-    assert!(left < ALL, "{left}");
-    // The brake is pulled before the loss that it is for is written down.
-    until(LONG, "the job says why", || match cluster.run(&["status", "web"]).stdout {
-        said if said.contains("lost together with 3 others") => Ok(()),
-        said => Err(said),
+    // This time the hosts really fail.
+    VANISHING.into_iter().for_each(|number| cluster.kill_host(number));
+    wait_for_reschedule_pause(&cluster);
+    let remaining = cluster.task_pids().len();
+    assert!(remaining < ALL, "{remaining}");
+    // The pause is recorded before the node loss that caused it, so wait for the job's status.
+    until(LONG_TIMEOUT, "the job status explains the pause", || {
+        match cluster.run(&["status", "web"]).stdout {
+            text if text.contains("lost together with 3 others") => Ok(()),
+            text => Err(text),
+        }
     });
-    let answer = cluster.run(&["operator", "brake", "release"]);
-    assert_eq!((answer.code, answer.stdout.contains("being replaced")), (0, true), "{answer:?}");
+    let output = cluster.run(&["operator", "reschedule", "resume"]);
+    assert_eq!(
+        (output.code, output.stdout.contains("replacing the lost allocations")),
+        (0, true),
+        "{output:?}"
+    );
     let others = [0, 1, 2, 7, 8, 9];
     cluster.wait_settled_elsewhere("web", &others, ALL);
-    let again = cluster.run(&["operator", "brake", "release"]);
+    let again = cluster.run(&["operator", "reschedule", "resume"]);
     assert_eq!((again.code, again.stdout.contains("nothing changed")), (0, true), "{again:?}");
 
     for number in VANISHING {
@@ -64,29 +71,29 @@ fn many_machines_vanish_at_once_and_the_brake_holds_until_they_are_back_or_someb
         cluster.start_agent(number);
     }
     cluster.wait_for_nodes(10);
-    cluster.wait_settled("web", &everywhere, ALL);
+    cluster.wait_settled("web", &all_hosts, ALL);
 
-    // Four of ten again, and all of one rack.
+    // Four of ten hosts fail again, but all in the same rack.
     let died = Instant::now();
-    RACK.into_iter().for_each(|number| cluster.kill_machine(number));
+    RACK.into_iter().for_each(|number| cluster.kill_host(number));
     cluster.wait_settled_elsewhere("web", &[0, 1, 2, 3, 4, 5], ALL);
-    println!("the rack's work ran elsewhere after {:?}", died.elapsed());
+    println!("the rack's allocations were rescheduled after {:?}", died.elapsed());
     assert!(died.elapsed() < Duration::from_secs(45), "{:?}", died.elapsed());
     assert_eq!(warnings(&cluster), "");
 }
 
-/// Waits until people are told.
-fn wait_for_brake(cluster: &Cluster) {
-    until(LONG, "the brake is pulled", || match warnings(cluster) {
-        said if said.contains("4 OF 10 NODES WERE LOST AT ONCE") => Ok(()),
-        said => Err(said),
+/// Waits until `status` warns about the mass loss, and checks the event.
+fn wait_for_reschedule_pause(cluster: &Cluster) {
+    until(LONG_TIMEOUT, "rescheduling is paused", || match warnings(cluster) {
+        text if text.contains("4 of 10 nodes were lost at once") => Ok(()),
+        text => Err(text),
     });
     let events = cluster.run(&["events"]).stdout;
-    assert!(events.contains("4 nodes of 10 do not answer (n3, n4, n5, n6)"), "{events}");
+    assert!(events.contains("4 of 10 nodes are not responding (n3, n4, n5, n6)"), "{events}");
 }
 
-/// What `status` says in capitals.
+/// Returns the mass loss warnings in the output of `status`.
 fn warnings(cluster: &Cluster) -> String {
     let status = cluster.run(&["status"]).stdout;
-    status.lines().filter(|line| line.contains("LOST AT ONCE")).collect()
+    status.lines().filter(|line| line.contains("lost at once")).collect()
 }

@@ -1,53 +1,53 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
-use crate::writer::{Writer, note};
+use crate::writer::{Writer, empty_job};
 
-/// Promise 20: a follower that is cut off acknowledges nothing and reads nothing out; the others go on. Its return disturbs nobody: no
-/// election, no other leader, no pause.
+/// A partitioned follower serves neither writes nor consistent reads, while the other servers continue. Its
+/// return causes no election and no failed write.
 #[test]
-fn a_follower_that_is_cut_off_acknowledges_nothing_and_its_return_disturbs_nobody() {
-    let mut cluster = Cluster::of_three();
+fn partitioned_follower_rejects_requests_and_rejoins_without_election() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 3);
-    let before = cluster.sleepers();
+    let before = cluster.task_pids();
     let (leader, elections) = (cluster.leader(), cluster.elections());
     let cut_off = cluster.others(leader)[0];
-    let majority = cluster.person_on(leader);
+    let majority = cluster.user_on(leader);
     cluster.isolate(cut_off);
     let writer = Writer::start(majority);
-    let alone = cluster.person_on(cut_off).submit(&note("alone"));
-    assert_ne!(alone.code, 0, "nobody else knows of it: {alone:?}");
-    let stale = cluster.person_on(cut_off).run(&["status", "web"]);
-    assert_ne!(stale.code, 0, "it cannot know what is true: {stale:?}");
+    let alone = cluster.user_on(cut_off).submit(&empty_job("alone"));
+    assert_ne!(alone.code, 0, "a partitioned follower must reject writes: {alone:?}");
+    let stale = cluster.user_on(cut_off).run(&["status", "web"]);
+    assert_ne!(stale.code, 0, "a partitioned follower must reject consistent reads: {stale:?}");
     cluster.heal();
     cluster.wait_for_servers(3);
     std::thread::sleep(Duration::from_secs(3));
-    let written = writer.finish();
-    assert_eq!(written.refused, [""; 0], "the others never noticed");
-    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "nobody stood for election");
-    written.is_kept_by(&cluster);
+    let writes = writer.finish();
+    assert_eq!(writes.refused, [""; 0], "no write to the majority may fail");
+    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "no election may start");
+    writes.assert_durable(&cluster);
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 3);
-    let after = cluster.sleepers();
+    let after = cluster.task_pids();
     assert!(before.iter().filter(|pid| after.contains(pid)).count() >= 2, "{before:?} {after:?}");
 }
 
-/// Promise 20: a leader that is cut off does not acknowledge any more, another leads, and what the first was asked meanwhile is either
-/// refused or kept.
+/// A partitioned leader stops acknowledging writes, and another server takes over. All acknowledged writes
+/// survive.
 #[test]
-fn a_leader_that_is_cut_off_does_not_accept_writes() {
-    let mut cluster = Cluster::of_three();
+fn partitioned_leader_does_not_accept_writes() {
+    let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let others = cluster.others(leader);
     cluster.isolate(leader);
-    let alone = cluster.person_on(leader).submit(&note("alone"));
+    let alone = cluster.user_on(leader).submit(&empty_job("alone"));
     assert_ne!(alone.code, 0, "{alone:?}");
     for (number, name) in others.iter().zip(["left", "right"]) {
-        let answer = cluster.person_on(*number).submit(&note(name));
-        assert_eq!(answer.code, 0, "the others have a leader: {answer:?}");
+        let output = cluster.user_on(*number).submit(&empty_job(name));
+        assert_eq!(output.code, 0, "the others have a leader: {output:?}");
     }
-    let through = cluster.person().submit(&note("through"));
-    assert_eq!(through.code, 0, "who knows all servers finds the new one: {through:?}");
+    let through = cluster.user().submit(&empty_job("through"));
+    assert_eq!(through.code, 0, "a client with all addresses must find the new leader: {through:?}");
     cluster.heal();
     cluster.wait_for_servers(3);
     assert_ne!(cluster.leader(), leader);
@@ -56,41 +56,40 @@ fn a_leader_that_is_cut_off_does_not_accept_writes() {
     }
 }
 
-/// A leader that the others do not hear any more, while it hears them, is replaced too; so is one that they hear and that does not hear
-/// them: writes are possible again in both.
+/// Writes resume after a one-way partition of the leader, whether it cannot send or cannot receive.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_leader_that_is_cut_off_one_way_does_not_stop_the_others() {
-    for is_mute in [true, false] {
-        let mut cluster = Cluster::of_three();
+fn writes_resume_after_one_way_leader_partition() {
+    for cannot_send in [true, false] {
+        let mut cluster = Cluster::start_three();
         let leader = cluster.leader();
         let others = cluster.others(leader);
         for other in &others {
-            let (from, to) = if is_mute { (leader, *other) } else { (*other, leader) };
+            let (from, to) = if cannot_send { (leader, *other) } else { (*other, leader) };
             cluster.cut_one_way(from, to);
         }
-        let writer = Writer::start(cluster.person_on(others[0]));
+        let writer = Writer::start(cluster.user_on(others[0]));
         std::thread::sleep(Duration::from_secs(15));
-        let written = writer.finish();
-        assert!(written.acknowledged.len() > 20, "mute: {is_mute}: {written:?}");
+        let writes = writer.finish();
+        assert!(writes.acknowledged.len() > 20, "leader cannot send: {cannot_send}: {writes:?}");
         cluster.heal();
         cluster.wait_for_servers(3);
-        written.is_kept_by(&cluster);
+        writes.assert_durable(&cluster);
     }
 }
 
-/// Two of three servers are dead: whoever asks how things are is told within a moment, and who is missing.
+/// With two of three servers dead, `status` reports the lost quorum within seconds.
 #[test]
-fn without_a_quorum_status_says_so_at_once() {
-    let mut cluster = Cluster::of_three();
-    let left = cluster.others(cluster.leader())[0];
-    let dead = cluster.others(left);
+fn status_reports_lost_quorum_promptly() {
+    let mut cluster = Cluster::start_three();
+    let survivor = cluster.others(cluster.leader())[0];
+    let dead = cluster.others(survivor);
     dead.iter().for_each(|number| cluster.kill_server(*number));
-    for person in [cluster.person_on(left), cluster.person()] {
-        let asked = Instant::now();
-        let answer = person.run(&["status"]);
-        assert!(answer.code != 0 && answer.stderr.contains("NO QUORUM: 1 OF 3"), "{answer:?}");
-        assert!(asked.elapsed() < Duration::from_secs(4), "{:?}: {answer:?}", asked.elapsed());
+    for user in [cluster.user_on(survivor), cluster.user()] {
+        let start = Instant::now();
+        let output = user.run(&["status"]);
+        assert!(output.code != 0 && output.stderr.contains("no quorum: 1 of 3"), "{output:?}");
+        assert!(start.elapsed() < Duration::from_secs(4), "{:?}: {output:?}", start.elapsed());
     }
     dead.iter().for_each(|number| cluster.start_server(*number));
     cluster.wait_for_servers(3);

@@ -1,9 +1,9 @@
-//! The promises about machines that fail, one file each.
+//! Host failure scenarios, one per module.
 
 mod agent_cut_off;
+mod bootstrap;
 mod clock_jumps;
 mod disks;
-mod forms;
 mod frozen;
 mod guide;
 mod leader_dies;

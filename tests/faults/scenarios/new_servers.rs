@@ -1,45 +1,45 @@
 use crate::cluster::Cluster;
-use crate::writer::note;
+use crate::writer::empty_job;
 
-/// Promise 22, second half: a snapshot is saved, the disks of all three servers are lost, and three new ones that have the cluster's key
-/// become the cluster of the snapshot: jobs and allocations are the same, and agents re-attach without restarts.
+/// A snapshot is saved and all three servers lose their disks. Three new servers with the same cluster key
+/// restore the snapshot. Jobs and allocations are unchanged, and agents reconnect without restarting tasks.
 #[test]
-fn three_new_servers_become_the_cluster_of_a_snapshot_and_no_task_notices() {
-    let mut cluster = Cluster::of_three();
+fn restore_onto_new_servers_restarts_no_task() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 6);
-    cluster.submit(&note("kept"));
-    let (before, known) = (cluster.sleepers(), ids(&cluster));
+    cluster.submit(&empty_job("kept"));
+    let (before, ids_before) = (cluster.task_pids(), ids(&cluster));
     let file = cluster.net.dir().join("kept.snapshot").display().to_string();
     let saved = cluster.run(&["operator", "snapshot", "save", &file]);
     assert_eq!(saved.code, 0, "{saved:?}");
 
     for number in 0..3 {
         cluster.kill_server(number);
-        std::fs::remove_dir_all(cluster.machines[number].server_dir()).expect("ours");
+        std::fs::remove_dir_all(cluster.hosts[number].server_dir()).expect("remove the data directory");
     }
-    cluster.credentials.look_again();
+    cluster.credentials.clear_cache();
     (0..3).for_each(|number| cluster.start_server(number));
     cluster.wait_for_servers(3);
-    assert_eq!(cluster.run(&["status", "web"]).code, 3, "they are new");
-    assert_eq!(cluster.sleepers(), before, "they have stopped nothing");
+    assert_eq!(cluster.run(&["status", "web"]).code, 3, "the new servers have no jobs");
+    assert_eq!(cluster.task_pids(), before, "the new servers must not stop any task");
 
     let restored = cluster.run(&["operator", "snapshot", "restore", "--yes", &file]);
     assert_eq!(restored.code, 0, "{restored:?}");
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 6);
-    assert_eq!((cluster.sleepers(), ids(&cluster)), (before.clone(), known), "the same as before");
+    assert_eq!((cluster.task_pids(), ids(&cluster)), (before.clone(), ids_before), "the same as before");
     assert!(cluster.status("kept").is_ok());
 
-    // It goes on from there: what is asked for now runs beside what ran.
+    // Scaling up after the restore adds an allocation and leaves the others running.
     assert_eq!(cluster.run(&["scale", "web", "7"]).code, 0);
     cluster.wait_settled("web", &[0, 1, 2], 7);
-    let after = cluster.sleepers();
+    let after = cluster.task_pids();
     assert!(before.iter().all(|pid| after.contains(pid)), "{before:?} {after:?}");
 }
 
-/// The allocations of the service.
+/// Returns the sorted IDs of the service's non-terminal allocations.
 fn ids(cluster: &Cluster) -> Vec<String> {
-    let status = cluster.status("web").expect("it is there");
+    let status = cluster.status("web").expect("the job exists");
     let mut ids: Vec<_> = support::cluster::live(&status).map(|alloc| alloc["id"].to_string()).collect();
     ids.sort_unstable();
     ids

@@ -2,27 +2,32 @@ use std::time::Duration;
 
 use crate::cluster::Cluster;
 
-/// After a reboot nothing starts before the servers' complete set: what a machine remembers may run elsewhere by now.
+/// After a reboot, an agent starts no tasks until the servers have sent its full set of allocations. The
+/// allocations in its local state may have been rescheduled in the meantime.
 #[test]
-fn after_a_reboot_nothing_starts_before_the_servers_have_said_what_should_run() {
-    let mut cluster = Cluster::bare(3, 1);
-    cluster.form();
+fn rebooted_agent_starts_nothing_before_contacting_servers() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.bootstrap();
     cluster.serve("web", 3);
-    cluster.kill_machine(2);
+    cluster.kill_host(2);
     cluster.wait_settled_elsewhere("web", &[0, 1], 3);
     cluster.cut(2, 0);
     cluster.power_on(2);
     cluster.start_agent(2);
     std::thread::sleep(Duration::from_secs(8));
-    let (here, asleep) = (cluster.machines[2].space.pids(), cluster.sleepers());
-    assert!(!here.is_empty(), "its agent runs");
-    assert_eq!(cluster.machines[2].of_these(&asleep), [0u32; 0], "it was not told to start anything");
+    let (here, tasks) = (cluster.hosts[2].netns.pids(), cluster.task_pids());
+    assert!(!here.is_empty(), "the agent is running");
+    assert_eq!(
+        cluster.hosts[2].local_pids(&tasks),
+        [0u32; 0],
+        "the agent must not start tasks without a server"
+    );
     cluster.heal();
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 3);
     assert_eq!(
-        cluster.machines[2].of_these(&cluster.sleepers()),
+        cluster.hosts[2].local_pids(&cluster.task_pids()),
         [0u32; 0],
-        "what was replaced stays where it is"
+        "rescheduled allocations must not move back"
     );
 }

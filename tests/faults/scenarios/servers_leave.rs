@@ -4,64 +4,68 @@ use nix::sys::signal::Signal;
 use support::process::signal;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG};
-use crate::writer::{Writer, note};
+use crate::cluster::{Cluster, LONG_TIMEOUT};
+use crate::writer::{Writer, empty_job};
 
-/// Promise 17: all servers are away for longer than any lease: tasks run on, restart policies work, nothing is restarted when they come
-/// back.
-fn tasks_run_on_for(away: Duration) {
-    let mut cluster = Cluster::of_three();
+/// All servers are down for longer than any lease. Tasks keep running, restart policies still apply, and no
+/// task restarts when the servers return.
+fn assert_tasks_survive_outage(outage: Duration) {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 6);
-    let before = cluster.sleepers();
+    let before = cluster.task_pids();
     (0..3).for_each(|number| cluster.kill_server(number));
     signal(before[0], Signal::SIGKILL);
-    until(LONG, "its agent has started it again", || {
-        let now = cluster.sleepers();
+    until(LONG_TIMEOUT, "the agent has restarted the task", || {
+        let now = cluster.task_pids();
         if now.len() == 6 && !now.contains(&before[0]) { Ok(()) } else { Err(format!("{now:?}")) }
     });
-    std::thread::sleep(away);
-    let alone = cluster.sleepers();
+    std::thread::sleep(outage);
+    let alone = cluster.task_pids();
     (0..3).for_each(|number| cluster.start_server(number));
     cluster.wait_for_servers(3);
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 6);
-    // Longer than a lease from now on: nobody is judged by the time when nobody could answer.
+    // Wait longer than a lease, to check that the outage does not count against the nodes.
     std::thread::sleep(Duration::from_secs(6));
-    assert_eq!(cluster.sleepers(), alone);
-    assert!(before[1..].iter().all(|pid| alone.contains(pid)), "what was not killed is what it was");
+    assert_eq!(cluster.task_pids(), alone);
+    assert!(
+        before[1..].iter().all(|pid| alone.contains(pid)),
+        "tasks that were not killed must keep running"
+    );
 }
 
 #[test]
-fn all_servers_are_away_for_half_a_minute_and_tasks_run_on() {
-    tasks_run_on_for(Duration::from_secs(30));
+fn tasks_survive_server_outage_of_30_seconds() {
+    assert_tasks_survive_outage(Duration::from_secs(30));
 }
 
 #[test]
 #[ignore = "ten minutes: tests/run --long faults"]
-fn all_servers_are_away_for_ten_minutes_and_tasks_run_on() {
-    tasks_run_on_for(Duration::from_secs(600));
+fn tasks_survive_server_outage_of_10_minutes() {
+    assert_tasks_survive_outage(Duration::from_secs(600));
 }
 
-/// Promise 22: a server's disk is lost ([`super::lost_disk`] has it when the log is gone, too). An empty one of the same name takes its place, catches up and votes; there are three as before.
+/// A server loses its disk. An empty server with the same name replaces it, catches up and becomes a voter.
+/// [`super::lost_disk`] covers the case in which the log has also been purged.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_server_that_lost_its_disk_is_replaced_by_an_empty_one() {
-    let mut cluster = Cluster::of_three();
+fn empty_server_replaces_server_that_lost_its_disk() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 3);
-    let before = cluster.sleepers();
+    let before = cluster.task_pids();
     let leader = cluster.leader();
     let broken = cluster.others(leader)[0];
-    let writer = Writer::start(cluster.person_on(leader));
+    let writer = Writer::start(cluster.user_on(leader));
     cluster.kill_server(broken);
-    std::fs::remove_dir_all(cluster.machines[broken].server_dir()).expect("it is ours");
+    std::fs::remove_dir_all(cluster.hosts[broken].server_dir()).expect("remove the data directory");
     cluster.start_server(broken);
     cluster.wait_for_servers(3);
-    let written = writer.finish();
-    assert_eq!(written.refused, [""; 0], "two of three go on");
+    let writes = writer.finish();
+    assert_eq!(writes.refused, [""; 0], "the other two servers keep accepting writes");
     assert_eq!(cluster.members().expect("a list").len(), 3);
     cluster.kill_server(leader);
-    let after = cluster.person_on(broken).submit(&note("after"));
-    assert_eq!(after.code, 0, "it is one of the two that are left, and both are needed: {after:?}");
-    written.is_kept_by(&cluster);
-    assert_eq!(cluster.sleepers(), before);
+    let after = cluster.user_on(broken).submit(&empty_job("after"));
+    assert_eq!(after.code, 0, "the new server must count toward the quorum: {after:?}");
+    writes.assert_durable(&cluster);
+    assert_eq!(cluster.task_pids(), before);
 }

@@ -4,24 +4,24 @@ use crate::cluster::Cluster;
 use crate::inject::delay::round_trip;
 use crate::writer::Writer;
 
-/// A network between distant places: 20 ms each way, and two packets of a hundred do not arrive. Nobody stands for election, no node is
-/// lost, nothing is started again, and writes are acknowledged.
+/// Simulates a WAN with 20 ms of delay each way and 2% packet loss. No election starts, no node is lost, no
+/// task restarts, and writes are acknowledged.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
-fn a_slow_and_lossy_network_changes_nothing_but_the_pace() {
-    let mut cluster = Cluster::of_three();
+fn cluster_stays_stable_on_slow_lossy_network() {
+    let mut cluster = Cluster::start_three();
     cluster.serve("web", 3);
-    let (before, leader, elections) = (cluster.sleepers(), cluster.leader(), cluster.elections());
-    cluster.worsen(Duration::from_millis(20), 20);
+    let (before, leader, elections) = (cluster.task_pids(), cluster.leader(), cluster.elections());
+    cluster.degrade_network(Duration::from_millis(20), 20);
     let trip = round_trip(&cluster, 0, 1);
-    assert!(trip >= Duration::from_millis(40), "it is slow: {trip:?}");
-    let writer = Writer::start(cluster.person());
+    assert!(trip >= Duration::from_millis(40), "the delay must be in effect: {trip:?}");
+    let writer = Writer::start(cluster.user());
     std::thread::sleep(Duration::from_secs(20));
-    let written = writer.finish();
-    assert!(written.acknowledged.len() > 20, "{written:?}");
-    assert_eq!(written.refused, [""; 0]);
-    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "it leads on");
-    written.is_kept_by(&cluster);
+    let writes = writer.finish();
+    assert!(writes.acknowledged.len() > 20, "{writes:?}");
+    assert_eq!(writes.refused, [""; 0]);
+    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections), "no election may start");
+    writes.assert_durable(&cluster);
     cluster.wait_for_nodes(3);
-    assert_eq!(cluster.sleepers(), before);
+    assert_eq!(cluster.task_pids(), before);
 }

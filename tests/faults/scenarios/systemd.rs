@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use support::wait::until;
 
-use crate::booted::Booted;
-use crate::cluster::{LONG, turn};
+use crate::cluster::{LONG_TIMEOUT, guard};
 use crate::net::Net;
+use crate::systemd_host::SystemdHost;
 
-/// A service whose main tasks take three seconds to end, and note when; its sidecar is to see that. A batch that exits with 0 when it is told to end.
+/// Two jobs. The service's main task takes three seconds to stop, and both it and its sidecar record their
+/// exit times. The batch job exits with code 0 on SIGTERM.
 const JOBS: &str = r#"
 name: shop
 count: 2
@@ -28,7 +29,7 @@ command: /bin/sh
 args: [-c, 'trap "exit 0" TERM; echo run >> /var/notes/runs; while :; do sleep 0.1; done']
 "#;
 
-/// Takes more memory than it may have.
+/// A job that exceeds its memory limit.
 const GREEDY: &str = "
 name: greedy
 type: batch
@@ -39,176 +40,184 @@ restart: {attempts: 0}
 reschedule: {attempts: 0}
 ";
 
-/// An engine that is not where engines usually listen. It has no bridge and no layers, so that it runs on any machine.
-const ENGINE: &str = "systemd-run --quiet --unit work-engine -p Type=notify dockerd --host unix:///run/work.sock --data-root /var/work \
+/// Starts a Docker daemon on a non-default socket. It uses no bridge and no layered storage, so that it works
+/// on any host.
+const START_DOCKERD: &str = "systemd-run --quiet --unit work-engine -p Type=notify dockerd --host unix:///run/work.sock --data-root /var/work \
     --exec-root /run/work --pidfile /run/work.pid --storage-driver vfs --bridge none --iptables=false --ip-forward=false";
 
-/// Boots a machine and installs the services.
-fn set_up(net: &Net) -> Booted {
-    let machine = Booted::boot(net, 0, "vm1");
-    let said = machine.must("minijob up");
-    assert!(said.contains("node vm1 is up; the server is at "), "{said}");
-    machine
+/// Boots a host and installs the services.
+fn set_up(net: &Net) -> SystemdHost {
+    let host = SystemdHost::boot(net, 0, "vm1");
+    let text = host.run_ok("minijob up");
+    assert!(text.contains("node vm1 is up; the server is at "), "{text}");
+    host
 }
 
-/// Runs [`JOBS`], and returns the processes of all tasks.
-fn run_jobs(machine: &Booted) -> Vec<u64> {
-    fs::write(machine.path("/root/jobs.yml"), JOBS).expect("an own disk");
-    machine.must("minijob run jobs.yml --detach");
-    wait_running(machine)
+/// Runs [`JOBS`] and returns the PIDs of all tasks.
+fn run_jobs(host: &SystemdHost) -> Vec<u64> {
+    fs::write(host.path("/root/jobs.yml"), JOBS).expect("writable");
+    host.run_ok("minijob run jobs.yml --detach");
+    wait_running(host)
 }
 
-fn wait_running(machine: &Booted) -> Vec<u64> {
-    [("shop", 4), ("count", 1)].into_iter().flat_map(|(job, tasks)| machine.wait_tasks(job, tasks)).collect()
+fn wait_running(host: &SystemdHost) -> Vec<u64> {
+    [("shop", 4), ("count", 1)].into_iter().flat_map(|(job, tasks)| host.wait_tasks(job, tasks)).collect()
 }
 
 #[test]
 fn up_installs_services_once_and_down_leaves_nothing() {
-    let _turn = turn();
-    let net = Net::make();
-    let machine = set_up(&net);
-    assert!(machine.must("minijob up").contains("node vm1 is up already, nothing changed"));
-    run_jobs(&machine);
-    machine.must("minijob down --purge --yes");
-    for left in ["pgrep -af '[m]inijob|/var/[n]otes'", "systemctl cat 'minijob-*'", "ls /var/lib/minijob/*"] {
-        let left = machine.run(left);
-        assert_eq!(left.stdout, "", "nothing is left: {left:?}");
+    let _lock = guard();
+    let net = Net::create();
+    let host = set_up(&net);
+    assert!(host.run_ok("minijob up").contains("node vm1 is already up, nothing changed"));
+    run_jobs(&host);
+    host.run_ok("minijob down --purge --yes");
+    for remaining in
+        ["pgrep -af '[m]inijob|/var/[n]otes'", "systemctl cat 'minijob-*'", "ls /var/lib/minijob/*"]
+    {
+        let remaining = host.run(remaining);
+        assert_eq!(remaining.stdout, "", "nothing is left: {remaining:?}");
     }
 }
 
 #[test]
-fn down_ends_containers_at_the_engine_that_the_agent_uses() {
-    let _turn = turn();
-    let net = Net::make();
-    let machine = Booted::boot(&net, 0, "vm1");
-    machine.must(ENGINE);
+fn down_removes_containers_on_the_configured_docker_socket() {
+    let _lock = guard();
+    let net = Net::create();
+    let host = SystemdHost::boot(&net, 0, "vm1");
+    host.run_ok(START_DOCKERD);
     let at = |line: &str| format!("docker -H unix:///run/work.sock {line}");
-    machine.must(&format!(
+    host.run_ok(&format!(
         "mkdir -p box/bin && cp $(command -v busybox) box/bin/sh && tar -C box -c . | {}",
         at("import - box:1")
     ));
-    machine.must("mkdir -p /etc/minijob && echo 'docker: {socket: /run/work.sock}' > /etc/minijob/agent.yml");
-    machine.must("minijob up");
+    host.run_ok("mkdir -p /etc/minijob && echo 'docker: {socket: /run/work.sock}' > /etc/minijob/agent.yml");
+    host.run_ok("minijob up");
     let job =
         "name: web\nimage: box:1\nargs: [sh, -c, 'while :; do sleep 1; done']\ndocker: {network: host}\n";
-    fs::write(machine.path("/root/web.yml"), job).expect("an own disk");
-    machine.must("minijob run web.yml --detach");
-    machine.wait_tasks("web", 1);
-    assert_eq!(machine.must(&at("ps -q")).lines().count(), 1);
-    machine.must("minijob down");
-    assert_eq!(machine.must(&at("ps -aq")), "", "{}", machine.said());
+    fs::write(host.path("/root/web.yml"), job).expect("writable");
+    host.run_ok("minijob run web.yml --detach");
+    host.wait_tasks("web", 1);
+    assert_eq!(host.run_ok(&at("ps -q")).lines().count(), 1);
+    host.run_ok("minijob down");
+    assert_eq!(host.run_ok(&at("ps -aq")), "", "{}", host.logs());
 }
 
 #[test]
-fn no_task_notices_what_happens_to_the_services() {
-    let _turn = turn();
-    let net = Net::make();
-    let machine = set_up(&net);
-    let before = run_jobs(&machine);
+fn tasks_survive_service_restarts_and_upgrades() {
+    let _lock = guard();
+    let net = Net::create();
+    let host = set_up(&net);
+    let before = run_jobs(&host);
     let both = "minijob-agent minijob-server";
-    for happens in [
+    for command in [
         format!("systemctl restart {both}"),
         "systemctl kill --kill-whom=main --signal=KILL minijob-agent minijob-server".to_owned(),
         "systemctl stop minijob-agent && sleep 1 && systemctl start minijob-agent".to_owned(),
-        // Another version: not written over the one that runs.
+        // Simulate an upgrade. `install` replaces the file instead of overwriting the running binary.
         format!(
             "cp /usr/local/bin/minijob new && install new /usr/local/bin/minijob && systemctl restart {both}"
         ),
     ] {
-        machine.must(&happens);
-        until(LONG, "both are there again", || {
-            let up = machine.run(&format!("systemctl is-active {both} && minijob node"));
+        host.run_ok(&command);
+        until(LONG_TIMEOUT, "both services are active again", || {
+            let up = host.run(&format!("systemctl is-active {both} && minijob node"));
             if up.code == 0 && up.stdout.contains(" up ") { Ok(()) } else { Err(format!("{up:?}")) }
         });
-        assert_eq!(wait_running(&machine), before, "{happens}: {}", machine.said());
+        assert_eq!(wait_running(&host), before, "{command}: {}", host.logs());
     }
-    assert_eq!(machine.must("systemctl --failed --quiet"), "");
+    assert_eq!(host.run_ok("systemctl --failed --quiet"), "");
 }
 
 #[test]
-fn a_machine_goes_down_in_order_and_begins_nothing_before_its_servers_say_so() {
-    let _turn = turn();
-    let net = Net::make();
-    let mut machine = set_up(&net);
-    run_jobs(&machine);
-    // Tasks take longer than systemd would wait by itself.
+fn reboot_stops_tasks_in_order_and_waits_for_servers() {
+    let _lock = guard();
+    let net = Net::create();
+    let mut host = set_up(&net);
+    run_jobs(&host);
+    // Make systemd's stop timeout shorter than the time that the tasks need to stop.
     let unit = "/etc/systemd/system/minijob-agent.service.d";
-    machine.must(&format!("mkdir {unit} && printf '[Service]\nTimeoutStopSec=2s\n' > {unit}/short.conf && systemctl daemon-reload"));
-    machine.must("systemctl disable minijob-server");
-    wait_runs(&machine, 1);
-    machine.reboot();
+    host.run_ok(&format!("mkdir {unit} && printf '[Service]\nTimeoutStopSec=2s\n' > {unit}/short.conf && systemctl daemon-reload"));
+    host.run_ok("systemctl disable minijob-server");
+    wait_runs(&host, 1);
+    host.reboot();
     for index in 0..2 {
-        let ended = |task: &str| number(&machine.path(&format!("/var/notes/{task}.{index}")));
+        let exit_time = |task: &str| read_number(&host.path(&format!("/var/notes/{task}.{index}")));
         assert!(
-            ended("web") < ended("proxy"),
-            "each has its time, the sidecar ends last: {}",
-            machine.said()
+            exit_time("web") < exit_time("proxy"),
+            "the sidecar must stop after the main task: {}",
+            host.logs()
         );
     }
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(machine.must("systemctl is-active minijob-agent"), "active\n");
-    assert_eq!(machine.run("pgrep -af /var/[n]otes").stdout, "", "no server has said anything");
-    machine.must("systemctl enable --now minijob-server");
-    wait_running(&machine);
-    // It was not complete because its machine went down.
-    wait_runs(&machine, 2);
+    assert_eq!(host.run_ok("systemctl is-active minijob-agent"), "active\n");
+    assert_eq!(
+        host.run("pgrep -af /var/[n]otes").stdout,
+        "",
+        "no task may start before a server is reachable"
+    );
+    host.run_ok("systemctl enable --now minijob-server");
+    wait_running(&host);
+    // The batch job runs again, because an exit caused by the shutdown does not count as completion.
+    wait_runs(&host, 2);
 
-    machine.cut_power();
-    machine.power_on();
-    wait_running(&machine);
-    wait_runs(&machine, 3);
+    host.cut_power();
+    host.power_on();
+    wait_running(&host);
+    wait_runs(&host, 3);
 }
 
-/// Waits until the batch has begun for that time, and no more often.
-fn wait_runs(machine: &Booted, wanted: usize) {
-    until(LONG, "it has begun again", || {
-        let runs = fs::read_to_string(machine.path("/var/notes/runs")).unwrap_or_default().lines().count();
-        assert!(runs <= wanted, "{runs} runs are one too many: {}", machine.said());
-        if runs == wanted { Ok(()) } else { Err(format!("{runs} runs")) }
+/// Waits until the batch job has started `expected` times, and asserts that it has not started more often.
+fn wait_runs(host: &SystemdHost, expected: usize) {
+    until(LONG_TIMEOUT, "the batch job has started again", || {
+        let runs = fs::read_to_string(host.path("/var/notes/runs")).unwrap_or_default().lines().count();
+        assert!(runs <= expected, "too many runs ({runs}): {}", host.logs());
+        if runs == expected { Ok(()) } else { Err(format!("{runs} runs")) }
     });
 }
 
-/// In version 2 alone where this machine has only that, as Debian does, else in those of version 1.
+/// Uses cgroup v2 if the real host has only v2, as on Debian, and cgroup v1 otherwise.
 #[test]
-fn limits_hold_in_the_control_groups_that_systemd_has_made() {
-    let _turn = turn();
-    let net = Net::make();
-    let machine = set_up(&net);
-    fs::write(machine.path("/root/greedy.yml"), GREEDY).expect("an own disk");
-    let greedy = machine.run("minijob run greedy.yml --wait --exit-code");
-    assert_eq!(greedy.code, 137, "{greedy:?} {}", machine.said());
-    let status = machine.run("minijob status greedy --json").json();
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_end"]["reason"], "oom", "{status}");
+fn memory_limit_is_enforced_under_systemd_cgroups() {
+    let _lock = guard();
+    let net = Net::create();
+    let host = set_up(&net);
+    fs::write(host.path("/root/greedy.yml"), GREEDY).expect("writable");
+    let greedy = host.run("minijob run greedy.yml --wait --exit-code");
+    assert_eq!(greedy.code, 137, "{greedy:?} {}", host.logs());
+    let status = host.run("minijob status greedy --json").json();
+    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
 }
 
-fn number(path: &Path) -> u64 {
+fn read_number(path: &Path) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     text.trim().parse().expect("a number")
 }
 
-/// What an agent watches is seen like a job, and its end is told at once, with the reason.
+/// A watched systemd unit appears in `status`, and its exit is reported promptly with the reason.
 #[test]
-fn a_unit_that_minijob_does_not_run_is_seen_when_it_dies() {
-    let _turn = turn();
-    let net = Net::make();
-    let machine = Booted::boot(&net, 0, "vm1");
-    machine.must("mkdir -p /etc/minijob && echo 'watch: {systemd: [shop, typo]}' > /etc/minijob/agent.yml");
-    machine.must("systemd-run --quiet --unit shop -p Restart=no sh -c 'while [ ! -e /run/end ]; do sleep 0.1; done; exit 3'");
-    machine.must("minijob up");
-    let status = |wanted: &str| {
-        until(LONG, wanted, || {
-            let shown = machine.run("minijob status").stdout;
+fn watched_unit_failure_is_reported_with_reason() {
+    let _lock = guard();
+    let net = Net::create();
+    let host = SystemdHost::boot(&net, 0, "vm1");
+    host.run_ok("mkdir -p /etc/minijob && echo 'watch: {systemd: [shop, typo]}' > /etc/minijob/agent.yml");
+    host.run_ok("systemd-run --quiet --unit shop -p Restart=no sh -c 'while [ ! -e /run/end ]; do sleep 0.1; done; exit 3'");
+    host.run_ok("minijob up");
+    let status = |expected: &str| {
+        until(LONG_TIMEOUT, expected, || {
+            let shown = host.run("minijob status").stdout;
             let line = shown.lines().find(|line| line.contains("shop.service")).unwrap_or_default();
-            if line.contains(wanted) { Ok(shown) } else { Err(shown) }
+            if line.contains(expected) { Ok(shown) } else { Err(shown) }
         })
     };
     let shown = status("running");
-    assert!(shown.contains("there is no such unit"), "{shown}");
-    machine.must("touch /run/end");
-    status("exited with 3");
-    let why = machine.must("minijob why shop.service");
+    assert!(shown.contains("unit not found"), "{shown}");
+    host.run_ok("touch /run/end");
+    status("exited with code 3");
+    let explanation = host.run_ok("minijob why shop.service");
     assert!(
-        why.contains("unit shop.service on vm1 is down: exited with 3") && why.contains("journalctl -u shop"),
-        "{why}"
+        explanation.contains("unit shop.service on vm1 is down: exited with code 3")
+            && explanation.contains("journalctl -u shop"),
+        "{explanation}"
     );
 }

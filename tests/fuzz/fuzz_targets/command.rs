@@ -1,5 +1,5 @@
-//! No bytes make the reader of commands panic; what is read is written as it was; applying it, refused or not, never panics and
-//! leaves every invariant; and the state that it leads to survives its snapshot.
+//! Fuzzes command decoding and application. Neither may panic, decoded commands must round-trip, and the
+//! state must keep its invariants and survive a snapshot.
 #![no_main]
 
 use std::cell::OnceCell;
@@ -9,7 +9,7 @@ use jobspec::validate::validate;
 use libfuzzer_sys::fuzz_target;
 use server_core::state::{Kind, State, decode_command, encode_command, read_snapshot, write_snapshot};
 
-/// More commands in one input find nothing that fewer do not.
+/// The most commands per input. Longer inputs find no additional bugs.
 const COMMANDS: usize = 32;
 
 thread_local!(static WORLD: OnceCell<State> = const { OnceCell::new() });
@@ -25,11 +25,11 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
     let mut state = WORLD.with(|cell| cell.get_or_init(world).clone());
     for bytes in parts(input).take(COMMANDS) {
         let Ok(command) = decode_command(bytes) else { continue };
-        // Nothing proposes a job that is outside of the limits: names that are none would be lost in events.
+        // Servers validate jobs before proposing them, and invalid names do not round-trip through events.
         if matches!(&command.kind, Kind::PutJob { job, .. } if validate(job).is_err()) {
             continue;
         }
-        let again = decode_command(&encode_command(&command)).expect("what was written is read");
+        let again = decode_command(&encode_command(&command)).expect("an encoded command decodes");
         assert_eq!(again, command);
         let what = format!("{command:?}");
         state.apply(command);
@@ -37,11 +37,11 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
         assert!(found.is_empty(), "{found:#?}\nafter {what}");
     }
     let mut written = Vec::new();
-    write_snapshot(&state, &mut written).expect("memory takes it");
-    let read = read_snapshot(&mut written.as_slice()).expect("what was written is read");
+    write_snapshot(&state, &mut written).expect("writing to memory cannot fail");
+    let read = read_snapshot(&mut written.as_slice()).expect("a written snapshot decodes");
     let found = read.check();
     assert!(found.is_empty(), "{found:#?}\nafter its snapshot");
     let mut again = Vec::new();
-    write_snapshot(&read, &mut again).expect("memory takes it");
-    assert!(written == again, "a state that was read is written as it was");
+    write_snapshot(&read, &mut again).expect("writing to memory cannot fail");
+    assert!(written == again, "the snapshot must round-trip");
 });

@@ -1,35 +1,36 @@
-//! No file of docker-compose makes its reader panic or hang, whatever it extends and includes; what comes out can be said by a job file.
+//! Fuzzes the compose converter, including `extends` and `include`. It must not panic or hang, and its jobs
+//! must round-trip through a job file.
 #![no_main]
 
 use std::path::Path;
 
-use import::compose::{Asked, convert};
+use import::compose::{Options, convert};
 use jobspec::jobfile::{explain, parse};
-use jobspec::yaml::{Files, Found, Given};
+use jobspec::yaml::{FileSource, Inputs, PathKind};
 use libfuzzer_sys::fuzz_target;
 
-/// Every file that is asked for holds the same text, which may ask for itself.
+/// A file system in which every file has the same content, so a file may include itself.
 struct Same<'t>(&'t str);
 
-impl Files for Same<'_> {
+impl FileSource for Same<'_> {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         let is_there = path.extension().is_some_and(|end| end != "gone");
         Ok(is_there.then(|| self.0.as_bytes().to_vec()))
     }
 
-    fn look(&self, path: &Path) -> Found {
+    fn stat(&self, path: &Path) -> PathKind {
         if path.extension().is_some() {
-            Found::File { mode: 0o755 }
+            PathKind::File { mode: 0o755 }
         } else {
-            Found::Directory(vec!["a.b".into()])
+            PathKind::Directory(vec!["a.b".into()])
         }
     }
 }
 
 fuzz_target!(|text: &str| {
     let files = Same(text);
-    let given = Given { base: Some(Path::new("/srv/app")), files: Some(&files), ..Given::default() };
-    let (converted, _) = convert("compose.yml", text, &given, &Asked::default());
+    let given = Inputs { base: Some(Path::new("/srv/app")), files: Some(&files), ..Inputs::default() };
+    let (converted, _) = convert("compose.yml", text, &given, &Options::default());
     assert!(converted.notes.iter().all(|note| note.line >= 1));
     match converted.jobs {
         Ok(jobs) => {

@@ -1,4 +1,4 @@
-//! No template makes rendering panic, and one without `${` stays as it is.
+//! Fuzzes interpolation. Rendering must not panic, and a template without `${` must stay unchanged.
 #![no_main]
 
 use jobspec::interpolate::render;

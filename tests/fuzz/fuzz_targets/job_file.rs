@@ -1,14 +1,15 @@
-//! No text makes the reader of job files panic or hang, every fault has a place, and what is read can be written and read again.
+//! Fuzzes the job file parser. It must not panic or hang, every diagnostic must have a position, and parsed
+//! jobs must round-trip.
 #![no_main]
 
 use jobspec::jobfile::{explain, parse, read};
-use jobspec::yaml::Given;
+use jobspec::yaml::Inputs;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
-    // A value that YAML would take for more than a text.
+    // A value with YAML syntax, which must be substituted as a plain string.
     let variables = [("tag".to_owned(), "x\n- {a: [b]} # ${c}".to_owned())].into();
-    let given = Given { variables: &variables, ..Given::default() };
+    let given = Inputs { variables: &variables, ..Inputs::default() };
     match read("job.yml", text, &given).jobs {
         Ok(jobs) => {
             assert!(!jobs.is_empty());

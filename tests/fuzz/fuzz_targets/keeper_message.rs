@@ -1,12 +1,12 @@
-//! Any stream of bytes on the keeper's socket, from either side and cut anywhere, is frames or an error, never a panic and never a
-//! buffer that grows without end; a message that was read is written and read again as it is.
+//! Fuzzes the executor's socket protocol in both directions. Any byte stream, split at any point, yields
+//! frames or an error without a panic or unbounded buffering. Decoded messages must round-trip.
 #![no_main]
 
 use bytes::BytesMut;
 use executor::protocol::frame::{decode, encode};
 use executor::protocol::{
-    Answer, Ask, Collect, Done, Ended, Hello, Id, Item, Leave, List, Listing, Refused, Request, Say,
-    SetDeadline, Signal, Start, StartFailed, Started, Stop, User, Variable, Welcome,
+    Collect, Done, Exited, Hello, Id, Item, List, Listing, Refused, Request, RequestBody, Response,
+    ResponseBody, SetDeadline, Shutdown, Signal, Start, StartFailed, Started, Stop, User, Variable, Welcome,
 };
 use fuzz::seed;
 use libfuzzer_sys::fuzz_target;
@@ -16,10 +16,10 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
     let Some((cut, stream)) = input.split_first() else { return };
     let cut = usize::from(*cut).min(stream.len());
     read::<Request>(stream, cut);
-    read::<Answer>(stream, cut);
+    read::<Response>(stream, cut);
 });
 
-/// Reads a stream that comes in two pieces, and the same one whole.
+/// Decodes a stream both in two pieces and whole, and compares the results.
 fn read<M: Message + Default + PartialEq>(stream: &[u8], cut: usize) {
     let (first, second) = stream.split_at(cut);
     let mut pieces = BytesMut::from(first);
@@ -33,16 +33,16 @@ fn read<M: Message + Default + PartialEq>(stream: &[u8], cut: usize) {
         failed = broke;
     }
     let (whole, broke) = take::<M>(&mut BytesMut::from(stream));
-    assert!(failed == broke && (failed || whole == apart), "where a stream is cut changes nothing");
+    assert!(failed == broke && (failed || whole == apart), "splitting a stream must not change the result");
     for message in whole {
         let mut bytes = Vec::new();
-        encode(&message, &mut bytes).expect("it was a frame");
-        let again = decode::<M>(&mut BytesMut::from(&bytes[..])).expect("what was written is read");
+        encode(&message, &mut bytes).expect("a decoded message fits a frame");
+        let again = decode::<M>(&mut BytesMut::from(&bytes[..])).expect("an encoded message decodes");
         assert!(again.is_some_and(|again| again == message));
     }
 }
 
-/// Takes messages until there is none or an error.
+/// Decodes messages until the buffer is exhausted. The flag is true if an error occurred.
 fn take<M: Message + Default>(buffer: &mut BytesMut) -> (Vec<M>, bool) {
     let mut messages = Vec::new();
     loop {
@@ -70,32 +70,37 @@ fn seeds() -> Vec<Vec<u8>> {
         ..Default::default()
     };
     let asks = [
-        Ask::Hello(Hello { version: 1, watch: true }),
-        Ask::Start(Box::new(start)),
-        Ask::Signal(Signal { id: id.clone(), signal: 1 }),
-        Ask::Stop(Stop { id: id.clone(), signal: 15, timeout_ms: 5000 }),
-        Ask::List(List { after: 3 }),
-        Ask::Collect(Collect { id: id.clone() }),
-        Ask::SetDeadline(SetDeadline { id: id.clone(), boot_ms: 99 }),
-        Ask::Leave(Leave {}),
+        RequestBody::Hello(Hello { version: 1, watch: true }),
+        RequestBody::Start(Box::new(start)),
+        RequestBody::Signal(Signal { id: id.clone(), signal: 1 }),
+        RequestBody::Stop(Stop { id: id.clone(), signal: 15, timeout_ms: 5000 }),
+        RequestBody::List(List { after: 3 }),
+        RequestBody::Collect(Collect { id: id.clone() }),
+        RequestBody::SetDeadline(SetDeadline { id: id.clone(), boot_ms: 99 }),
+        RequestBody::Shutdown(Shutdown {}),
     ];
-    let ended = Ended { id: id.clone(), cause: 2, code: 9, tail: "tail".into(), ..Default::default() };
-    let item = Item { id, pid: 9, ended: Some(ended.clone()), ..Default::default() };
+    let ended = Exited { id: id.clone(), cause: 2, code: 9, tail: "tail".into(), ..Default::default() };
+    let item = Item { id, pid: 9, exit: Some(ended.clone()), ..Default::default() };
     let says = [
-        Say::Welcome(Welcome { version: 1, image: "i".into(), ..Default::default() }),
-        Say::Started(Started { pid: 3, at_wall_ms: 4 }),
-        Say::StartFailed(StartFailed { step: "exec".into(), errno: 2, message: "no".into(), hopeless: true }),
-        Say::Done(Done {}),
-        Say::Listing(Listing { items: vec![item], next: 4 }),
-        Say::Ended(ended),
-        Say::Refused(Refused { kind: "busy".into(), message: "no".into() }),
+        ResponseBody::Welcome(Welcome { version: 1, binary_id: "i".into(), ..Default::default() }),
+        ResponseBody::Started(Started { pid: 3, at_wall_ms: 4 }),
+        ResponseBody::StartFailed(StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no".into(),
+            permanent: true,
+        }),
+        ResponseBody::Done(Done {}),
+        ResponseBody::Listing(Listing { items: vec![item], next: 4 }),
+        ResponseBody::Exited(ended),
+        ResponseBody::Refused(Refused { kind: "busy".into(), message: "no".into() }),
     ];
     let mut seeds = vec![vec![9], vec![9]];
     for (seq, ask) in (1..).zip(asks) {
-        encode(&Request { seq, ask: Some(ask) }, &mut seeds[0]).expect("small");
+        encode(&Request { seq, body: Some(ask) }, &mut seeds[0]).expect("small");
     }
     for (seq, say) in (1..).zip(says) {
-        encode(&Answer { seq, say: Some(say) }, &mut seeds[1]).expect("small");
+        encode(&Response { seq, body: Some(say) }, &mut seeds[1]).expect("small");
     }
     seeds
 }

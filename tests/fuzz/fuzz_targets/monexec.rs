@@ -1,20 +1,21 @@
-//! No file of monexec makes its reader panic or hang, faults and notes have a place, and what comes out can be said by a job file.
+//! Fuzzes the monexec converter. It must not panic or hang, diagnostics and notes must have a position, and
+//! its jobs must round-trip through a job file.
 #![no_main]
 
 use std::path::Path;
 
-use import::{Asked, Format};
+use import::{Format, Options};
 use jobspec::jobfile::{explain, parse};
-use jobspec::yaml::Given;
+use jobspec::yaml::Inputs;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
-    let given = Given { base: Some(Path::new("/srv/app")), ..Given::default() };
+    let given = Inputs { base: Some(Path::new("/srv/app")), ..Inputs::default() };
     let read = import::read(
         "monexec.yml",
         text,
         &given,
-        &Asked { format: Some(Format::Monexec), ..Asked::default() },
+        &Options { format: Some(Format::Monexec), ..Options::default() },
     );
     assert!(read.notes.iter().all(|note| note.line >= 1));
     match read.jobs {

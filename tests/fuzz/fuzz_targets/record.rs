@@ -1,5 +1,5 @@
-//! What an agent reads of an allocation after its own death: bytes with a right checksum are an error or a record, never a panic,
-//! and a record that was read is written and read again as it is.
+//! Fuzzes the agent's allocation records. Bytes with a valid checksum decode to a record or an error without
+//! a panic, and decoded records must round-trip.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use client::store::record::Record;
 use client_core::spec::Spec;
 use fuzz::{job, seed};
 use libfuzzer_sys::fuzz_target;
-use proto::ids::{AllocId, Incarnation, JobVersion};
+use proto::ids::{AllocId, ClusterEpoch, JobVersion};
 use proto::time::{BootTime, Timestamp};
 
-/// Magic word, version and checksum.
+/// The length of the header: magic number, version and checksum.
 const HEAD_BYTES: usize = 12;
 
 fuzz_target!(init: seed(seeds), |body: &[u8]| {
-    // As it comes, then with a head that fits.
+    // Decode the raw input, then the input with a valid header.
     let _ = Record::decode(body);
     let bytes = [b"MJAL", &1u32.to_be_bytes()[..], &crc32fast::hash(body).to_be_bytes(), body].concat();
     let Ok(mut record) = Record::decode(&bytes) else { return };
-    assert_eq!(Record::decode(&record.encode()).expect("what was written is read"), record);
-    record.adopt_boot("another", BootTime(1));
-    assert_eq!(Record::decode(&record.encode()).expect("what was written is read"), record);
+    assert_eq!(Record::decode(&record.encode()).expect("an encoded record decodes"), record);
+    record.update_boot("another", BootTime(1));
+    assert_eq!(Record::decode(&record.encode()).expect("an encoded record decodes"), record);
 });
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -38,9 +38,9 @@ fn seeds() -> Vec<Vec<u8>> {
         ports: BTreeMap::from([("http".to_owned(), 20_000)]),
         fence: None,
     };
-    let fresh = Record::new(AllocId(1), Incarnation(5), spec, "boot".into());
+    let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());
     let mut released = fresh.clone();
     released.released_at = Some(Timestamp(1_000));
-    released.course.stop_ordered = true;
+    released.flags.stop_requested = true;
     [fresh, released].iter().map(|record| record.encode()[HEAD_BYTES..].to_vec()).collect()
 }

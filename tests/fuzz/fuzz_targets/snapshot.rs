@@ -1,4 +1,4 @@
-//! Bytes are an error or a state, never a panic, and a state that was read is written and read again as it is.
+//! Fuzzes snapshot decoding. It must not panic, and a decoded state must round-trip.
 #![no_main]
 
 use fuzz::{commands, seed, world};
@@ -7,7 +7,7 @@ use server_core::state::{State, read_snapshot, write_snapshot};
 
 fn written(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    write_snapshot(state, &mut bytes).expect("memory takes it");
+    write_snapshot(state, &mut bytes).expect("writing to memory cannot fail");
     bytes
 }
 
@@ -24,6 +24,6 @@ fn seeds() -> Vec<Vec<u8>> {
 fuzz_target!(init: seed(seeds), |input: &[u8]| {
     let Ok(state) = read_snapshot(&mut &input[..]) else { return };
     let once = written(&state);
-    let again = read_snapshot(&mut once.as_slice()).unwrap_or_else(|error| panic!("what was written is not read: {error:?}"));
-    assert!(written(&again) == once, "a state that was read is written as it was");
+    let again = read_snapshot(&mut once.as_slice()).unwrap_or_else(|error| panic!("a written snapshot does not decode: {error:?}"));
+    assert!(written(&again) == once, "the snapshot must round-trip");
 });

@@ -10,16 +10,16 @@ use server::raft::snapshot::file as snapshot_file;
 
 fuzz_target!(init: seed(seeds), |input: &[u8]| snapshot(input));
 
-/// A folder in memory where there is some: every open syncs.
+/// Creates a temporary directory, in memory if possible, because every write syncs.
 fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    made.expect("a folder")
+    made.expect("a temporary directory")
 }
 
 fn snapshot(bytes: &[u8]) {
-    let folder = scratch();
-    let path = folder.path().join("1.snap");
+    let dir = scratch();
+    let path = dir.path().join("1.snap");
     std::fs::write(&path, bytes).expect("written");
     let Ok(mut reader) = snapshot_file::Reader::open(&path) else { return };
     let (meta, length) = (reader.meta().to_vec(), reader.content_bytes());
@@ -29,14 +29,14 @@ fn snapshot(bytes: &[u8]) {
     }
     assert_eq!(content.len() as u64, length);
     snapshot_file::write(&path, &meta, |out| out.write_all(&content)).expect("written");
-    let mut again = snapshot_file::Reader::open(&path).expect("what was written is read");
+    let mut again = snapshot_file::Reader::open(&path).expect("a written file opens");
     assert_eq!(again.meta(), meta);
-    assert_eq!(again.drain().expect("it is whole"), length);
+    assert_eq!(again.drain().expect("the file is intact"), length);
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let folder = scratch();
-    let path = folder.path().join("1.snap");
+    let dir = scratch();
+    let path = dir.path().join("1.snap");
     snapshot_file::write(&path, b"meta", |out| out.write_all(b"the content")).expect("written");
-    vec![std::fs::read(&path).expect("it is there")]
+    vec![std::fs::read(&path).expect("the file exists")]
 }

@@ -1,7 +1,7 @@
-//! What a stranger may send as protobuf: jobs to a server, an agent's messages to it, its messages to an agent. Conversions to the
-//! model are an error or a value that is written and read again as it is, and the checks that follow never panic.
+//! Fuzzes untrusted protobuf input: jobs, agent messages and server messages. A conversion to the model must
+//! fail or round-trip, and validation must not panic.
 //!
-//! The first byte chooses the message.
+//! The first byte selects the message type.
 #![no_main]
 
 use client_core::assignments::{
@@ -28,8 +28,8 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
 
 fn submitted(message: v1::Job) {
     let Ok(value) = job::from_wire(message) else { return };
-    assert_eq!(job::from_wire(job::to_wire(&value)).expect("what was written is read"), value);
-    // What a server does with it first, and what it may show of it: neither may panic, whatever it holds.
+    assert_eq!(job::from_wire(job::to_wire(&value)).expect("an encoded value decodes"), value);
+    // Validating and printing the job must not panic for any content.
     let _ = jobspec::validate::validate(&value);
     let _ = explain(&value);
 }
@@ -39,9 +39,9 @@ fn from_agent(message: v1::AgentMessage) {
         Some(agent_message::Kind::Register(register)) => {
             if let Some(Ok(value)) = register.identity.map(agent::identity_from_wire) {
                 let again = agent::identity_from_wire(agent::identity_to_wire(&value));
-                assert_eq!(again.expect("what was written is read"), value);
+                assert_eq!(again.expect("an encoded value decodes"), value);
             }
-            register.held.into_iter().filter_map(|held| held.status).for_each(reported);
+            register.allocs.into_iter().filter_map(|held| held.status).for_each(reported);
         }
         Some(agent_message::Kind::Status(batch)) => batch.statuses.into_iter().for_each(reported),
         _ => {}
@@ -50,7 +50,7 @@ fn from_agent(message: v1::AgentMessage) {
 
 fn reported(message: v1::AllocStatus) {
     if let Ok(value) = status::from_wire(message) {
-        assert_eq!(status::from_wire(status::to_wire(&value)).expect("what was written is read"), value);
+        assert_eq!(status::from_wire(status::to_wire(&value)).expect("an encoded value decodes"), value);
     }
 }
 
@@ -73,7 +73,7 @@ fn from_server(message: v1::ServerMessage) {
         _ => return,
     };
     for value in assignments.into_iter().filter_map(|assignment| spec::from_wire(assignment.spec?).ok()) {
-        assert_eq!(spec::from_wire(spec::to_wire(&value)).expect("what was written is read"), value);
+        assert_eq!(spec::from_wire(spec::to_wire(&value)).expect("an encoded value decodes"), value);
     }
 }
 
@@ -85,11 +85,13 @@ fn seeds() -> Vec<Vec<u8>> {
         status::to_wire(&report(2, 1, AllocState::Failed)),
     ];
     let resources = v1::Resources { cpu_millis: 1, memory_bytes: 1 };
-    let held = v1::Held { incarnation: 5, status: Some(statuses[0].clone()), resources: Some(resources) };
+    let held =
+        v1::ReportedAlloc { cluster_epoch: 5, status: Some(statuses[0].clone()), resources: Some(resources) };
     let identity =
         v1::Identity { node_id: 1, name: "n".into(), capacity: Some(resources), ..Default::default() };
-    let position = Some(v1::Position { incarnation: 5, reign: 1, revision: 9 });
-    let register = v1::Register { wire: 1, identity: Some(identity), held: vec![held], position, seen: 7 };
+    let position = Some(v1::Position { cluster_epoch: 5, leader_epoch: 1, revision: 9 });
+    let register =
+        v1::Register { wire: 1, identity: Some(identity), allocs: vec![held], position, hello_revision: 7 };
     let spec = spec::Spec {
         namespace: "default".into(),
         job: "web".into(),
@@ -102,12 +104,12 @@ fn seeds() -> Vec<Vec<u8>> {
         ports: [("http".to_owned(), 20_000)].into(),
         fence: None,
     };
-    let assignment = |order: v1::Order| v1::Assignment {
+    let assignment = |order: v1::DesiredStatus| v1::Assignment {
         alloc_id: 1,
-        order: order.into(),
+        desired_status: order.into(),
         spec: Some(spec::to_wire(&spec)),
     };
-    let assignments = vec![assignment(v1::Order::Run), assignment(v1::Order::Stop)];
+    let assignments = vec![assignment(v1::DesiredStatus::Run), assignment(v1::DesiredStatus::Stop)];
     let complete =
         v1::CompleteSet { position, assignments: assignments.clone(), released: vec![4], more: true };
     let increment = v1::Increment { position, base: 8, assignments, released: vec![4] };

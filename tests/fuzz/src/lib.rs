@@ -1,4 +1,4 @@
-//! What the targets share: seeds made by the real encoders, inputs of several messages, and a small cluster to work on.
+//! Shared code of the fuzz targets: seeds from the real encoders, multi-message inputs and a small cluster.
 
 mod seeds;
 mod world;

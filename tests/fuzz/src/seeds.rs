@@ -1,21 +1,22 @@
-//! Seeds, and inputs that hold several messages.
+//! Seed corpora and inputs that contain several messages.
 
 use std::path::Path;
 
-/// Writes seeds into the folder that `MINIJOB_FUZZ_SEEDS` names; without it, nothing. The same call again writes the same.
+/// Writes the seeds to the directory in `MINIJOB_FUZZ_SEEDS`, if that variable is set. Repeated calls write
+/// the same files.
 ///
 /// # Panics
-/// When the folder cannot be written.
+/// If the directory is not writable.
 pub fn seed(make: impl FnOnce() -> Vec<Vec<u8>>) {
-    let Some(folder) = std::env::var_os("MINIJOB_FUZZ_SEEDS") else { return };
+    let Some(dir) = std::env::var_os("MINIJOB_FUZZ_SEEDS") else { return };
     for (number, bytes) in make().into_iter().enumerate() {
-        std::fs::write(Path::new(&folder).join(format!("seed-{number:02}")), bytes)
+        std::fs::write(Path::new(&dir).join(format!("seed-{number:02}")), bytes)
             .expect("seeds can be written");
     }
 }
 
-/// Splits an input into messages: each has its length before it, two bytes, little end first. A last one that is cut off is
-/// taken as it is.
+/// Splits an input into messages, each with a two-byte little-endian length prefix. A truncated last message
+/// is returned as is.
 pub fn parts(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = input.split_first_chunk::<2>()?;
@@ -25,10 +26,10 @@ pub fn parts(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Makes an input of messages.
+/// Joins messages into one input.
 ///
 /// # Panics
-/// When one is longer than two bytes can say.
+/// If a message is longer than 65,535 bytes.
 pub fn join<B: AsRef<[u8]>>(parts: impl IntoIterator<Item = B>) -> Vec<u8> {
     let mut input = Vec::new();
     for part in parts {

@@ -1,11 +1,11 @@
-//! A small cluster, and commands that make sense in it.
+//! A small cluster and commands that are valid in it.
 
 use std::collections::BTreeMap;
 
-use proto::ids::{AllocId, Generation, Incarnation, JobKey, JobVersion, NodeId, RequestId, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, Generation, JobKey, JobVersion, NodeId, RequestId, ServerId};
 use proto::model::{
-    AllocState, AllocStatus, Eligibility, EndReason, Job, Liveness, NodeIdentity, Resources, StopReason,
-    TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Eligibility, ExitReason, Job, Liveness, NodeIdentity, Resources, StopReason,
+    TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 use server_core::scheduler::schedule;
@@ -14,12 +14,12 @@ use server_core::state::{
     Settings, State,
 };
 
-const INCARNATION: Incarnation = Incarnation(5);
+const INCARNATION: ClusterEpoch = ClusterEpoch(5);
 
-/// Makes a job of one group of that size.
+/// Creates a job with one group of `count` allocations.
 ///
 /// # Panics
-/// When the text below is no job file.
+/// If `name` or `count` is invalid in a job file.
 #[must_use]
 pub fn job(name: &str, count: u32) -> Job {
     let text = format!(
@@ -45,12 +45,12 @@ fn identity(number: u64) -> NodeIdentity {
     }
 }
 
-/// Makes a report on one allocation.
+/// Creates a status report for one allocation.
 #[must_use]
 pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
-    let phase = if state.has_ended() { TaskPhase::Ended } else { TaskPhase::Running };
-    let end = TaskEnd {
-        reason: EndReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() },
+    let phase = if state.is_terminal() { TaskPhase::Ended } else { TaskPhase::Running };
+    let end = TaskExit {
+        reason: ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() },
         at: Timestamp(1_500),
         ran: std::time::Duration::from_millis(3),
         tail: "last words".into(),
@@ -59,49 +59,53 @@ pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         name: "web".into(),
         phase,
         attempt: 2,
-        window_try: 1,
-        window_tries: Some(4),
+        restart_attempt: 1,
+        max_attempts: Some(4),
         pid: 17,
         started_at: Some(Timestamp(1_000)),
-        last_end: Some(end),
-        checked: None,
+        last_exit: Some(end),
+        health: None,
     };
     AllocStatus { id: AllocId(id), seq, state, tasks: vec![task] }
 }
 
 fn own(kind: Kind) -> Command {
-    Command::own(Timestamp(1_000), kind)
+    Command::internal(Timestamp(1_000), kind)
 }
 
 fn put(job: Job) -> Kind {
     Kind::PutJob { job: Box::new(job), expected: None, message: "why".into() }
 }
 
-/// Returns a cluster of two nodes with a service of two: one runs, one is pending.
+/// Returns a two-node cluster with a service that has one running and one pending allocation.
 ///
 /// # Panics
-/// When what it does is refused.
+/// If a setup command is rejected.
 #[must_use]
 pub fn world() -> State {
     let mut state = State::default();
-    state.apply(own(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: INCARNATION }));
+    state.apply(own(Kind::EstablishLeadership {
+        server: ServerId(1),
+        boot_nonce: 1,
+        cluster_epoch: INCARNATION,
+    }));
     for number in 1..3 {
-        state.apply(own(Kind::RegisterNode { identity: identity(number), held: vec![], seen: None }));
+        state.apply(own(Kind::RegisterNode { identity: identity(number), reported: vec![], seen: None }));
     }
     state.apply(own(put(job("web", 2))));
-    let reign = state.reign.expect("begun").reign;
+    let epoch = state.leader_epoch.expect("begun").epoch;
     let plan = schedule(&state, &[JobKey::new("default", "web")], state.now).plan;
-    state.apply(own(Kind::ApplyPlan(Plan { reign, seq: 1, ..plan })));
+    state.apply(own(Kind::ApplyPlan(Plan { leader_epoch: epoch, seq: 1, ..plan })));
     let first = state.allocs.iter().next().map(|(id, alloc)| (id, alloc.node)).expect("placed");
     let generation = state.nodes.get(&first.1).expect("known").generation;
     let running = vec![status(first.0.0, 1, AllocState::Running)];
     state.apply(own(Kind::AllocStatus { node: first.1, generation, statuses: running }));
-    assert_eq!((state.allocs.iter().count(), state.settling.len()), (2, 1), "one of two runs");
+    assert_eq!((state.allocs.iter().count(), state.stabilizing.len()), (2, 1), "one of two runs");
     assert!(state.check().is_empty());
     state
 }
 
-/// Returns one command of every kind that does something in [`world`].
+/// Returns commands of many kinds that have an effect in [`world`].
 #[must_use]
 pub fn commands() -> Vec<Command> {
     let state = world();
@@ -123,9 +127,15 @@ pub fn commands() -> Vec<Command> {
         group: "more".into(),
         runs: vec![run],
     };
-    let wait = PlanWait { job: web.clone(), version, group: "web".into(), count: 1, why: "no room".into() };
+    let wait = PlanWait {
+        job: web.clone(),
+        version,
+        group: "web".into(),
+        count: 1,
+        message: "insufficient cpu".into(),
+    };
     let plan = Plan {
-        reign: state.reign.expect("begun").reign,
+        leader_epoch: state.leader_epoch.expect("begun").epoch,
         seq: 2,
         items: vec![item],
         stops: vec![PlanStop { alloc: allocs[0].0, reason: StopReason::ScaledDown }],
@@ -134,7 +144,7 @@ pub fn commands() -> Vec<Command> {
     };
     let lost = Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness: Liveness::Down }]);
     let kinds = vec![
-        Kind::BeginReign { server: ServerId(2), boot_nonce: 3, incarnation: INCARNATION },
+        Kind::EstablishLeadership { server: ServerId(2), boot_nonce: 3, cluster_epoch: INCARNATION },
         put(job("more", 3)),
         Kind::ApplyPlan(plan),
         reports(AllocState::Running),
@@ -144,10 +154,10 @@ pub fn commands() -> Vec<Command> {
         lost,
         Kind::RegisterNode {
             identity: identity(node.0),
-            held: held(allocs[0].0.0, AllocState::Running),
+            reported: held(allocs[0].0.0, AllocState::Running),
             seen: None,
         },
-        Kind::RegisterNode { identity: identity(3), held: held(77, AllocState::Running), seen: None },
+        Kind::RegisterNode { identity: identity(3), reported: held(77, AllocState::Running), seen: None },
         Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned },
         put(job("web", 1)),
         Kind::StopJob { key: web.clone(), purge: false },

@@ -1,4 +1,4 @@
-//! Whether what a group waits for is so, and which slots need not wait.
+//! Dependency conditions, and the slots that are exempt from them.
 
 use std::collections::BTreeSet;
 
@@ -21,36 +21,37 @@ fn is_met(state: &State, record: &JobRecord, dependency: &Dependency) -> bool {
     };
     let Some(other) = other else { return false };
     let groups = other.current().job.groups.iter();
-    let meant = groups.filter(|(name, _)| dependency.group.as_ref().is_none_or(|meant| meant == *name));
-    let wanted: Vec<&String> = meant.filter(|(_, group)| group.count > 0).map(|(name, _)| name).collect();
-    let all = wanted.iter().all(|name| is_as_it_must_be(state, other, name, dependency.condition));
-    let is_over = other.stopped && dependency.condition != Condition::Completed;
-    !wanted.is_empty() && all && !is_over
+    let named = groups.filter(|(name, _)| dependency.group.as_ref().is_none_or(|named| named == *name));
+    let desired: Vec<&String> = named.filter(|(_, group)| group.count > 0).map(|(name, _)| name).collect();
+    let all = desired.iter().all(|name| meets_condition(state, other, name, dependency.condition));
+    let is_stopped = other.stopped && dependency.condition != Condition::Completed;
+    !desired.is_empty() && all && !is_stopped
 }
 
-/// Returns whether every slot of a group with a count is as the condition says, in the present work.
-fn is_as_it_must_be(state: &State, record: &JobRecord, group: &str, condition: Condition) -> bool {
+/// Returns whether every slot of the group meets the condition at the current spec version.
+fn meets_condition(state: &State, record: &JobRecord, group: &str, condition: Condition) -> bool {
     let done: BTreeSet<u32> =
         record.group(group).map(|memory| memory.done.iter().copied().collect()).unwrap_or_default();
-    let work = record.current().work[group];
-    let current = present(state, record, group).filter(|alloc| alloc.is_active() && alloc.work == work);
+    let spec_version = record.current().spec_version[group];
+    let current =
+        present(state, record, group).filter(|alloc| alloc.is_active() && alloc.spec_version == spec_version);
     let ready = current.filter(|alloc| match condition {
         Condition::Started => alloc.state == AllocState::Running,
         Condition::Healthy => alloc.healthy,
         Condition::Completed => false,
     });
-    // A slot that moves has two, and one of them is enough.
+    // A migrating slot has two allocations, and one ready allocation is enough.
     let ready: BTreeSet<u32> = ready.map(|alloc| alloc.index).collect();
     ready.len() + done.len() >= record.current().job.groups[group].count as usize
 }
 
-/// Returns whether a slot has had its turn: it failed, was restarted by a person, or was lost with its node.
-pub fn has_begun(state: &State, record: &JobRecord, group: &str, index: u32) -> bool {
+/// Returns whether a slot has run before: it failed, was restarted by an operator, or was lost with its node.
+pub fn has_run_before(state: &State, record: &JobRecord, group: &str, index: u32) -> bool {
     let memory = record.group(group);
-    let work = record.current().work[group];
+    let spec_version = record.current().spec_version[group];
     let was_lost = state.allocs.iter().any(|(_, alloc)| {
-        let is_it = *alloc.job == *record.key && *alloc.group == *group && alloc.index == index;
-        is_it && alloc.lost && alloc.work == work
+        let is_slot = *alloc.job == *record.key && *alloc.group == *group && alloc.index == index;
+        is_slot && alloc.lost && alloc.spec_version == spec_version
     });
     let is_remembered = |memory: &server_core::state::GroupState| {
         memory.failed.contains_key(&index) || memory.restarts.contains_key(&index)

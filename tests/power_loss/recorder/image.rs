@@ -1,7 +1,8 @@
-//! What a power cut may leave of a directory.
+//! Builds the disk images that a power loss can leave.
 //!
-//! Nothing that was not synced is promised: the content of a file needs a sync of the file, a name needs a sync of its
-//! directory. What was not synced is either dropped, or torn: any half of the 4 KiB pages, any half of the names.
+//! Only synced data is durable: file content needs a sync of the file, and a name needs a sync of its
+//! directory. Unsynced changes are either dropped or torn. Tearing keeps a random half of the 4 KiB pages and
+//! of the name changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::path::Path;
 use super::script::Random;
 use super::trace::Event;
 
-/// What becomes of what was not synced.
+/// How a power loss treats unsynced changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Dropped,
@@ -18,16 +19,16 @@ pub enum Mode {
 
 const PAGE: u64 = 4096;
 
-/// A file system with a memory of what is durable.
+/// A file system model that separates durable from pending changes.
 #[derive(Debug, Default)]
 pub struct Disk {
     objects: Vec<Object>,
-    /// As the process sees it, without the power cut.
+    /// The objects by path, as the running process sees them.
     by_path: HashMap<String, usize>,
     by_inode: HashMap<u64, usize>,
-    /// The newest mark.
+    /// The number of the last acknowledged op.
     pub acknowledged: Option<u64>,
-    /// For the test of the test: a world in which `fdatasync` does nothing.
+    /// Makes `fdatasync` a no-op, to check that the test detects data loss.
     pub fdatasync_is_ignored: bool,
 }
 
@@ -43,7 +44,7 @@ enum Change {
     Truncate(u64),
 }
 
-/// Names that change together; `None` is gone.
+/// Directory entries that change atomically. `None` removes the entry.
 type Names = Vec<(String, Option<usize>)>;
 
 impl Disk {
@@ -86,7 +87,7 @@ impl Disk {
         let id = self.objects.len();
         self.objects.push(object);
         self.by_path.insert(path.to_owned(), id);
-        // An inode number is used again after its file is gone.
+        // Inode numbers are reused after a file is deleted.
         self.by_inode.insert(inode, id);
         id
     }
@@ -122,7 +123,7 @@ impl Disk {
         }
     }
 
-    /// Writes what a power cut now may leave of the watched directory into `target`.
+    /// Writes an image of the traced directory after a power loss to `target`.
     pub fn cut(&self, mode: Mode, random: &mut Random, target: &Path) {
         self.cut_object(0, mode, random, target);
     }
@@ -134,7 +135,7 @@ impl Disk {
                 if mode == Mode::Torn {
                     tear(&mut content, pending, random);
                 }
-                std::fs::write(target, content).expect("room for an image");
+                std::fs::write(target, content).expect("the image can be written");
             }
             Object::Dir { durable, pending } => {
                 let mut names = durable.clone();
@@ -143,7 +144,7 @@ impl Disk {
                         rename(&mut names, change);
                     }
                 }
-                std::fs::create_dir_all(target).expect("room for an image");
+                std::fs::create_dir_all(target).expect("the image can be written");
                 for (name, object) in names {
                     self.cut_object(object, mode, random, &target.join(name));
                 }
@@ -152,7 +153,7 @@ impl Disk {
     }
 }
 
-/// Applies any half of the pages; the size may grow without its content, which is zeros then.
+/// Applies a random half of the pending pages. The file may grow without its content, which leaves zeros.
 fn tear(content: &mut Vec<u8>, pending: &[Change], random: &mut Random) {
     for change in pending {
         match change {

@@ -1,5 +1,5 @@
-//! Power cuts without pulling a plug: a recorder (`recorder.c`) notes what a process does to its files, and from the
-//! notes the directory is rebuilt as a power cut at any point may have left it.
+//! Simulated power loss. A recorder (`recorder.c`) traces the file operations of a process, and the trace is
+//! used to rebuild the directory as a power loss at any point could have left it.
 
 pub mod image;
 pub mod script;

@@ -1,9 +1,9 @@
-//! What the workload does to a store, the same for the same seed in the process that does it and in the test that
-//! checks what is left.
+//! The deterministic sequence of store operations. The workload process and the checking test derive it from
+//! the same seed.
 
 use std::collections::BTreeMap;
 
-/// A small generator (splitmix64): the same numbers everywhere.
+/// A portable splitmix64 random number generator.
 pub struct Random(pub u64);
 
 impl Random {
@@ -24,7 +24,7 @@ impl Random {
     }
 }
 
-/// One call of the store.
+/// One operation on the store.
 #[derive(Clone, Debug)]
 pub enum Op {
     Append {
@@ -48,10 +48,11 @@ pub enum Load {
     Heavy,
 }
 
-/// The log begins here: a purge and an append soon cross the edge of one of sled's trees.
+/// The first log index. It is close to a boundary between two sled trees, so that purges and appends soon
+/// cross it.
 const START: u64 = 4096 - 60;
 
-/// The ops of a seed. They keep the contract of the store.
+/// Generates the ops for a seed. All of them are valid calls of the store.
 pub fn script(seed: u64, count: usize, load: Load) -> Vec<Op> {
     let mut random = Random(seed);
     let mut ops = vec![Op::Purge(START - 1)];
@@ -96,14 +97,14 @@ fn length(random: &mut Random, load: Load) -> usize {
     match random.below(60) {
         30.. if load == Load::Heavy => random.below(256 << 10) as usize,
         0 => 0,
-        // More than one part in sled.
+        // Large enough to be split into several parts in sled.
         1 => 150_000,
         2..=8 => 3000 + random.below(3000) as usize,
         _ => 20 + random.below(400) as usize,
     }
 }
 
-/// The record that op number `op` appends at `index`.
+/// Returns the record that op number `op` appends at `index`.
 pub fn record(op: usize, index: u64, len: usize) -> Vec<u8> {
     let mut random = Random(index.wrapping_mul(0x1_0001) ^ (op as u64) << 40);
     let mut bytes = Vec::with_capacity(len + 8);
@@ -114,15 +115,15 @@ pub fn record(op: usize, index: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// What op number `op` saves or leaves in place of what it purged.
+/// Returns the payload that op number `op` saves as its vote, commit index or purge marker.
 pub fn note(op: usize) -> Vec<u8> {
     format!("op {op}").into_bytes()
 }
 
-/// What a store holds after some ops.
+/// The expected content of the store after a sequence of ops.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
-    /// The op that wrote each entry, and its length.
+    /// The op number and length of each entry, by index.
     pub entries: BTreeMap<u64, (usize, usize)>,
     pub vote: Option<Vec<u8>>,
     pub purged: Option<(u64, Vec<u8>)>,
@@ -135,7 +136,7 @@ impl Model {
                 self.entries.extend((*first..).zip(lengths.iter().map(|len| (number, *len))));
             }
             Op::Vote => self.vote = Some(note(number)),
-            // Written along with what comes next, so that no prefix of the ops says which one there is.
+            // The commit index is written with a later op, so the model does not track it.
             Op::Committed | Op::Reopen => {}
             Op::Truncate(index) => drop(self.entries.split_off(index)),
             Op::Purge(index) => {

@@ -1,9 +1,9 @@
-//! The events of the recorder, and how to get them.
+//! Runs the recorder and parses its trace.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What happened to a file; the order is that of the effects.
+/// A file operation. Events are in the order in which they took effect.
 #[derive(Debug)]
 pub enum Event {
     Root {
@@ -27,12 +27,12 @@ pub enum Event {
         inode: u64,
         len: u64,
     },
-    /// `fsync` or `fdatasync`: both make content and size durable, and a directory's names.
+    /// `fsync` or `fdatasync`. Both make a file's content and size, or a directory's entries, durable.
     Sync {
         inode: u64,
         data_only: bool,
     },
-    /// `sync_file_range`: durable is what it says, not what it does.
+    /// `sync_file_range`, which guarantees no durability.
     Range,
     Rename {
         from: String,
@@ -59,7 +59,7 @@ pub fn compile(dir: &Path) -> PathBuf {
     library
 }
 
-/// Runs a command under the recorder, with `root` as the directory that is watched.
+/// Runs a command under the recorder and returns its operations below `root`.
 pub fn record(recorder: &Path, root: &Path, command: &mut Command) -> Vec<Event> {
     let trace = root.with_extension("trace");
     let output = command

@@ -1,7 +1,8 @@
-//! The workload of the power-loss tests. It writes to a log store through the writer thread and marks each acknowledged op.
+//! The workload of the power-loss tests. It writes to a log store through the writer thread and marks each
+//! acknowledged op.
 //!
-//! Arguments: the directory, the seed, the number of ops, and the mode. The mode is `light`, `heavy`, or `early` for the
-//! planted bug of acknowledging before the sync.
+//! Arguments: the directory, the seed, the number of ops, and the mode. The mode is `light`, `heavy`, or
+//! `early`, which injects the bug of acknowledging before the sync.
 
 #[allow(dead_code, missing_docs)]
 #[path = "../../power_loss/recorder/script.rs"]
@@ -15,9 +16,9 @@ use std::sync::{Arc, Mutex};
 
 use script::{Load, Op, Random, note, record};
 use server::raft::storage::open;
-use server::raft::storage::writer::{Done, Job, Writer};
+use server::raft::storage::writer::{Callback, Job, Writer};
 
-/// Ops sent and not yet acknowledged, at most; some share a sync.
+/// The most unacknowledged ops in flight. Several of them can share a sync.
 const WINDOW: u64 = 6;
 
 fn main() {
@@ -39,7 +40,7 @@ fn main() {
     let mut waiting = 0;
     for (number, op) in script::script(seed, count.parse().expect("a count"), load).into_iter().enumerate() {
         let (mark_done, acknowledge) = (mark.clone(), acknowledge.clone());
-        let done: Done = Box::new(move |result| {
+        let done: Callback = Box::new(move |result| {
             result.expect("the op is durable");
             if !early {
                 mark_done(number);
@@ -47,9 +48,9 @@ fn main() {
             acknowledge.send(()).expect("the main thread waits");
         });
         if matches!(op, Op::Committed) {
-            // Nobody waits for it, and the next op takes it along.
-            let is_mine = writer.note_committed(note(number).into());
-            if is_mine {
+            // The commit index is not acknowledged. It is written with the next op.
+            let needs_wakeup = writer.set_committed(note(number).into());
+            if needs_wakeup {
                 writer.blocking_send(Job::SaveCommitted).expect("the writer runs");
             }
             continue;
@@ -78,7 +79,7 @@ fn main() {
     }
 }
 
-fn job(number: usize, op: Op, done: Done) -> Job {
+fn job(number: usize, op: Op, done: Callback) -> Job {
     let note = note(number).into();
     match op {
         Op::Append { first, lengths } => {
@@ -87,7 +88,7 @@ fn job(number: usize, op: Op, done: Done) -> Job {
             Job::Append { first_index: first, records, done }
         }
         Op::Vote => Job::SaveVote { vote: note, done },
-        Op::Committed | Op::Reopen => unreachable!("not a write that is acknowledged"),
+        Op::Committed | Op::Reopen => unreachable!("this op is never acknowledged"),
         Op::Truncate(index) => Job::TruncateFrom { index, done },
         Op::Purge(index) => Job::PurgeThrough { index, last_purged: note, done },
     }

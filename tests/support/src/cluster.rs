@@ -1,4 +1,5 @@
-//! A server and agents as real processes of the built program, on this machine, in a temporary directory.
+//! A server and agents that run as real processes of the built binary, on this host, in a temporary
+//! directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,13 +7,13 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::command::{Answer, bare, fed};
+use crate::command::{CommandOutput, clean_command, run_with_stdin};
 use crate::daemon::Daemon;
 use crate::disk::Disk;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 use crate::{job, process};
 
-/// A running cluster. When it is dropped nothing of it is left: servers, agents, keepers and tasks are killed.
+/// A running cluster. Dropping it kills its server, agents, executors and tasks.
 pub struct Cluster {
     dir: tempfile::TempDir,
     server: Option<Daemon>,
@@ -21,30 +22,30 @@ pub struct Cluster {
 }
 
 fn daemon(args: &[&str], env: &[(&str, &str)]) -> Daemon {
-    let mut command = bare(args);
+    let mut command = clean_command(args);
     command.envs(env.iter().copied());
     Daemon::spawn(command)
 }
 
 impl Cluster {
-    /// Starts a server and that many agents, and waits until all agents are known.
+    /// Starts a server and the given number of agents, and waits until all agents have registered.
     #[must_use]
     pub fn start(agents: usize) -> Self {
         Self::start_with(agents, &[])
     }
 
-    /// The same with servers that wait a minute before they take a node for lost: for stories in which an agent has much to do, on a
-    /// machine that has much to do, and a lost node is another story.
+    /// Like `start`, but with a node timeout of one minute, so that a busy agent on a loaded host is not
+    /// marked as lost.
     #[must_use]
-    pub fn start_patient(agents: usize) -> Self {
+    pub fn start_with_long_timeout(agents: usize) -> Self {
         Self::start_with(agents, &[("MINIJOB_NODE_TIMEOUT", "60s")])
     }
 
     fn start_with(agents: usize, env: &[(&str, &str)]) -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-e2e-").tempdir().expect("a directory");
-        // Tasks of root run as nobody, who must be able to pass.
+        // A root agent runs tasks as `nobody`, and that user must be able to traverse this directory.
         std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .expect("ours");
+            .expect("set permissions");
         let mut cluster = Self { dir, server: None, agents: Vec::new(), addr: "127.0.0.1:0".into() };
         cluster.start_server_with(env);
         for _ in 0..agents {
@@ -54,31 +55,27 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the directory of this cluster.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Returns where the server listens.
+    /// Returns the server's listen address.
     #[must_use]
     pub fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// Returns the server's process.
     #[must_use]
     pub fn server_pid(&self) -> u32 {
         self.server.as_ref().map_or(0, |server| server.pid())
     }
 
-    /// Returns an agent's process.
     #[must_use]
     pub fn agent_pid(&self, number: usize) -> u32 {
         self.agents[number].as_ref().map_or(0, |agent| agent.pid())
     }
 
-    /// Returns the token.
     #[must_use]
     pub fn token(&self) -> String {
         let text =
@@ -86,206 +83,207 @@ impl Cluster {
         text.trim().to_owned()
     }
 
-    /// Returns the server's data directory.
     #[must_use]
     pub fn server_dir(&self) -> PathBuf {
         self.dir.path().join("server")
     }
 
-    /// Returns an agent's data directory.
     #[must_use]
     pub fn agent_dir(&self, number: usize) -> PathBuf {
         self.dir.path().join(format!("agent{number}"))
     }
 
-    /// Starts the server, on the port that it had.
+    /// Starts the server. After a restart it listens on the same port as before.
     pub fn start_server(&mut self) {
         self.start_server_with(&[]);
     }
 
-    /// Starts the server with more variables.
+    /// Starts the server with extra environment variables.
     pub fn start_server_with(&mut self, env: &[(&str, &str)]) {
         let dir = self.server_dir();
         let args = ["server", "--listen", &self.addr, "--data-dir", &dir.to_string_lossy(), "--name", "s0"];
         let server = daemon(&args, env);
-        self.addr = until(SOON, "the server says where it serves", || {
-            let said = server.said();
-            let at = said.find("http://").ok_or_else(|| said.clone())? + "http://".len();
-            let end = said[at..]
+        self.addr = until(DEFAULT_TIMEOUT, "the server logs its listen address", || {
+            let output = server.logs();
+            let at = output.find("http://").ok_or_else(|| output.clone())? + "http://".len();
+            let end = output[at..]
                 .find(|c: char| c != '.' && c != ':' && !c.is_ascii_digit())
-                .unwrap_or(said.len() - at);
-            Ok(said[at..at + end].to_owned())
+                .unwrap_or(output.len() - at);
+            Ok(output[at..at + end].to_owned())
         });
         self.server = Some(server);
     }
 
-    /// Starts one more agent and returns its number.
+    /// Starts an additional agent and returns its index.
     pub fn add_agent(&mut self) -> usize {
         self.add_agent_with(&[])
     }
 
-    /// The same with more flags.
+    /// Like `add_agent`, with extra flags.
     pub fn add_agent_with(&mut self, flags: &[&str]) -> usize {
         self.agents.push(None);
         self.start_agent_with(self.agents.len() - 1, flags);
         self.agents.len() - 1
     }
 
-    /// Starts one more agent on a disk of so many bytes. See [`crate::disk::with_own_mounts`].
+    /// Starts an additional agent on a disk of the given size. See [`crate::disk::with_own_mounts`].
     pub fn add_agent_on_disk(&mut self, bytes: u64) -> Disk {
         let disk = Disk::mount(&self.agent_dir(self.agents.len()), bytes);
         self.add_agent();
         disk
     }
 
-    /// Starts an agent on the data directory that it had.
+    /// Starts an agent on its existing data directory.
     pub fn start_agent(&mut self, number: usize) {
         self.start_agent_with(number, &[]);
     }
 
-    /// The same with more flags.
+    /// Like `start_agent`, with extra flags.
     pub fn start_agent_with(&mut self, number: usize, flags: &[&str]) {
         let (dir, name, token) = (self.agent_dir(number), format!("n{number}"), self.token());
         let dir = dir.to_string_lossy();
         let mut args = vec!["agent", "--servers", &self.addr, "--data-dir", &dir, "--name", &name];
         args.extend(flags);
-        // The keeper renames itself; by this variable its processes are found when the cluster is swept away.
+        // The executor changes its process name, so cleanup finds its processes by this environment variable.
         let mark = self.agent_dir(number).to_string_lossy().into_owned();
         self.agents[number] = Some(daemon(&args, &[("MINIJOB_TOKEN", &token), ("MINIJOB_TEST_DIR", &mark)]));
     }
 
-    /// Kills the server's process and nothing else.
+    /// Kills only the server process.
     pub fn kill_server(&mut self, signal: Signal) {
         if let Some(server) = self.server.take() {
             server.kill(signal);
         }
     }
 
-    /// Kills an agent's process and nothing else: its keeper and its tasks go on.
+    /// Kills only the agent process. Its executor and tasks keep running.
     pub fn kill_agent(&mut self, number: usize) {
         if let Some(agent) = self.agents[number].take() {
             agent.kill(Signal::SIGKILL);
         }
     }
 
-    /// Kills the parent of an agent's tasks and nothing else: another takes its place.
+    /// Kills only the executor of an agent. A new executor replaces it.
     ///
     /// # Panics
-    /// When there is none.
-    pub fn kill_keeper(&self, number: usize) {
-        let is_keeper = |pid: &u32| {
-            std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm == "minijob keeper\n")
+    /// If no executor is running.
+    pub fn kill_executor(&self, number: usize) {
+        let is_executor = |pid: &u32| {
+            // The kernel truncates the process name `minijob executor` to 15 bytes.
+            std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm == "minijob executo\n")
         };
-        let keeper = process::mentioning(&self.agent_dir(number)).into_iter().find(is_keeper);
-        process::signal(keeper.expect("it runs"), Signal::SIGKILL);
+        let executor = process::mentioning(&self.agent_dir(number)).into_iter().find(is_executor);
+        process::signal(executor.expect("the executor is running"), Signal::SIGKILL);
     }
 
-    /// Kills everything of a node: agent, keeper and tasks, as when the machine is gone.
+    /// Kills the agent, executor and tasks of a node, to simulate a host failure.
     pub fn kill_node(&mut self, number: usize) {
         self.kill_agent(number);
-        process::sweep(&self.agent_dir(number));
+        process::kill_mentioning(&self.agent_dir(number));
     }
 
-    /// Runs a command of the program against this cluster.
+    /// Runs a CLI command against this cluster.
     #[must_use]
-    pub fn run(&self, args: &[&str]) -> Answer {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         self.command(args).output().expect("the program runs").into()
     }
 
-    /// Returns a command of the program against this cluster.
+    /// Builds a CLI command that targets this cluster.
     #[must_use]
     pub fn command(&self, args: &[&str]) -> std::process::Command {
-        let mut command = bare(args);
+        let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", format!("http://{}", self.addr)).env("MINIJOB_TOKEN", self.token());
         command.current_dir(self.dir.path());
         command
     }
 
-    /// Submits a job file's text and does not wait for the job.
+    /// Submits a job file without waiting for the job to start.
     ///
     /// # Panics
-    /// When it is refused.
-    pub fn submit(&self, text: &str) -> Answer {
-        let answer = self.submit_with(text, &["--detach"]);
-        assert_eq!(answer.code, 0, "refused: {answer:?}");
-        answer
+    /// If the job is rejected.
+    pub fn submit(&self, text: &str) -> CommandOutput {
+        let output = self.submit_with(text, &["--detach"]);
+        assert_eq!(output.code, 0, "refused: {output:?}");
+        output
     }
 
-    /// Submits a job file's text, with flags.
+    /// Submits a job file with extra flags.
     #[must_use]
-    pub fn submit_with(&self, text: &str, flags: &[&str]) -> Answer {
+    pub fn submit_with(&self, text: &str, flags: &[&str]) -> CommandOutput {
         let mut args = vec!["run", "-"];
         args.extend(flags);
         let command = self.command(&args);
-        fed(command, text)
+        run_with_stdin(command, text)
     }
 
-    /// Returns `minijob status JOB --json`, or why there is none.
+    /// Returns the output of `minijob status JOB --json`, or a description of the failure.
     pub fn status(&self, job: &str) -> Result<Value, String> {
-        let answer = self.run(&["status", job, "--json"]);
-        if answer.code == 0 { Ok(answer.json()) } else { Err(format!("{answer:?}")) }
+        let output = self.run(&["status", job, "--json"]);
+        if output.code == 0 { Ok(output.json()) } else { Err(format!("{output:?}")) }
     }
 
-    /// Waits until a job's status is as wanted, and returns it.
-    pub fn wait_job(&self, job: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        self.wait_job_within(SOON, job, what, wanted)
+    /// Waits until the job's status satisfies the condition, and returns that status.
+    pub fn wait_job(&self, job: &str, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        self.wait_job_within(DEFAULT_TIMEOUT, job, description, condition)
     }
 
-    /// As [`Self::wait_job`], with its own deadline.
+    /// Like [`Self::wait_job`], with a custom timeout.
     pub fn wait_job_within(
         &self,
-        at_most: Duration,
+        timeout: Duration,
         job: &str,
-        what: &str,
-        wanted: impl Fn(&Value) -> bool,
+        description: &str,
+        condition: impl Fn(&Value) -> bool,
     ) -> Value {
         // A blocking read returns as soon as the state changes. Its limit is short because health also changes with time alone.
         let mut query = String::new();
-        until(at_most, what, || {
+        until(timeout, description, || {
             let status = self.http(&format!("/v1/jobs/{job}{}", std::mem::take(&mut query)))?;
             let revision = status["revision"].as_u64().ok_or_else(|| status.to_string())?;
             query = format!("?wait=200ms&revision={revision}");
-            if wanted(&status) { Ok(status) } else { Err(status.to_string()) }
+            if condition(&status) { Ok(status) } else { Err(status.to_string()) }
         })
     }
 
-    /// Waits until nothing of a job that was told to stop runs any more; that it is stopped is said of it at once.
-    pub fn wait_ended(&self, at_most: Duration, job: &str) {
-        self.wait_job_within(at_most, job, "all of it has ended", |status| {
+    /// Waits until all allocations of a stopped job are terminal. The job's health alone is not enough,
+    /// because it changes to `stopped` immediately.
+    pub fn wait_ended(&self, timeout: Duration, job: &str) {
+        self.wait_job_within(timeout, job, "all allocations are terminal", |status| {
             status["health"] == "stopped" && live(status).count() == 0
         });
     }
 
-    /// Waits until that many nodes are up.
-    pub fn wait_for_nodes(&self, wanted: usize) {
-        until(SOON, "agents have registered", || {
+    /// Waits until exactly the given number of nodes are up.
+    pub fn wait_for_nodes(&self, count: usize) {
+        until(DEFAULT_TIMEOUT, "agents have registered", || {
             let nodes = self.http("/v1/nodes")?;
             let up = nodes["items"]
                 .as_array()
                 .map_or(0, |nodes| nodes.iter().filter(|node| node["liveness"] == "up").count());
-            if up == wanted { Ok(()) } else { Err(nodes.to_string()) }
+            if up == count { Ok(()) } else { Err(nodes.to_string()) }
         });
     }
 
     /// Reads a JSON document from the HTTP API. An error document is returned like any other.
     pub fn http(&self, path: &str) -> Result<Value, String> {
-        let answer = crate::http::ask(&self.addr, &format!("GET {path}"), &self.token(), "", SOON);
-        let body = answer.map_err(|error| error.to_string())?.body;
+        let response =
+            crate::http::request(&self.addr, &format!("GET {path}"), &self.token(), "", DEFAULT_TIMEOUT);
+        let body = response.map_err(|error| error.to_string())?.body;
         serde_json::from_str(&body).map_err(|_| body)
     }
 
-    /// Returns what the daemons said, for a failed test.
+    /// Returns the logs of the server and the agents, for diagnosing a failed test.
     #[must_use]
-    pub fn said(&self) -> String {
-        let server = self.server.as_ref().map(|server| format!("== server\n{}", server.said()));
-        let agents = self.agents.iter().flatten().map(|agent| format!("== agent\n{}", agent.said()));
+    pub fn logs(&self) -> String {
+        let server = self.server.as_ref().map(|server| format!("== server\n{}", server.logs()));
+        let agents = self.agents.iter().flatten().map(|agent| format!("== agent\n{}", agent.logs()));
         server.into_iter().chain(agents).collect::<Vec<_>>().join("\n")
     }
 
-    /// Runs a service of shell and waits until all of it runs. Returns its processes.
+    /// Runs a shell script as a service, waits until all allocations are running, and returns their PIDs.
     pub fn serve(&self, name: &str, count: u32, script: &str) -> Vec<u32> {
         self.submit(&job::shell(name, count, script));
-        let status = self.wait_job(name, "all of it runs", |status| status["running"] == count);
+        let status = self.wait_job(name, "all allocations are running", |status| status["running"] == count);
         pids(&status)
     }
 }
@@ -293,17 +291,17 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.said());
+            eprintln!("{}", self.logs());
         }
         self.kill_server(Signal::SIGKILL);
         for number in 0..self.agents.len() {
             self.kill_agent(number);
         }
-        process::sweep(self.dir.path());
+        process::kill_mentioning(self.dir.path());
     }
 }
 
-/// Returns the processes of a job's running tasks, in order.
+/// Returns the sorted PIDs of a job's running tasks.
 #[must_use]
 pub fn pids(status: &Value) -> Vec<u32> {
     let mut pids: Vec<u32> = live(status)
@@ -315,7 +313,7 @@ pub fn pids(status: &Value) -> Vec<u32> {
     pids
 }
 
-/// Returns the allocations that have not ended.
+/// Returns the non-terminal allocations in a job status.
 pub fn live(status: &Value) -> impl Iterator<Item = &Value> {
     let ended =
         |alloc: &&Value| ["complete", "failed", "stopped"].iter().any(|state| alloc["state"] == *state);

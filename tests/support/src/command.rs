@@ -1,4 +1,4 @@
-//! The built program, run as a user runs it.
+//! Runs the built binary as a user would.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -6,43 +6,42 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// Returns the program that is tested: `MINIJOB_BIN`, else the one built beside this test.
+/// Returns the path of the binary under test: `MINIJOB_BIN` if set, otherwise the binary in this test's
+/// target directory.
 ///
 /// # Panics
-/// When there is none: `cargo build` makes it.
+/// If the binary has not been built with `cargo build`.
 #[must_use]
 pub fn program() -> PathBuf {
     if let Some(given) = std::env::var_os("MINIJOB_BIN") {
         return given.into();
     }
     let test = std::env::current_exe().expect("a test has a path");
-    let folder = test.ancestors().find(|folder| folder.join("minijob").is_file());
-    folder.map(|folder| folder.join("minijob")).expect("there is no minijob: run `cargo build` first")
+    let dir = test.ancestors().find(|dir| dir.join("minijob").is_file());
+    dir.map(|dir| dir.join("minijob")).expect("minijob binary not found: run `cargo build` first")
 }
 
-/// What a command answered.
+/// The exit code and output of a finished command.
 #[derive(Clone, Debug)]
-pub struct Answer {
-    /// Its exit code; -1 when a signal ended it.
+pub struct CommandOutput {
+    /// The exit code, or -1 if a signal killed the process.
     pub code: i32,
-    /// What it printed.
     pub stdout: String,
-    /// What it complained of.
     pub stderr: String,
 }
 
-impl Answer {
-    /// Reads what was printed as JSON.
+impl CommandOutput {
+    /// Parses stdout as JSON.
     ///
     /// # Panics
-    /// When it is none.
+    /// If stdout is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("invalid JSON ({error}): {self:?}"))
     }
 }
 
-impl From<Output> for Answer {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -52,9 +51,10 @@ impl From<Output> for Answer {
     }
 }
 
-/// Returns a command of the program without the variables of whoever runs the tests.
+/// Builds a `minijob` command that does not inherit the minijob and logging settings from the test runner's
+/// environment.
 #[must_use]
-pub fn bare(args: &[&str]) -> Command {
+pub fn clean_command(args: &[&str]) -> Command {
     let mut command = Command::new(program());
     command.args(args).stdin(Stdio::null());
     for name in [
@@ -73,14 +73,14 @@ pub fn bare(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a command that reads a text from its standard input, such as `minijob run -`.
+/// Runs a command, such as `minijob run -`, with `text` on its standard input.
 ///
 /// # Panics
-/// When it does not start.
+/// If the command cannot be started.
 #[must_use]
-pub fn fed(mut command: Command, text: &str) -> Answer {
+pub fn run_with_stdin(mut command: Command, text: &str) -> CommandOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the program runs");
     child.stdin.take().expect("piped").write_all(text.as_bytes()).ok();
-    child.wait_with_output().expect("it ends").into()
+    child.wait_with_output().expect("wait for the command").into()
 }

@@ -11,105 +11,106 @@ use crate::daemon::Daemon;
 use crate::docker::http;
 use crate::wait::until;
 
-/// Until it has elected itself and answers, on a machine that has much to do.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
+/// Time allowed for Consul to elect a leader and respond on a loaded host.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One server of Consul, which is the agent of this machine as well.
+/// A Consul process. By default it is a single server that also acts as the local agent.
 pub struct Consul {
     dir: tempfile::TempDir,
-    /// For HTTP, other servers, gossip, and HTTP with TLS.
+    /// The HTTP, server RPC, gossip and HTTPS ports.
     ports: [u16; 4],
-    /// Whether nothing is allowed without a token, and TLS is spoken.
+    /// Whether TLS and default-deny ACLs are enabled.
     is_secured: bool,
-    /// Among which others it is.
-    place: Place,
+    topology: Topology,
     daemon: Option<Daemon>,
 }
 
-/// What an agent of Consul is to others.
+/// The role of a Consul agent in its cluster.
 #[derive(Clone)]
-enum Place {
+enum Topology {
     /// The only server.
-    Alone,
-    /// The agent of another machine, which belongs to the server with this gossip port.
-    Beside(u16),
-    /// This one of several servers, by their gossip ports.
-    Among(usize, Vec<u16>),
+    SingleServer,
+    /// A client agent that joins the server with this gossip port.
+    Client(u16),
+    /// One of several servers: its index, and the gossip ports of all servers.
+    ClusterMember(usize, Vec<u16>),
 }
 
-/// May do everything, where anything asks for a token.
+/// The ACL management token, which has all permissions.
 const MASTER: &str = "7f9c2ba4-e88f-4a1d-9c8a-1d7b6c3e5a10";
-/// The same, as a request says it.
+/// The management token as an HTTP header.
 const TOKEN: &str = "X-Consul-Token: 7f9c2ba4-e88f-4a1d-9c8a-1d7b6c3e5a10";
 
 impl Consul {
-    /// Starts one and waits until it answers.
+    /// Starts a single server and waits until it responds.
     ///
     /// # Panics
-    /// When there is none: says how to get it.
+    /// If Consul is not installed. The message explains how to fetch it.
     #[must_use]
     pub fn start() -> Self {
-        Self::start_as(false, Place::Alone)
+        Self::start_as(false, Topology::SingleServer)
     }
 
-    /// Starts the agent of another machine, which belongs to a server.
+    /// Starts a client agent that joins `server`, as if on another host.
     ///
     /// # Panics
-    /// As [`Consul::start`].
+    /// See [`Consul::start`].
     #[must_use]
-    pub fn start_beside(server: &Self) -> Self {
-        Self::start_as(false, Place::Beside(server.ports[2]))
+    pub fn start_client(server: &Self) -> Self {
+        Self::start_as(false, Topology::Client(server.ports[2]))
     }
 
-    /// Starts one that speaks TLS, with a certificate in `cert.pem` of its directory, and allows nothing without a token.
+    /// Starts a server with TLS and default-deny ACLs. The certificate is `cert.pem` in its data directory.
     ///
     /// # Panics
-    /// As [`Consul::start`].
+    /// See [`Consul::start`].
     #[must_use]
     pub fn start_secured() -> Self {
-        Self::start_as(true, Place::Alone)
+        Self::start_as(true, Topology::SingleServer)
     }
 
-    /// Starts three servers of one data centre, secured as [`Consul::start_secured`] has it.
+    /// Starts three servers in one datacenter, each secured as in [`Consul::start_secured`].
     ///
     /// # Panics
-    /// As [`Consul::start`].
+    /// See [`Consul::start`].
     #[must_use]
     pub fn start_three_secured() -> [Self; 3] {
-        let mut all = [0, 1, 2].map(|number| Self::prepare(true, Place::Among(number, Vec::new())));
+        let mut all =
+            [0, 1, 2].map(|number| Self::prepare(true, Topology::ClusterMember(number, Vec::new())));
         let gossip: Vec<u16> = all.iter().map(|one| one.ports[2]).collect();
         for (number, one) in all.iter_mut().enumerate() {
-            one.place = Place::Among(number, gossip.clone());
+            one.topology = Topology::ClusterMember(number, gossip.clone());
             one.spawn();
         }
         all.iter().for_each(Self::wait);
         all
     }
 
-    fn start_as(is_secured: bool, place: Place) -> Self {
-        let mut consul = Self::prepare(is_secured, place);
-        consul.begin();
+    fn start_as(is_secured: bool, topology: Topology) -> Self {
+        let mut consul = Self::prepare(is_secured, topology);
+        consul.launch();
         consul
     }
 
-    fn prepare(is_secured: bool, place: Place) -> Self {
+    fn prepare(is_secured: bool, topology: Topology) -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-consul-").tempdir().expect("a directory");
         let free = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
         let ports = free.map(|listener| listener.local_addr().expect("it is bound").port());
         if is_secured {
-            let own =
+            let certified =
                 rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
-            std::fs::write(dir.path().join("cert.pem"), own.cert.pem()).expect("ours");
-            std::fs::write(dir.path().join("key.pem"), own.signing_key.serialize_pem()).expect("ours");
+            std::fs::write(dir.path().join("cert.pem"), certified.cert.pem()).expect("write the certificate");
+            std::fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem())
+                .expect("write the key");
         }
-        Self { dir, ports, is_secured, place, daemon: None }
+        Self { dir, ports, is_secured, topology, daemon: None }
     }
 
-    /// Starts it on the data that it had, and waits until it answers.
+    /// Starts Consul on its existing data and waits until it responds.
     ///
     /// # Panics
-    /// When it does not; with what it said.
-    pub fn begin(&mut self) {
+    /// If Consul does not respond in time. The message includes its log.
+    pub fn launch(&mut self) {
         self.spawn();
         self.wait();
     }
@@ -128,17 +129,19 @@ impl Consul {
             let all: Vec<String> = ports.iter().map(|port| format!("\"127.0.0.1:{port}\"")).collect();
             format!("retry_join = [{}]", all.join(", "))
         };
-        let role = match &self.place {
-            Place::Alone => "server = true\nbootstrap_expect = 1".to_owned(),
-            Place::Beside(port) => join(&[*port]),
-            Place::Among(_, all) => format!("server = true\nbootstrap_expect = {}\n{}", all.len(), join(all)),
+        let role = match &self.topology {
+            Topology::SingleServer => "server = true\nbootstrap_expect = 1".to_owned(),
+            Topology::Client(port) => join(&[*port]),
+            Topology::ClusterMember(_, all) => {
+                format!("server = true\nbootstrap_expect = {}\n{}", all.len(), join(all))
+            }
         };
         let name = self.name();
         let config = format!(
             "{role}\nperformance {{ raft_multiplier = 1 }}\n\
              ports {{ http = {http}, https = {https}, server = {server}, serf_lan = {gossip}, serf_wan = -1, dns = -1, grpc = -1 }}{secured}"
         );
-        // It dies with this thread, however that ends.
+        // `--pdeathsig` kills the process when this thread exits for any reason.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program).arg("agent").arg("-data-dir").arg(self.dir.path());
         command.args(["-bind", "127.0.0.1", "-client", "127.0.0.1", "-node", &name, "-disable-host-node-id"]);
@@ -147,18 +150,18 @@ impl Consul {
     }
 
     fn name(&self) -> String {
-        match &self.place {
-            Place::Alone => "here".to_owned(),
-            Place::Beside(_) => "there".to_owned(),
-            Place::Among(number, _) => format!("server-{number}"),
+        match &self.topology {
+            Topology::SingleServer => "here".to_owned(),
+            Topology::Client(_) => "there".to_owned(),
+            Topology::ClusterMember(number, _) => format!("server-{number}"),
         }
     }
 
     fn wait(&self) {
         let name = self.name();
-        until(ANSWERS_WITHIN, "Consul answers", || {
-            let said = || self.daemon.as_ref().map(Daemon::said).unwrap_or_default();
-            let leader = self.get("/v1/status/leader").map_err(|error| format!("{error}; {}", said()))?;
+        until(STARTUP_TIMEOUT, "Consul answers", || {
+            let logs = || self.daemon.as_ref().map(Daemon::logs).unwrap_or_default();
+            let leader = self.get("/v1/status/leader").map_err(|error| format!("{error}; {}", logs()))?;
             let nodes = self.get("/v1/catalog/nodes")?;
             let is_there =
                 nodes.as_array().is_some_and(|all| all.iter().any(|node| node["Node"] == name.as_str()));
@@ -166,76 +169,75 @@ impl Consul {
         });
     }
 
-    /// Kills it.
     pub fn kill(&mut self) {
         if let Some(daemon) = self.daemon.take() {
             daemon.kill(Signal::SIGKILL);
         }
     }
 
-    /// Returns where it listens, as `host:port`.
+    /// Returns the HTTP address as `host:port`.
     #[must_use]
     pub fn addr(&self) -> String {
         format!("127.0.0.1:{}", self.ports[0])
     }
 
-    /// Returns where it speaks TLS, as `host:port`.
+    /// Returns the HTTPS address as `host:port`.
     #[must_use]
     pub fn secured_addr(&self) -> String {
         format!("127.0.0.1:{}", self.ports[3])
     }
 
-    /// Returns the port at which other servers reach it.
+    /// Returns the server RPC port.
     #[must_use]
     pub const fn server_port(&self) -> u16 {
         self.ports[1]
     }
 
-    /// Returns its certificate, which is its own CA.
+    /// Returns the path of the self-signed certificate, which also serves as the CA.
     #[must_use]
     pub fn certificate(&self) -> std::path::PathBuf {
         self.dir.path().join("cert.pem")
     }
 
-    /// Makes a token that may do what some rules say.
+    /// Creates an ACL token with the given policy rules.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// If Consul does not respond.
     #[must_use]
     pub fn token(&self, rules: &str) -> String {
         let policy = serde_json::json!({"Name": "minijob", "Rules": rules});
-        // Several servers agree on their ACLs a moment after they have elected one.
-        until(ANSWERS_WITHIN, "it takes a policy", || self.put("/v1/acl/policy", &policy));
+        // With several servers, the ACL system becomes ready shortly after the leader election.
+        until(STARTUP_TIMEOUT, "Consul accepts the policy", || self.put("/v1/acl/policy", &policy));
         let token = serde_json::json!({"Policies": [{"Name": "minijob"}]});
-        let made = self.call("PUT /v1/acl/token", &token).expect("it is made");
-        let made: Value = serde_json::from_slice(&made).expect("a document");
-        made["SecretID"].as_str().expect("it has one").to_owned()
+        let created = self.call("PUT /v1/acl/token", &token).expect("create the token");
+        let created: Value = serde_json::from_slice(&created).expect("a document");
+        created["SecretID"].as_str().expect("the token has a secret").to_owned()
     }
 
-    /// Reads a document, such as `/v1/agent/services`.
+    /// Reads a JSON document, such as `/v1/agent/services`.
     ///
     /// # Errors
-    /// What keeps it from being answered.
+    /// If the request fails or the response is not JSON.
     pub fn get(&self, path: &str) -> Result<Value, String> {
-        let answer = self.call(&format!("GET {path}"), &Value::Null)?;
-        serde_json::from_slice(&answer).map_err(|error| error.to_string())
+        let response = self.call(&format!("GET {path}"), &Value::Null)?;
+        serde_json::from_slice(&response).map_err(|error| error.to_string())
     }
 
-    /// Changes something.
+    /// Sends a PUT request and discards the response body.
     ///
     /// # Errors
-    /// What keeps it from being done.
+    /// If the request fails.
     pub fn put(&self, path: &str, body: &Value) -> Result<(), String> {
         self.call(&format!("PUT {path}"), body).map(drop)
     }
 
-    /// Gives a key a text.
+    /// Writes a value to the KV store.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// If the request fails.
     pub fn put_key(&self, key: &str, text: &str) {
-        let stream = TcpStream::connect(self.addr()).expect("it listens");
-        http::call(stream, &format!("PUT /v1/kv/{key}"), &[TOKEN], text.as_bytes()).expect("it is written");
+        let stream = TcpStream::connect(self.addr()).expect("connect to Consul");
+        http::call(stream, &format!("PUT /v1/kv/{key}"), &[TOKEN], text.as_bytes()).expect("write the key");
     }
 
     fn call(&self, request: &str, body: &Value) -> Result<Vec<u8>, String> {
@@ -244,19 +246,20 @@ impl Consul {
         http::call(stream, request, &[TOKEN], body.as_bytes())
     }
 
-    /// Returns what others find who ask for a service: all that passes its checks.
+    /// Returns the instances of a service that pass their health checks.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If the request fails.
     pub fn passing(&self, service: &str) -> Result<Vec<Value>, String> {
         let found = self.get(&format!("/v1/health/service/{service}?passing"))?;
         Ok(found.as_array().cloned().unwrap_or_default())
     }
 
-    /// Returns the names of all services, whether they pass or not, each as often as it is there.
+    /// Returns the sorted service names of all instances registered with this agent, regardless of health. A
+    /// name appears once per instance.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If the request fails.
     pub fn names(&self) -> Result<Vec<String>, String> {
         let services = self.get("/v1/agent/services")?;
         let services = services.as_object().into_iter().flat_map(|services| services.values());

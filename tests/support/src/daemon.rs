@@ -1,4 +1,4 @@
-//! A process of the program that runs on, and what it said.
+//! A background process whose standard error is captured.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -8,49 +8,48 @@ use nix::sys::signal::Signal;
 
 use crate::process;
 
-/// A running server or agent. Dropping it ends nothing.
+/// A running server or agent. Dropping this handle does not kill the process.
 #[derive(Debug)]
 pub struct Daemon {
     child: Child,
-    said: Arc<Mutex<Vec<String>>>,
+    log_lines: Arc<Mutex<Vec<String>>>,
 }
 
 impl Daemon {
-    /// Starts it and keeps what it writes to standard error.
+    /// Spawns the command and captures its standard error.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the command cannot be started.
     #[must_use]
     pub fn spawn(mut command: Command) -> Self {
         command.stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program starts");
         let stderr = child.stderr.take().expect("piped");
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let heard = said.clone();
+        let output = Arc::new(Mutex::new(Vec::new()));
+        let sink = output.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                heard.lock().expect("no reader panics").push(line);
+                sink.lock().expect("no reader panics").push(line);
             }
         });
-        Self { child, said }
+        Self { child, log_lines: output }
     }
 
-    /// Returns its process.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Returns what it has said so far.
+    /// Returns the standard error captured so far.
     ///
     /// # Panics
-    /// Never: nobody panics while they listen.
+    /// If the capturing thread panicked while holding the lock.
     #[must_use]
-    pub fn said(&self) -> String {
-        self.said.lock().expect("no reader panics").join("\n")
+    pub fn logs(&self) -> String {
+        self.log_lines.lock().expect("no reader panics").join("\n")
     }
 
-    /// Sends it a signal and waits for its end.
+    /// Sends a signal to the process and waits for it to exit.
     pub fn kill(mut self, signal: Signal) {
         process::signal(self.pid(), signal);
         self.child.wait().ok();

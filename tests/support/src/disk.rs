@@ -1,4 +1,4 @@
-//! A small disk that only one test sees.
+//! A small tmpfs that is visible to only one test.
 
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ pub fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
     let thread = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNS).expect("mounting needs root");
         let nothing = None::<&str>;
-        mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).expect("it is ours");
+        mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing)
+            .expect("make mounts private");
         test();
     });
     if let Err(panic) = thread.join() {
@@ -22,7 +23,7 @@ pub fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// A disk in memory. Dropping it takes it away from under whoever uses it.
+/// A mounted tmpfs. Dropping this value unmounts it, even if it is still in use.
 #[derive(Debug)]
 pub struct Disk {
     path: PathBuf,
@@ -30,10 +31,10 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts one of so many bytes at a directory, made if it is missing. See [`with_own_mounts`].
+    /// Mounts a tmpfs of the given size at `path`, creating the directory if needed. See [`with_own_mounts`].
     ///
     /// # Panics
-    /// When it cannot be mounted.
+    /// If the mount fails.
     #[must_use]
     pub fn mount(path: &Path, bytes: u64) -> Self {
         std::fs::create_dir_all(path).expect("writable");
@@ -42,10 +43,11 @@ impl Disk {
         Self { path: path.to_owned(), bytes }
     }
 
-    /// Leaves no room, except in what others have begun to fill. See [`Self::empty`].
+    /// Fills the disk. Other files can still grow within blocks that they have already allocated. See
+    /// [`Self::empty`].
     ///
     /// # Panics
-    /// When there is no end to it.
+    /// If the disk accepts more data than its configured size.
     pub fn fill(&self) {
         let mut file =
             std::fs::File::options().create(true).append(true).open(self.filler()).expect("writable");
@@ -56,27 +58,27 @@ impl Disk {
                 return;
             }
         }
-        panic!("it is larger than it was made");
+        panic!("the disk is larger than its configured size");
     }
 
-    /// Leaves so many bytes of room. See [`Self::empty`].
+    /// Fills the disk until only `bytes` are free. See [`Self::empty`].
     ///
     /// # Panics
-    /// When there are fewer.
-    pub fn leave(&self, bytes: u64) {
+    /// If less than `bytes` is free already.
+    pub fn leave_free(&self, bytes: u64) {
         let disk = nix::sys::statvfs::statvfs(&self.path).expect("it is mounted");
         let free = disk.blocks_available() * disk.fragment_size();
         let mut filler = std::fs::File::create(self.filler()).expect("writable");
-        let size = free.checked_sub(bytes).expect("there is so much room");
-        std::io::copy(&mut std::io::repeat(b'x').take(size), &mut filler).expect("it fits");
+        let size = free.checked_sub(bytes).expect("enough free space");
+        std::io::copy(&mut std::io::repeat(b'x').take(size), &mut filler).expect("write the filler file");
     }
 
-    /// Makes room again.
+    /// Frees space by deleting the filler file.
     ///
     /// # Panics
-    /// When it was not full.
+    /// If the disk has not been filled.
     pub fn empty(&self) {
-        std::fs::remove_file(self.filler()).expect("it was full");
+        std::fs::remove_file(self.filler()).expect("the filler file exists");
     }
 
     fn filler(&self) -> PathBuf {
@@ -86,7 +88,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Whoever holds a file of it keeps it until then; here the directory must be one that can be removed.
+        // Unmount lazily, so that the directory can be removed even while a process still has files open.
         let _ = umount2(&self.path, MntFlags::MNT_DETACH);
     }
 }

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use crate::daemon::Daemon;
 use crate::docker::http;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 
-/// See the module.
+/// A running etcd process, killed on drop.
 pub struct Etcd {
     _dir: tempfile::TempDir,
     addr: String,
@@ -20,10 +20,10 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one and waits until it answers.
+    /// Starts etcd and waits until it responds.
     ///
     /// # Panics
-    /// When there is none, or it does not answer.
+    /// If etcd is not installed or does not respond.
     #[must_use]
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-etcd-").tempdir().expect("a directory");
@@ -41,49 +41,49 @@ impl Etcd {
         }
         command.arg("--initial-cluster").arg(format!("one=http://{peer}"));
         let etcd = Self { _dir: dir, addr: client, daemon: Some(Daemon::spawn(command)) };
-        until(SOON, "etcd answers", || {
-            let said = || etcd.daemon.as_ref().map(Daemon::said).unwrap_or_default();
-            etcd.keys("/").map_err(|error| format!("{error}; {}", said()))
+        until(DEFAULT_TIMEOUT, "etcd answers", || {
+            let logs = || etcd.daemon.as_ref().map(Daemon::logs).unwrap_or_default();
+            etcd.keys("/").map_err(|error| format!("{error}; {}", logs()))
         });
         etcd
     }
 
-    /// Lets it stand still, or go on.
+    /// Suspends (SIGSTOP) or resumes (SIGCONT) etcd.
     pub fn set_frozen(&self, is_frozen: bool) {
-        let how = if is_frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
-        self.daemon.iter().for_each(|daemon| crate::process::signal(daemon.pid(), how));
+        let signal = if is_frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
+        self.daemon.iter().for_each(|daemon| crate::process::signal(daemon.pid(), signal));
     }
 
-    /// Returns where it listens, as `host:port`.
+    /// Returns the client address as `host:port`.
     #[must_use]
     pub fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// Returns all keys that begin so, with what they are, by the API of version 3.
+    /// Returns all key-value pairs under a prefix, using the v3 API.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If the request fails.
     pub fn keys(&self, prefix: &str) -> Result<Vec<(String, String)>, String> {
         let (from, to) = (prefix.as_bytes().to_vec(), [prefix.as_bytes(), &[0xff]].concat());
         let range = json!({"key": BASE64.encode(from), "range_end": BASE64.encode(to)});
-        let answer = self.call("POST /v3/kv/range", &range)?;
-        let plain = |text: &Value| {
+        let response = self.call("POST /v3/kv/range", &range)?;
+        let decode = |text: &Value| {
             let bytes =
                 BASE64.decode(text.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
             String::from_utf8(bytes).map_err(|error| error.to_string())
         };
-        let pairs = answer["kvs"].as_array().cloned().unwrap_or_default();
-        pairs.iter().map(|pair| Ok((plain(&pair["key"])?, plain(&pair["value"])?))).collect()
+        let pairs = response["kvs"].as_array().cloned().unwrap_or_default();
+        pairs.iter().map(|pair| Ok((decode(&pair["key"])?, decode(&pair["value"])?))).collect()
     }
 
-    /// The same by that of version 2.
+    /// Returns all key-value pairs, using the v2 API.
     ///
     /// # Errors
-    /// When it does not answer.
-    pub fn old_keys(&self) -> Result<Vec<(String, String)>, String> {
-        let answer = self.call("GET /v2/keys/?recursive=true", &Value::Null)?;
-        let (mut found, mut nodes) = (Vec::new(), vec![&answer["node"]]);
+    /// If the request fails.
+    pub fn v2_keys(&self) -> Result<Vec<(String, String)>, String> {
+        let response = self.call("GET /v2/keys/?recursive=true", &Value::Null)?;
+        let (mut found, mut nodes) = (Vec::new(), vec![&response["node"]]);
         while let Some(node) = nodes.pop() {
             nodes.extend(node["nodes"].as_array().into_iter().flatten());
             if let (Some(key), Some(value)) = (node["key"].as_str(), node["value"].as_str()) {
@@ -96,8 +96,8 @@ impl Etcd {
     fn call(&self, request: &str, body: &Value) -> Result<Value, String> {
         let stream = TcpStream::connect(&self.addr).map_err(|error| error.to_string())?;
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = http::call(stream, request, &[], body.as_bytes())?;
-        serde_json::from_slice(&answer).map_err(|error| error.to_string())
+        let response = http::call(stream, request, &[], body.as_bytes())?;
+        serde_json::from_slice(&response).map_err(|error| error.to_string())
     }
 }
 

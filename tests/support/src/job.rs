@@ -1,6 +1,7 @@
 //! Job files for tests.
 
-/// A service whose one task runs a line of shell, restarted for ever after `delay`.
+/// Returns a service job with one task that runs a shell script. The task restarts after 100 ms, with no
+/// attempt limit.
 #[must_use]
 pub fn shell(name: &str, count: u32, script: &str) -> String {
     with(
@@ -12,16 +13,16 @@ pub fn shell(name: &str, count: u32, script: &str) -> String {
     )
 }
 
-/// A batch job whose one task runs a line of shell, and is not tried again.
+/// Returns a batch job with one task that runs a shell script and is never retried.
 #[must_use]
 pub fn batch(name: &str, script: &str) -> String {
     with(name, "batch", 1, script, "restart: {attempts: 0}\nreschedule: {attempts: 0}")
 }
 
-/// A job of that type with more keys.
+/// Returns a shell job of the given type, with extra YAML keys appended.
 #[must_use]
 pub fn with(name: &str, kind: &str, count: u32, script: &str, more: &str) -> String {
-    let script = serde_json::to_string(script).expect("a text is JSON, and JSON is YAML");
+    let script = serde_json::to_string(script).expect("a string serializes to JSON, which is valid YAML");
     format!(
         "name: {name}\ntype: {kind}\ncount: {count}\ncommand: /bin/sh\nargs: [-c, {script}]\nresources: {{cpu: 1m, memory: 1MiB, memory_limit: none}}\n{more}\n"
     )

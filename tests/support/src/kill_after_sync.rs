@@ -1,13 +1,13 @@
-//! Kills a process around one of its syncs: see `kill_after_sync.c`.
+//! Kills a process just before or after one of its disk syncs. See `kill_after_sync.c`.
 
 use std::path::{Path, PathBuf};
 
-/// On which side of the sync the process dies.
+/// Whether the process is killed before or after the sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
-    /// What was written is not known to be durable.
+pub enum KillPoint {
+    /// The written data may not be durable yet.
     Before,
-    /// It is durable, and nobody was told.
+    /// The data is durable, but the write has not been acknowledged.
     After,
 }
 
@@ -20,15 +20,15 @@ impl Killer {
     /// Compiles the library into `dir`.
     ///
     /// # Panics
-    /// When there is no C compiler, or it does not like the source.
+    /// If there is no C compiler or compilation fails.
     pub fn compile(dir: &Path) -> Self {
         Self { library: crate::preload::build("kill_after_sync.c", dir).expect("the library compiles") }
     }
 
-    /// Returns the variables that make a process die around its `number`th sync, counted from when the file `armed` exists, or from
-    /// its start.
-    pub fn env(&self, when: When, number: u32, armed: Option<&Path>) -> Vec<(&'static str, String)> {
-        let when = if when == When::Before { "before" } else { "after" };
+    /// Returns the environment variables that kill a process at its `number`th sync. Counting starts when the
+    /// file `armed` exists, or at process start if `armed` is `None`.
+    pub fn env(&self, when: KillPoint, number: u32, armed: Option<&Path>) -> Vec<(&'static str, String)> {
+        let when = if when == KillPoint::Before { "before" } else { "after" };
         let mut env = vec![
             ("LD_PRELOAD", self.library.to_string_lossy().into_owned()),
             ("KILL_SYNC_AT", number.to_string()),

@@ -13,7 +13,7 @@ pub mod http;
 pub mod job;
 pub mod kill_after_sync;
 pub mod linearizability;
-pub mod notes;
+pub mod markers;
 pub mod paths;
 pub mod preload;
 pub mod process;

@@ -1,69 +1,73 @@
-//! Whether what clients saw could have come from one copy that does one thing at a time (linearizability).
+//! Checks whether a history of client operations is linearizable.
 //!
-//! The method is Wing and Gong's with Lowe's memory of what was tried, as Porcupine has it: of all that was asked before the first answer that is
-//! still open, try each as the next; a set of what is done together with a state is tried once. What got no answer may have happened at any time
-//! after it was asked, or never.
+//! This is the Wing and Gong algorithm with Lowe's memoization, as in Porcupine. Each remaining operation
+//! that was invoked before the earliest remaining response is tried as the next one. Each pair of linearized
+//! set and state is explored only once. An operation without a response may take effect at any time after its
+//! invocation, or never.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// One copy of a thing, that does one operation at a time.
+/// The sequential specification of an object.
 pub trait Model {
-    /// What it is.
     type State: Clone + Eq + Hash + Debug;
-    /// What is asked of it.
-    type Ask: Debug;
-    /// What it answers.
-    type Answer: Debug;
+    type Request: Debug;
+    type Response: Debug;
 
-    /// Returns what it is at first.
-    fn start() -> Self::State;
+    /// Returns the initial state.
+    fn initial_state() -> Self::State;
 
-    /// Does what was asked; none where it cannot have given this answer. Without an answer every one is right.
-    fn step(state: &Self::State, ask: &Self::Ask, answer: Option<&Self::Answer>) -> Option<Self::State>;
+    /// Applies a request and returns the next state, or `None` if the model cannot produce `response`. A
+    /// missing response matches any result.
+    fn step(
+        state: &Self::State,
+        request: &Self::Request,
+        response: Option<&Self::Response>,
+    ) -> Option<Self::State>;
 }
 
-/// Something that a client asked. Times are of one clock, in any unit.
+/// One client operation. All times come from the same clock, in any unit.
 #[derive(Clone, Debug)]
 pub struct Operation<A, R> {
-    /// Who.
     pub client: usize,
-    /// When.
-    pub asked: u64,
-    /// What.
-    pub ask: A,
-    /// The answer, and when it came; none: it is not known whether it was done.
-    pub answer: Option<(u64, R)>,
+    pub invoked_at: u64,
+    pub request: A,
+    /// The response time and the response, or `None` if the outcome is unknown.
+    pub response: Option<(u64, R)>,
 }
 
-/// What cannot be.
+/// Describes a history that is not linearizable.
 #[derive(Debug)]
 pub struct Violation {
-    /// How many operations have an order, at most.
-    pub explained: usize,
-    /// What cannot come after these, each as it was asked and answered.
+    /// The length of the longest linearizable sequence that was found.
+    pub linearized: usize,
+    /// The first few operations that could not be added to that sequence.
     pub stuck: Vec<String>,
 }
 
-/// Looks for an order of all operations that explains each answer.
+/// Searches for an order of the operations that is consistent with every response. The cost is exponential in
+/// the number of concurrent operations, not in the length of the history.
 ///
 /// # Errors
-/// [`Violation`] where there is none. Cost: exponential in how many are open at the same time, not in how many there are.
-pub fn check<M: Model>(history: &[Operation<M::Ask, M::Answer>]) -> Result<(), Violation> {
+/// Returns a [`Violation`] if there is no such order.
+pub fn check<M: Model>(history: &[Operation<M::Request, M::Response>]) -> Result<(), Violation> {
     let mut seen: HashSet<(Vec<u64>, M::State)> = HashSet::new();
-    let mut deepest = (0, Done::none(history.len()));
-    let mut open = vec![(Done::none(history.len()), M::start())];
+    let mut deepest = (0, LinearizedSet::empty(history.len()));
+    let mut open = vec![(LinearizedSet::empty(history.len()), M::initial_state())];
     while let Some((done, state)) = open.pop() {
-        let waits = |number: &usize| !done.has(*number);
-        let answered = (0..history.len()).filter(waits).filter_map(|number| history[number].answer.as_ref());
+        let is_pending = |number: &usize| !done.has(*number);
+        let answered =
+            (0..history.len()).filter(is_pending).filter_map(|number| history[number].response.as_ref());
         let Some(first) = answered.map(|(at, _)| *at).min() else { return Ok(()) };
         if done.count > deepest.0 {
             deepest = (done.count, done.clone());
         }
-        for number in (0..history.len()).filter(waits).filter(|number| history[*number].asked <= first) {
-            let Operation { ask, answer, .. } = &history[number];
-            let Some(next) = M::step(&state, ask, answer.as_ref().map(|(_, answer)| answer)) else {
+        for number in
+            (0..history.len()).filter(is_pending).filter(|number| history[*number].invoked_at <= first)
+        {
+            let Operation { request, response, .. } = &history[number];
+            let Some(next) = M::step(&state, request, response.as_ref().map(|(_, response)| response)) else {
                 continue;
             };
             let done = done.with(number);
@@ -72,21 +76,21 @@ pub fn check<M: Model>(history: &[Operation<M::Ask, M::Answer>]) -> Result<(), V
             }
         }
     }
-    let (explained, done) = deepest;
+    let (linearized, done) = deepest;
     let stuck = history.iter().enumerate().filter(|(number, _)| !done.has(*number)).take(8);
-    Err(Violation { explained, stuck: stuck.map(|(_, operation)| format!("{operation:?}")).collect() })
+    Err(Violation { linearized, stuck: stuck.map(|(_, operation)| format!("{operation:?}")).collect() })
 }
 
-/// Which operations have their place in the order.
+/// A bit set of the operations that have been linearized.
 #[derive(Clone, Debug)]
-struct Done {
+struct LinearizedSet {
     bits: Vec<u64>,
     count: usize,
 }
 
-impl Done {
-    fn none(of: usize) -> Self {
-        Self { bits: vec![0; of.div_ceil(64)], count: 0 }
+impl LinearizedSet {
+    fn empty(len: usize) -> Self {
+        Self { bits: vec![0; len.div_ceil(64)], count: 0 }
     }
 
     fn has(&self, number: usize) -> bool {
@@ -103,94 +107,114 @@ impl Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::register::{Answer, Ask, Register};
+    use crate::register::{Register, Request, Response};
 
-    /// When it was asked, what, and when it was answered, and how.
-    type One = (u64, Ask, Option<(u64, Answer)>);
+    /// The invocation time, the request, and the response with its time.
+    type Call = (u64, Request, Option<(u64, Response)>);
 
-    fn history(of: &[One]) -> Vec<Operation<Ask, Answer>> {
-        let one = |(client, (asked, ask, answer)): (usize, &One)| Operation {
+    fn history(calls: &[Call]) -> Vec<Operation<Request, Response>> {
+        let to_operation = |(client, (invoked_at, request, response)): (usize, &Call)| Operation {
             client,
-            asked: *asked,
-            ask: ask.clone(),
-            answer: answer.clone(),
+            invoked_at: *invoked_at,
+            request: request.clone(),
+            response: response.clone(),
         };
-        of.iter().enumerate().map(one).collect()
+        calls.iter().enumerate().map(to_operation).collect()
     }
 
-    fn put(value: u32) -> Ask {
-        Ask::Put { value, expected: None }
+    fn put(value: u32) -> Request {
+        Request::Put { value, expected: None }
     }
 
-    fn is_right(of: &[One]) -> bool {
-        check::<Register>(&history(of)).is_ok()
+    fn is_linearizable(calls: &[Call]) -> bool {
+        check::<Register>(&history(calls)).is_ok()
     }
 
     #[test]
-    fn who_reads_at_the_same_time_may_see_either_and_who_reads_later_what_was_written() {
-        let written = (0, put(7), Some((10, Answer::Written(1))));
+    fn only_concurrent_read_may_miss_a_write() {
+        let written = (0, put(7), Some((10, Response::Written(1))));
         for seen in [None, Some((1, 7))] {
-            assert!(is_right(&[written.clone(), (5, Ask::Get, Some((6, Answer::Seen(seen))))]));
+            assert!(is_linearizable(&[written.clone(), (5, Request::Get, Some((6, Response::Read(seen))))]));
         }
-        assert!(is_right(&[written.clone(), (11, Ask::Get, Some((12, Answer::Seen(Some((1, 7))))))]));
-        assert!(!is_right(&[written, (11, Ask::Get, Some((12, Answer::Seen(None))))]), "a stale read");
-    }
-
-    #[test]
-    fn nobody_sees_the_old_after_somebody_saw_the_new() {
-        let written = (0, put(7), Some((100, Answer::Written(1))));
-        let new = (10, Ask::Get, Some((20, Answer::Seen(Some((1, 7))))));
-        let old = |at| (at, Ask::Get, Some((at + 5, Answer::Seen(None))));
-        assert!(is_right(&[written.clone(), new.clone(), old(18)]), "at the same time as the other");
-        assert!(!is_right(&[written, new, old(30)]));
-    }
-
-    #[test]
-    fn what_got_no_answer_may_have_happened_late_or_never_but_not_before_it_was_asked() {
-        let lost = (10, put(7), None);
-        let reads = |at, seen| (at, Ask::Get, Some((at + 1, Answer::Seen(seen))));
-        assert!(is_right(&[lost.clone(), reads(20, None), reads(1000, Some((1, 7)))]));
-        assert!(is_right(&[lost.clone(), reads(1000, None)]));
-        assert!(!is_right(&[lost.clone(), reads(1, Some((1, 7)))]));
-        assert!(!is_right(&[lost, reads(20, Some((1, 7))), reads(30, None)]), "once done it stays");
-    }
-
-    #[test]
-    fn a_lost_write_and_one_done_twice_are_found() {
-        let first = (0, put(1), Some((1, Answer::Written(1))));
+        assert!(is_linearizable(&[
+            written.clone(),
+            (11, Request::Get, Some((12, Response::Read(Some((1, 7))))))
+        ]));
         assert!(
-            !is_right(&[first.clone(), (2, put(2), Some((3, Answer::Written(1))))]),
+            !is_linearizable(&[written, (11, Request::Get, Some((12, Response::Read(None))))]),
+            "a stale read"
+        );
+    }
+
+    #[test]
+    fn old_value_cannot_be_read_after_new_value() {
+        let written = (0, put(7), Some((100, Response::Written(1))));
+        let new = (10, Request::Get, Some((20, Response::Read(Some((1, 7))))));
+        let old = |at| (at, Request::Get, Some((at + 5, Response::Read(None))));
+        assert!(is_linearizable(&[written.clone(), new.clone(), old(18)]), "the reads are concurrent");
+        assert!(!is_linearizable(&[written, new, old(30)]));
+    }
+
+    #[test]
+    fn unanswered_write_applies_after_invocation_or_never() {
+        let lost = (10, put(7), None);
+        let reads = |at, seen| (at, Request::Get, Some((at + 1, Response::Read(seen))));
+        assert!(is_linearizable(&[lost.clone(), reads(20, None), reads(1000, Some((1, 7)))]));
+        assert!(is_linearizable(&[lost.clone(), reads(1000, None)]));
+        assert!(!is_linearizable(&[lost.clone(), reads(1, Some((1, 7)))]));
+        assert!(
+            !is_linearizable(&[lost, reads(20, Some((1, 7))), reads(30, None)]),
+            "an applied write cannot be undone"
+        );
+    }
+
+    #[test]
+    fn detects_lost_and_duplicated_writes() {
+        let first = (0, put(1), Some((1, Response::Written(1))));
+        assert!(
+            !is_linearizable(&[first.clone(), (2, put(2), Some((3, Response::Written(1))))]),
             "the first was lost"
         );
-        assert!(!is_right(&[first, (2, put(2), Some((3, Answer::Written(3))))]), "the second was done twice");
+        assert!(
+            !is_linearizable(&[first, (2, put(2), Some((3, Response::Written(3))))]),
+            "the second was done twice"
+        );
     }
 
     #[test]
-    fn only_one_of_two_who_expect_the_same_version_writes() {
-        let first = (0, put(1), Some((1, Answer::Written(1))));
-        let try_to = |value, answer| (2, Ask::Put { value, expected: Some(1) }, Some((9, answer)));
-        assert!(is_right(&[first.clone(), try_to(2, Answer::Written(2)), try_to(3, Answer::Conflict)]));
-        assert!(!is_right(&[first.clone(), try_to(2, Answer::Written(2)), try_to(3, Answer::Written(2))]));
-        assert!(!is_right(&[first, try_to(2, Answer::Conflict)]), "nothing stood in its way");
+    fn only_one_concurrent_compare_and_set_succeeds() {
+        let first = (0, put(1), Some((1, Response::Written(1))));
+        let try_to = |value, response| (2, Request::Put { value, expected: Some(1) }, Some((9, response)));
+        assert!(is_linearizable(&[
+            first.clone(),
+            try_to(2, Response::Written(2)),
+            try_to(3, Response::Conflict)
+        ]));
+        assert!(!is_linearizable(&[
+            first.clone(),
+            try_to(2, Response::Written(2)),
+            try_to(3, Response::Written(2))
+        ]));
+        assert!(!is_linearizable(&[first, try_to(2, Response::Conflict)]), "there is no conflicting write");
     }
 
     #[test]
-    fn a_long_history_with_many_at_a_time_is_checked_quickly() {
+    fn checks_long_concurrent_history_quickly() {
         let mut all = Vec::new();
         for round in 0..150u32 {
             let at = u64::from(round) * 100;
-            all.push((at, put(round), Some((at + 50, Answer::Written(u64::from(round) + 1)))));
+            all.push((at, put(round), Some((at + 50, Response::Written(u64::from(round) + 1)))));
             for _ in 0..8 {
                 all.push((
                     at + 1,
-                    Ask::Get,
-                    Some((at + 60, Answer::Seen(Some((u64::from(round) + 1, round))))),
+                    Request::Get,
+                    Some((at + 60, Response::Read(Some((u64::from(round) + 1, round))))),
                 ));
             }
         }
-        assert!(is_right(&all));
-        let Some((_, _, Some((_, Answer::Seen(seen))))) = all.last_mut() else { panic!("a read") };
+        assert!(is_linearizable(&all));
+        let Some((_, _, Some((_, Response::Read(seen))))) = all.last_mut() else { panic!("a read") };
         *seen = Some((1, 0));
-        assert!(!is_right(&all));
+        assert!(!is_linearizable(&all));
     }
 }

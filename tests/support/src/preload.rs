@@ -7,7 +7,7 @@ use std::process::Command;
 /// Compiles a source file in `tests/support/preload` into a directory and returns the path of the library.
 ///
 /// # Errors
-/// When there is no C compiler, or it refuses the source; with what it said.
+/// If there is no C compiler or compilation fails. The error contains the compiler output.
 pub fn build(source: &str, into: &Path) -> Result<PathBuf, String> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("preload").join(source);
     let built = into.join(source.file_stem().unwrap_or_default()).with_extension("so");

@@ -1,11 +1,11 @@
-//! Processes of this machine, as `/proc` shows them.
+//! Inspects processes on this host through `/proc`.
 
 use std::path::Path;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Returns whether a process is there and not a zombie.
+/// Returns whether a process exists and is not a zombie.
 #[must_use]
 pub fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -13,40 +13,43 @@ pub fn is_alive(pid: u32) -> bool {
     state.is_some_and(|state| state != 'Z' && state != 'X')
 }
 
-/// Sends a signal; a process that is gone is no error.
+/// Sends a signal. Does nothing if the process no longer exists.
 pub fn signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid as i32), signal).ok();
 }
 
-/// Returns every process whose command line or environment holds a path, such as that of a data directory, or that works below it.
+/// Returns the processes whose command line or environment contains `path`, or whose working directory is
+/// below it.
 #[must_use]
-pub fn mentioning(text: &Path) -> Vec<u32> {
-    let needle = text.to_string_lossy().into_owned().into_bytes();
-    let holds = |file: String| {
+pub fn mentioning(path: &Path) -> Vec<u32> {
+    let needle = path.to_string_lossy().into_owned().into_bytes();
+    let contains_path = |file: String| {
         let bytes = std::fs::read(file).unwrap_or_default();
         bytes.windows(needle.len()).any(|window| window == needle)
     };
-    // nginx, for one, writes its title over its environment.
-    let works_in =
-        |pid: u32| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|dir| dir.starts_with(text));
+    // Some programs, such as nginx, overwrite their environment with their process title.
+    let has_cwd_below =
+        |pid: u32| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|dir| dir.starts_with(path));
     let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
     let me = std::process::id();
     pids.filter(|pid| *pid != me && is_alive(*pid))
         .filter(|pid| {
-            holds(format!("/proc/{pid}/cmdline")) || holds(format!("/proc/{pid}/environ")) || works_in(*pid)
+            contains_path(format!("/proc/{pid}/cmdline"))
+                || contains_path(format!("/proc/{pid}/environ"))
+                || has_cwd_below(*pid)
         })
         .collect()
 }
 
-/// Kills everything that mentions a text, until nothing does.
-pub fn sweep(text: &Path) {
+/// Repeatedly kills the processes that `mentioning` finds, until none remain or 200 rounds have passed.
+pub fn kill_mentioning(path: &Path) {
     for _ in 0..200 {
-        let left = mentioning(text);
-        if left.is_empty() {
+        let remaining = mentioning(path);
+        if remaining.is_empty() {
             return;
         }
-        for pid in left {
+        for pid in remaining {
             signal(pid, Signal::SIGKILL);
         }
         std::thread::sleep(std::time::Duration::from_millis(10));

@@ -1,4 +1,4 @@
-//! A real Prometheus that ends with its test.
+//! Runs a real Prometheus server for a test.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -8,29 +8,29 @@ use serde_json::Value;
 use crate::daemon::Daemon;
 use crate::docker::http;
 
-/// One that looks for its targets, and at them, every second.
+/// A Prometheus server with a scrape interval of one second.
 pub struct Prometheus {
     addr: SocketAddr,
     daemon: Daemon,
-    /// Its configuration and what it has measured.
+    /// Holds the configuration and the time series database.
     _dir: tempfile::TempDir,
 }
 
 impl Prometheus {
-    /// Starts one with these `scrape_configs`, a list in YAML.
+    /// Starts Prometheus with the given `scrape_configs`, a YAML list.
     ///
     /// # Panics
-    /// When there is none: says how to get it.
+    /// If Prometheus is not installed. The message explains how to fetch it.
     #[must_use]
     pub fn start(scrapes: &str) -> Self {
         let program = crate::paths::peer("prometheus");
         let dir = tempfile::tempdir().expect("a directory");
         let config = format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{scrapes}");
-        std::fs::write(dir.path().join("prometheus.yml"), config).expect("ours");
+        std::fs::write(dir.path().join("prometheus.yml"), config).expect("write the configuration");
         let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = free.local_addr().expect("it is bound");
         drop(free);
-        // It dies with this thread, however that ends.
+        // `--pdeathsig` kills the process when this thread exits for any reason.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program).arg("--log.level=warn");
         command.arg(format!("--web.listen-address={addr}"));
@@ -39,25 +39,25 @@ impl Prometheus {
         Self { addr, daemon: Daemon::spawn(command), _dir: dir }
     }
 
-    /// Returns the label `job` of each series with this name.
+    /// Returns the `job` label of each series of a metric.
     ///
     /// # Errors
-    /// Why it does not answer yet, with what it said.
+    /// If the query fails. Connection errors include the Prometheus log.
     pub fn jobs_with(&self, metric: &str) -> Result<Vec<String>, String> {
-        let found = self.ask(&format!("query?query={metric}"))?;
+        let found = self.api_get(&format!("query?query={metric}"))?;
         let series = found["data"]["result"].as_array().cloned().unwrap_or_default();
         Ok(series.iter().filter_map(|one| one["metric"]["job"].as_str()).map(str::to_owned).collect())
     }
 
-    /// Returns what it looks at and how that went, for who has to find out.
+    /// Returns the scrape targets and their status, for diagnosing a failed test.
     #[must_use]
     pub fn targets(&self) -> String {
-        self.ask("targets").map_or_else(|error| error, |found| format!("{found}; {}", self.daemon.said()))
+        self.api_get("targets").map_or_else(|error| error, |found| format!("{found}; {}", self.daemon.logs()))
     }
 
-    fn ask(&self, path: &str) -> Result<Value, String> {
+    fn api_get(&self, path: &str) -> Result<Value, String> {
         let stream =
-            TcpStream::connect(self.addr).map_err(|error| format!("{error}; {}", self.daemon.said()))?;
+            TcpStream::connect(self.addr).map_err(|error| format!("{error}; {}", self.daemon.logs()))?;
         let found = http::call(stream, &format!("GET /api/v1/{path}"), &[], &[])?;
         serde_json::from_slice(&found).map_err(|error| error.to_string())
     }

@@ -1,52 +1,52 @@
-//! A job as clients of the cluster see it: a value with a version that each change raises by one.
+//! Models a job as a versioned register. Each write increments the version by one.
 
 use crate::linearizability::Model;
 
-/// What is asked of it.
+/// An operation on the register.
 #[derive(Clone, Debug)]
-pub enum Ask {
-    /// Writes a value that was never written before, if the version is the one expected.
+pub enum Request {
+    /// Writes a unique value if the current version matches `expected`.
     Put {
-        /// The value.
         value: u32,
-        /// The version that must be there; none: any, or none at all.
+        /// The required current version, or `None` for an unconditional write.
         expected: Option<u64>,
     },
-    /// Reads it.
     Get,
 }
 
-/// What it answers.
+/// The result of an operation on the register.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The value is there, and this is its version.
+pub enum Response {
+    /// The write succeeded and created this version.
     Written(u64),
-    /// Another version was there; nothing was changed.
+    /// The version did not match, and nothing was written.
     Conflict,
-    /// The version and the value; none: there is no such job.
-    Seen(Option<(u64, u32)>),
+    /// The version and the value, or `None` if the job does not exist.
+    Read(Option<(u64, u32)>),
 }
 
-/// The one copy.
+/// The sequential model of the register.
 #[derive(Debug)]
 pub struct Register;
 
 impl Model for Register {
     type State = Option<(u64, u32)>;
-    type Ask = Ask;
-    type Answer = Answer;
+    type Request = Request;
+    type Response = Response;
 
-    fn start() -> Self::State {
+    fn initial_state() -> Self::State {
         None
     }
 
-    fn step(state: &Self::State, ask: &Ask, answer: Option<&Answer>) -> Option<Self::State> {
+    fn step(state: &Self::State, request: &Request, response: Option<&Response>) -> Option<Self::State> {
         let version = state.map_or(0, |(version, _)| version);
-        let (next, gives) = match ask {
-            Ask::Get => (*state, Answer::Seen(*state)),
-            Ask::Put { expected: Some(expected), .. } if *expected != version => (*state, Answer::Conflict),
-            Ask::Put { value, .. } => (Some((version + 1, *value)), Answer::Written(version + 1)),
+        let (next, result) = match request {
+            Request::Get => (*state, Response::Read(*state)),
+            Request::Put { expected: Some(expected), .. } if *expected != version => {
+                (*state, Response::Conflict)
+            }
+            Request::Put { value, .. } => (Some((version + 1, *value)), Response::Written(version + 1)),
         };
-        answer.is_none_or(|answer| *answer == gives).then_some(next)
+        response.is_none_or(|response| *response == result).then_some(next)
     }
 }

@@ -1,22 +1,22 @@
-//! Terminals with a person at them: tmux holds the screens, so that a story sees what a person would see.
+//! Interactive terminals backed by tmux, so that a test sees the same screen as a user.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::command::program;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 
-/// What a shell shows when it waits: the code that the command before ended with.
+/// The shell prompt, which shows the exit code of the previous command.
 const PROMPT: &str = "[$?] ";
 
-/// Some windows, each a shell in which `minijob` is found. They end with this.
+/// A set of tmux windows, each running a shell with `minijob` on its `PATH`. Dropping this value closes them.
 #[derive(Debug)]
 pub struct Terminal {
     dir: PathBuf,
-    from: PathBuf,
+    working_dir: PathBuf,
 }
 
-/// One of them.
+/// One terminal window.
 #[derive(Debug)]
 pub struct Window<'a> {
     terminal: &'a Terminal,
@@ -24,16 +24,16 @@ pub struct Window<'a> {
 }
 
 impl Terminal {
-    /// Prepares windows whose shells begin in `from`. Everything that is temporary is in `dir`.
+    /// Creates a terminal whose shells start in `working_dir` and keep temporary files in `dir`.
     #[must_use]
-    pub fn new(dir: &Path, from: &Path) -> Self {
-        Self { dir: dir.to_owned(), from: from.to_owned() }
+    pub fn new(dir: &Path, working_dir: &Path) -> Self {
+        Self { dir: dir.to_owned(), working_dir: working_dir.to_owned() }
     }
 
-    /// Opens a window of 40 rows and 100 columns, and waits for its shell.
+    /// Opens a window of 40 rows and 100 columns, and waits for the shell prompt.
     ///
     /// # Panics
-    /// When there is no tmux.
+    /// If tmux is not installed.
     #[must_use]
     pub fn open(&self, name: &str) -> Window<'_> {
         let set = |name: &str, value: &str| ["-e".to_owned(), format!("{name}={value}")];
@@ -48,7 +48,7 @@ impl Terminal {
         window
     }
 
-    /// Ends all windows, and what still runs in them.
+    /// Closes all windows and terminates the commands that still run in them.
     pub fn close(self) {}
 
     fn tmux(&self, args: &[&str]) -> String {
@@ -65,10 +65,11 @@ impl Terminal {
         ] {
             command.env_remove(name);
         }
-        // A new window takes the PATH from here.
-        let folder = program().parent().expect("it is in a folder").display().to_string();
-        command.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap_or_default()));
-        let output = command.env("TERM", "screen").env("LC_ALL", "C.UTF-8").current_dir(&self.from).output();
+        // A new window inherits `PATH` from this command.
+        let dir = program().parent().expect("the binary has a parent directory").display().to_string();
+        command.env("PATH", format!("{dir}:{}", std::env::var("PATH").unwrap_or_default()));
+        let output =
+            command.env("TERM", "screen").env("LC_ALL", "C.UTF-8").current_dir(&self.working_dir).output();
         let output = output.expect("tmux runs: tests/run installs it");
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -83,56 +84,56 @@ impl Drop for Terminal {
 }
 
 impl Window<'_> {
-    /// Types a line and Enter, on a screen that was cleared.
+    /// Clears the screen, types a line and presses Enter.
     pub fn type_line(&self, line: &str) {
         self.press("C-l");
-        until(SOON, "the screen is clear", || {
-            // What is cleared goes above the screen.
+        until(DEFAULT_TIMEOUT, "the screen is clear", || {
+            // Clearing the screen moves its content into the scrollback.
             self.terminal.tmux(&["clear-history", "-t", &self.name]);
             let screen = self.screen();
             if screen.lines().count() == 1 { Ok(()) } else { Err(screen) }
         });
         self.terminal.tmux(&["send-keys", "-t", &self.name, "-l", line]);
-        // As a person would: not before it stands there.
-        until(SOON, "what was typed is on the screen", || {
+        // Wait for the echo before pressing Enter, as a user would.
+        until(DEFAULT_TIMEOUT, "the typed line is on the screen", || {
             let screen = self.screen();
             if screen.ends_with(line) { Ok(()) } else { Err(screen) }
         });
         self.press("Enter");
     }
 
-    /// Presses a key, as tmux names it: `C-c`.
+    /// Presses a key, given by its tmux name, such as `C-c`.
     pub fn press(&self, key: &str) {
         self.terminal.tmux(&["send-keys", "-t", &self.name, key]);
     }
 
-    /// What is on the screen and above it. Long lines are whole, and blanks at their ends are not there.
+    /// Returns the screen and the scrollback, with wrapped lines joined and trailing spaces removed.
     #[must_use]
     pub fn screen(&self) -> String {
         let text = self.terminal.tmux(&["capture-pane", "-p", "-J", "-S", "-", "-t", &self.name]);
         text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n").trim_end().to_owned()
     }
 
-    /// Waits until all these texts are there, and returns the screen.
+    /// Waits until the screen contains all of the given strings, and returns the screen.
     ///
     /// # Panics
-    /// When they are not there soon.
-    pub fn sees(&self, texts: &[&str]) -> String {
-        until(SOON, &format!("{texts:?} on the screen"), || {
+    /// On timeout.
+    pub fn wait_for_text(&self, texts: &[&str]) -> String {
+        until(DEFAULT_TIMEOUT, &format!("{texts:?} on the screen"), || {
             let screen = self.screen();
             if texts.iter().all(|text| screen.contains(text)) { Ok(screen) } else { Err(screen) }
         })
     }
 
-    /// Waits until the shell waits for a line, the command before having ended with this code. Returns the screen.
+    /// Waits for the shell prompt, checks the exit code of the previous command, and returns the screen.
     ///
     /// # Panics
-    /// When it ends with another code, or not soon.
+    /// If the exit code differs from `code`, or on timeout.
     pub fn prompt(&self, code: i32) -> String {
-        let screen = until(SOON, "the shell waits", || {
+        let screen = until(DEFAULT_TIMEOUT, "the shell shows a prompt", || {
             let screen = self.screen();
             let last = screen.lines().last().unwrap_or_default();
-            // What Ctrl-C shows may stand before it.
+            // Ctrl-C may have echoed `^C` before the prompt.
             if last.ends_with(']') && last.trim_start_matches("^C").starts_with('[') {
                 Ok(screen)
             } else {
@@ -141,7 +142,7 @@ impl Window<'_> {
         });
         assert!(screen.ends_with(&format!("[{code}]")), "{screen}");
         let cursor = self.terminal.tmux(&["display-message", "-p", "-t", &self.name, "#{cursor_flag}"]);
-        assert_eq!(cursor.trim(), "1", "the cursor is there again");
+        assert_eq!(cursor.trim(), "1", "the cursor is visible again");
         screen
     }
 }

@@ -1,4 +1,5 @@
-//! A ZooKeeper for tests: Debian's, which `tests/run` installs. One server on a free port; nothing of it outlives its test.
+//! A single ZooKeeper server on a free port, from the Debian package that `tests/run` installs. It exits with
+//! its test.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,11 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::daemon::Daemon;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 
 const LIBRARY: &str = "/usr/share/java/zookeeper.jar";
 
-/// See the module.
+/// A running ZooKeeper server.
 pub struct ZooKeeper {
     _dir: tempfile::TempDir,
     addr: String,
@@ -18,10 +19,10 @@ pub struct ZooKeeper {
 }
 
 impl ZooKeeper {
-    /// Starts one and waits until it answers.
+    /// Starts ZooKeeper and waits until it responds.
     ///
     /// # Panics
-    /// When there is none, or it does not answer.
+    /// If ZooKeeper is not installed or does not respond.
     #[must_use]
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-zookeeper-").tempdir().expect("a directory");
@@ -33,41 +34,41 @@ impl ZooKeeper {
             "dataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.1\ntickTime=500\nmaxSessionTimeout=20000\nadmin.enableServer=false\n4lw.commands.whitelist=*\n",
             dir.path().display()
         );
-        std::fs::write(&file, text).expect("ours");
+        std::fs::write(&file, text).expect("write the configuration");
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "java", "-Xmx128m", "-cp", LIBRARY]);
         command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(file);
         let daemon = Daemon::spawn(command);
         let zoo = Self { _dir: dir, addr: format!("127.0.0.1:{port}"), _daemon: daemon };
-        until(SOON * 3, "ZooKeeper answers", || match zoo.word("ruok")?.as_str() {
+        until(DEFAULT_TIMEOUT * 3, "ZooKeeper answers", || match zoo.admin_command("ruok")?.as_str() {
             "imok" => Ok(()),
-            other => Err(format!("{other:?}; {}", zoo._daemon.said())),
+            other => Err(format!("{other:?}; {}", zoo._daemon.logs())),
         });
         zoo
     }
 
-    /// Returns where it listens, as `host:port`.
+    /// Returns the client address as `host:port`.
     #[must_use]
     pub fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// Returns the nodes that go with a session.
+    /// Returns the sorted paths of all ephemeral znodes.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If ZooKeeper does not respond.
     pub fn ephemeral(&self) -> Result<Vec<String>, String> {
-        let dump = self.word("dump")?;
+        let dump = self.admin_command("dump")?;
         let mut paths: Vec<String> =
             dump.lines().map(str::trim).filter(|line| line.starts_with('/')).map(str::to_owned).collect();
         paths.sort_unstable();
         Ok(paths)
     }
 
-    /// Returns what a node says, as ZooKeeper's own client reads it.
+    /// Reads the JSON data of a znode with the official ZooKeeper client.
     ///
     /// # Panics
-    /// When that does not run.
+    /// If the client cannot be run or prints no JSON.
     #[must_use]
     pub fn read(&self, path: &str) -> String {
         let mut client = Command::new("java");
@@ -80,18 +81,18 @@ impl ZooKeeper {
             "get",
             path,
         ]);
-        let said = client.output().expect("java is there");
-        let said = String::from_utf8_lossy(&said.stdout).into_owned();
-        said.lines().find(|line| line.starts_with('{')).map_or_else(|| panic!("{said}"), str::to_owned)
+        let output = client.output().expect("java is installed");
+        let output = String::from_utf8_lossy(&output.stdout).into_owned();
+        output.lines().find(|line| line.starts_with('{')).map_or_else(|| panic!("{output}"), str::to_owned)
     }
 
-    /// One of its words of four letters.
-    fn word(&self, word: &str) -> Result<String, String> {
+    /// Sends a four-letter command and returns the response.
+    fn admin_command(&self, word: &str) -> Result<String, String> {
         let mut stream = TcpStream::connect(&self.addr).map_err(|error| error.to_string())?;
-        // While it begins it takes connections and answers nothing on them.
-        stream.set_read_timeout(Some(Duration::from_secs(2))).expect("it is no zero");
-        let mut answer = String::new();
-        let asked = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut answer));
-        asked.map(|_| answer).map_err(|error| error.to_string())
+        // During startup, ZooKeeper accepts connections but does not respond.
+        stream.set_read_timeout(Some(Duration::from_secs(2))).expect("the timeout is not zero");
+        let mut response = String::new();
+        let result = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut response));
+        result.map(|_| response).map_err(|error| error.to_string())
     }
 }

@@ -1,4 +1,4 @@
-//! `build` of a service: an image that is made of files beside it.
+//! Converts the `build` section of a service.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use super::project::Project;
 use super::value::{Node, Span, Value};
 use crate::image_build::{Build, Dockerfile};
 
-/// What `build` can say.
+/// The valid keys of `build`.
 const KEYS: [&str; 25] = [
     "additional_contexts",
     "args",
@@ -39,13 +39,13 @@ const KEYS: [&str; 25] = [
     "ulimits",
 ];
 
-/// What only another builder knows, and an image would be another one without.
-const OF_BUILDKIT: [&str; 5] = ["additional_contexts", "entitlements", "privileged", "secrets", "ssh"];
+/// Keys that require BuildKit. They are errors, because ignoring them would change the image.
+const BUILDKIT_KEYS: [&str; 5] = ["additional_contexts", "entitlements", "privileged", "secrets", "ssh"];
 
-/// What the image is the same without.
-const IDLE: [&str; 6] = ["cache_to", "isolation", "no_cache_filter", "provenance", "sbom", "tags"];
+/// Keys that are ignored because they do not affect the image.
+const IGNORED_KEYS: [&str; 6] = ["cache_to", "isolation", "no_cache_filter", "provenance", "sbom", "tags"];
 
-/// Reads how the image of a service is built; `node` is what `build` says.
+/// Converts the value of a service's `build` key.
 pub(super) fn build(
     project: &mut Project<'_>,
     service: &str,
@@ -55,12 +55,12 @@ pub(super) fn build(
 ) -> Option<Build> {
     let short = node.text().is_some().then_some(node);
     if short.is_none() && !matches!(node.value, Value::Map(_)) {
-        return project.expected(node, "build", "a folder", "write `build: ./web`");
+        return project.expected(node, "build", "a directory", "write `build: ./web`");
     }
-    project.known_keys(node, "`build`", &KEYS);
-    unread(project, node, image);
+    project.check_keys(node, "`build`", &KEYS);
+    check_unsupported_keys(project, node, image);
     let context = match short.or_else(|| node.get("context")) {
-        Some(context) => folder(project, context)?,
+        Some(context) => context_dir(project, context)?,
         None => project.path(node.at, "context", ".")?,
     };
     let dockerfile = match (node.get("dockerfile_inline"), node.get("dockerfile")) {
@@ -79,13 +79,13 @@ pub(super) fn build(
         image: image.to_owned(),
         dockerfile,
         context,
-        target: project.text_of(node, "target").filter(|target| !target.is_empty()).map(str::to_owned),
+        target: project.optional_text(node, "target").filter(|target| !target.is_empty()).map(str::to_owned),
         args: args(project, node, env),
-        labels: project.pairs(node, "labels"),
+        labels: project.string_map(node, "labels"),
         cache_from,
-        // `=` has become the separator, and `:` is what engines take.
+        // Compose accepts `host=ip`, but the Docker API expects `host:ip`.
         extra_hosts: extra_hosts.iter().map(|host| host.replacen('=', ":", 1)).collect(),
-        network: project.text_of(node, "network").map(str::to_owned),
+        network: project.optional_text(node, "network").map(str::to_owned),
         shm_bytes: node.get("shm_size").and_then(|node| project.size(node, "shm_size")),
         platform: platform(project, node),
         pull,
@@ -93,33 +93,38 @@ pub(super) fn build(
     })
 }
 
-/// Says what becomes of keys that the engine's own builder does not know.
-fn unread(project: &mut Project<'_>, node: &Node, image: &str) {
+/// Reports the keys that Docker's legacy builder does not support.
+fn check_unsupported_keys(project: &mut Project<'_>, node: &Node, image: &str) {
     for (key, _) in node.entries() {
         let name = key.text.as_str();
-        if OF_BUILDKIT.contains(&name) {
+        if BUILDKIT_KEYS.contains(&name) {
             let hint = format!(
-                "`docker buildx build --push -t REGISTRY/{image} ..` does; then name that with `image` and run without `--build`"
+                "build the image with `docker buildx build --push -t REGISTRY/{image} ..`, set `image` to it, and run without `--build`"
             );
-            project.fault(key.at, format!("`{name}` of `build` is not known to the engine's builder"), hint);
-        } else if IDLE.contains(&name) || name == "ulimits" {
-            project.note(key.at, format!("`{name}` of `build` is left out: the image is the same without"));
+            project.error(
+                key.at,
+                format!("`{name}` of `build` requires BuildKit, which is not supported"),
+                hint,
+            );
+        } else if IGNORED_KEYS.contains(&name) || name == "ulimits" {
+            project.note(key.at, format!("`{name}` of `build` is ignored: it does not affect the image"));
         }
     }
 }
 
-/// Returns the folder that a context means.
-fn folder(project: &mut Project<'_>, node: &Node) -> Option<PathBuf> {
+/// Resolves a build context to a local directory. Remote contexts are errors.
+fn context_dir(project: &mut Project<'_>, node: &Node) -> Option<PathBuf> {
     let text = project.text(node, "context")?;
     if ["://", "git@", "github.com/"].iter().any(|sign| text.contains(sign)) {
-        let message = format!("{} is on another machine, and nothing is fetched here", quote(text));
-        project.fault(node.at, message, "fetch it first, and name the folder");
+        let message = format!("{} is remote, and remote build contexts are not supported", quote(text));
+        project.error(node.at, message, "download it first and use the local directory");
         return None;
     }
     project.path(node.at, "context", text)
 }
 
-/// Reads `args`. One without a value has that of the environment, and is not given where that has none.
+/// Reads `args`. An argument without a value is taken from the environment, or omitted if it is not set
+/// there.
 fn args(project: &mut Project<'_>, node: &Node, env: &Environment) -> BTreeMap<String, String> {
     let unset: Vec<String> = node
         .get("args")
@@ -129,7 +134,7 @@ fn args(project: &mut Project<'_>, node: &Node, env: &Environment) -> BTreeMap<S
         .filter(|(_, value)| matches!(value.value, Value::Null))
         .map(|(key, _)| key.text.clone())
         .collect();
-    let mut args = project.pairs(node, "args");
+    let mut args = project.string_map(node, "args");
     for name in unset {
         match env.get(&name) {
             Some(value) => args.insert(name, value),
@@ -143,22 +148,22 @@ fn platform(project: &mut Project<'_>, node: &Node) -> Option<String> {
     let platforms = project.texts(node.get("platforms")?, "platforms");
     if platforms.len() > 1 {
         let at = node.get("platforms").map_or(node.at, |node| node.at);
-        let hint = "name the one that your nodes have";
-        project.fault(at, "an image is built for one platform, and here are several", hint);
+        let hint = "list only the platform of your nodes";
+        project.error(at, "multi-platform builds are not supported", hint);
     }
     platforms.into_iter().next()
 }
 
 impl Project<'_> {
-    /// Adds what is built. Services that say the same share an image; two that build one name differently are wrong.
-    pub fn builds(&mut self, at: Span, build: Build) {
+    /// Adds an image build. Identical builds of one image are merged, and conflicting ones are an error.
+    pub fn add_build(&mut self, at: Span, build: Build) {
         match self.builds.iter().find(|other| other.image == build.image) {
             None => self.builds.push(build),
             Some(other) if (Build { service: other.service.clone(), ..build.clone() }) == *other => {}
             Some(other) => {
                 let message =
-                    format!("{} is built by `{}`, too, and differently", build.image, other.service);
-                self.fault(at, message, "give each an `image` of its own");
+                    format!("{} is also built by `{}`, with different settings", build.image, other.service);
+                self.error(at, message, "give each service a different `image`");
             }
         }
     }
@@ -168,24 +173,24 @@ impl Project<'_> {
 mod tests {
     use std::path::Path;
 
-    use jobspec::yaml::Given;
+    use jobspec::yaml::Inputs;
     use proto::model::Program;
 
-    use super::super::testing::Folder;
-    use super::super::{Asked, Facts, convert};
+    use super::super::testing::FakeDir;
+    use super::super::{Options, ProjectInfo, convert};
     use super::*;
     use crate::Converted;
 
-    fn read(text: &str) -> (Converted, Facts) {
+    fn read(text: &str) -> (Converted, ProjectInfo) {
         let given =
-            Given { base: Some(Path::new("/srv/shop")), files: Some(&Folder(&[])), ..Given::default() };
+            Inputs { base: Some(Path::new("/srv/shop")), files: Some(&FakeDir(&[])), ..Inputs::default() };
         let environment = BTreeMap::from([("TOKEN".to_owned(), "t".to_owned())]);
-        convert("compose.yml", text, &given, &Asked { builds: true, environment, ..Asked::default() })
+        convert("compose.yml", text, &given, &Options { builds: true, environment, ..Options::default() })
     }
 
     #[test]
-    fn what_is_built_has_a_name_that_its_tasks_know() {
-        let (converted, facts) = read(
+    fn tasks_use_the_names_of_built_images() {
+        let (converted, info) = read(
             "services:\n  Web:\n    build: .\n  api:\n    image: api:1\n    build:\n      context: ./api\n      dockerfile: ../Dockerfile\n      args: [A=1, TOKEN, NONE]\n      target: run\n  worker: {image: api:1, build: {context: api, dockerfile: ../Dockerfile, args: {A: 1, TOKEN: }, target: run}}\n",
         );
         let jobs = converted.jobs.expect("is right");
@@ -198,8 +203,8 @@ mod tests {
             })
             .collect();
         assert_eq!(images, ["api:1", "shop-web", "api:1"]);
-        assert_eq!(facts.name, "shop");
-        let [web, api] = facts.builds.as_slice() else { panic!("{:?}", facts.builds) };
+        assert_eq!(info.name, "shop");
+        let [web, api] = info.builds.as_slice() else { panic!("{:?}", info.builds) };
         assert_eq!((web.image.as_str(), web.context.as_path()), ("shop-web", Path::new("/srv/shop")));
         assert_eq!(api.dockerfile, Dockerfile::File("/srv/shop/api/../Dockerfile".into()));
         let args: Vec<(&str, &str)> =
@@ -210,13 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn what_the_engine_cannot_build_is_refused() {
-        let faults = |text: &str| read(text).0.jobs.expect_err(text).to_string();
-        let said = faults("services:\n  web:\n    build:\n      context: .\n      ssh: [default]\n");
-        assert!(said.contains("compose.yml:5:7: `ssh` of `build`") && said.contains("buildx"), "{said}");
-        let said = faults("services: {web: {build: 'https://example.org/x.git'}}");
-        assert!(said.contains("fetch it first"), "{said}");
-        let said = faults("services: {a: {image: x, build: a}, b: {image: x, build: b}}");
-        assert!(said.contains("x is built by `a`, too, and differently"), "{said}");
+    fn unsupported_builds_are_rejected() {
+        let errors = |text: &str| read(text).0.jobs.expect_err(text).to_string();
+        let message = errors("services:\n  web:\n    build:\n      context: .\n      ssh: [default]\n");
+        assert!(
+            message.contains("compose.yml:5:7: `ssh` of `build`") && message.contains("buildx"),
+            "{message}"
+        );
+        let message = errors("services: {web: {build: 'https://example.org/x.git'}}");
+        assert!(message.contains("download it first"), "{message}");
+        let message = errors("services: {a: {image: x, build: a}, b: {image: x, build: b}}");
+        assert!(message.contains("x is also built by `a`, with different settings"), "{message}");
     }
 }

@@ -1,17 +1,18 @@
-//! What a service says of its container, key by key.
+//! Converts the container and task settings of a service.
 
 use jobspec::validate::rules;
 use jobspec::yaml::quote;
 use proto::model::{CAPABILITIES, Container, Healthcheck, Logging, Network, Pull, RLIMITS, Rlimit, Task};
 use proto::signals;
 
-use super::super::literal;
+use super::super::escape_interpolation;
 use super::project::Project;
 use super::value::{Node, Value};
 
-/// Reads what is told to the engine.
-pub(super) fn settings(project: &mut Project<'_>, node: &Node, container: &mut Container) {
-    // Ours is to have one; images with an init of their own insist on being the first process.
+/// Reads the settings that are passed to Docker.
+pub(super) fn read_container_settings(project: &mut Project<'_>, node: &Node, container: &mut Container) {
+    // minijob adds an init process by default, but Compose does not. Images with their own init must run as
+    // PID 1.
     container.init = false;
     for (key, flag) in container.flags_mut() {
         *flag = node.get(key).and_then(|node| project.flag(node, key)).unwrap_or(*flag);
@@ -24,22 +25,23 @@ pub(super) fn settings(project: &mut Project<'_>, node: &Node, container: &mut C
     container.group_add = list("group_add");
     container.security_opt = list("security_opt");
     container.tmpfs = list("tmpfs");
-    // `=` has become the separator, and `:` is read as ever.
+    // Compose accepts `host=ip`, but the Docker API expects `host:ip`.
     container.extra_hosts = list("extra_hosts").iter().map(|host| host.replacen('=', ":", 1)).collect();
     container.cap_add = capabilities(project, node, "cap_add");
     container.cap_drop = capabilities(project, node, "cap_drop");
-    let mut text = |key| project.text_of(node, key).filter(|text| !text.is_empty()).map(str::to_owned);
+    let mut text = |key| project.optional_text(node, key).filter(|text| !text.is_empty()).map(str::to_owned);
     (container.hostname, container.cpuset) = (text("hostname"), text("cpuset"));
     (container.platform, container.runtime) = (text("platform"), text("runtime"));
     if let (Some(host), Some(domain)) = (&mut container.hostname, text("domainname")) {
         *host = format!("{host}.{domain}");
     }
     container.shm_bytes = node.get("shm_size").and_then(|node| project.size(node, "shm_size"));
-    container.entrypoint = node.get("entrypoint").map(|node| words(project, node, "entrypoint"));
+    container.entrypoint = node.get("entrypoint").map(|node| command_words(project, node, "entrypoint"));
     container.pull = pull(project, node);
     container.network = network(project, node);
-    (container.pid, container.ipc) = (space(project, node, "pid"), space(project, node, "ipc"));
-    container.sysctls = project.pairs(node, "sysctls");
+    (container.pid, container.ipc) =
+        (namespace_mode(project, node, "pid"), namespace_mode(project, node, "ipc"));
+    container.sysctls = project.string_map(node, "sysctls");
     container.labels = labels(project, node);
     if let Some(limits) = node.get("ulimits") {
         ulimits(project, limits, container);
@@ -48,39 +50,45 @@ pub(super) fn settings(project: &mut Project<'_>, node: &Node, container: &mut C
     container.logging = node.get("logging").and_then(|node| logging(project, node));
 }
 
-/// Reads what a container has as any task does.
-pub(super) fn task(project: &mut Project<'_>, node: &Node, task: &mut Task) {
+/// Reads the settings that containers share with other tasks, such as the arguments, user and stop signal.
+pub(super) fn read_task_settings(project: &mut Project<'_>, node: &Node, task: &mut Task) {
     if let Some(command) = node.get("command") {
-        task.args = words(project, command, "command").iter().map(|word| literal(word)).collect();
+        task.args = command_words(project, command, "command")
+            .iter()
+            .map(|word| escape_interpolation(word))
+            .collect();
     }
-    task.user = project.text_of(node, "user").filter(|user| !user.is_empty()).map(str::to_owned);
+    task.user = project.optional_text(node, "user").filter(|user| !user.is_empty()).map(str::to_owned);
     if task.user.as_deref().is_some_and(|user| !rules::is_user(user)) {
         let node = node.get("user").unwrap_or(node);
         project.expected::<()>(node, "user", "`USER` or `USER:GROUP`", "");
     }
-    task.workdir = project.text_of(node, "working_dir").filter(|dir| !dir.is_empty()).map(literal);
+    task.workdir =
+        project.optional_text(node, "working_dir").filter(|dir| !dir.is_empty()).map(escape_interpolation);
     if let Some(signal) = node.get("stop_signal") {
         let known = signal.text().and_then(signals::number);
-        let what = "a signal such as `SIGINT`";
-        task.stop_signal =
-            known.or_else(|| project.expected(signal, "stop_signal", what, "")).unwrap_or(task.stop_signal);
+        let expected = "a signal such as `SIGINT`";
+        task.stop_signal = known
+            .or_else(|| project.expected(signal, "stop_signal", expected, ""))
+            .unwrap_or(task.stop_signal);
     }
-    // What engines wait for; ours is less.
-    const GRACE: std::time::Duration = std::time::Duration::from_secs(10);
+    // Docker's default stop timeout, which is longer than minijob's.
+    const DEFAULT_STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
     let grace = node.get("stop_grace_period").and_then(|node| project.duration(node, "stop_grace_period"));
-    task.stop_timeout = grace.unwrap_or(GRACE);
-    let score = node.get("oom_score_adj").and_then(|node| project.whole(node, "oom_score_adj", -1000, 1000));
+    task.stop_timeout = grace.unwrap_or(DEFAULT_STOP_TIMEOUT);
+    let score =
+        node.get("oom_score_adj").and_then(|node| project.integer(node, "oom_score_adj", -1000, 1000));
     task.confinement.oom_score_adj = score.map(|score| score as i16);
 }
 
-/// Reads a command: a list, or one line that is taken apart as a shell does.
-fn words(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<String> {
+/// Reads a command, given as a list or as a string that is split by shell rules.
+fn command_words(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<String> {
     let Some(text) = node.text() else { return project.texts(node, key) };
     match shlex::split(text) {
         Some(words) => words,
         None => {
             let hint = "close the quote, or write a list: `[sh, -c, \"...\"]`";
-            project.fault(node.at, format!("`{key}` has a quote that is never closed"), hint);
+            project.error(node.at, format!("`{key}` has an unclosed quote"), hint);
             Vec::new()
         }
     }
@@ -93,9 +101,9 @@ fn capabilities(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<String
         let lower = written.to_ascii_lowercase();
         let name = lower.strip_prefix("cap_").unwrap_or(&lower);
         if name != "all" && !CAPABILITIES.contains(&name) {
-            project.fault(
+            project.error(
                 node.at,
-                format!("`{key}` has {}, which is no capability", quote(&written)),
+                format!("unknown capability {} in `{key}`", quote(&written)),
                 "for example `NET_ADMIN`",
             );
         } else if !names.iter().any(|known| known == name) {
@@ -111,16 +119,19 @@ fn pull(project: &mut Project<'_>, node: &Node) -> Pull {
         "always" => Pull::Always,
         "never" => Pull::Never,
         "missing" | "if_not_present" => Pull::Missing,
-        "build" if project.asked.builds => Pull::Missing,
+        "build" if project.options.builds => Pull::Missing,
         "build" => {
-            project.note(policy.at, "`pull_policy: build` is left out: nodes fetch images, they build none");
+            project.note(
+                policy.at,
+                "`pull_policy: build` is ignored: nodes only pull images and do not build them",
+            );
             Pull::Missing
         }
         text if ["daily", "weekly", "every_"].iter().any(|word| text.starts_with(word)) => {
             project.note(
                 policy.at,
                 format!(
-                    "`pull_policy: {text}` becomes `always`: the image is looked for at every new allocation"
+                    "`pull_policy: {text}` becomes `always`: the image is pulled for every new allocation"
                 ),
             );
             Pull::Always
@@ -139,40 +150,40 @@ fn network(project: &mut Project<'_>, node: &Node) -> Network {
         "none" => Network::None,
         text if text.starts_with("service:") => Network::Shared,
         _ => {
-            let hint = "a container that is no service of this file is not known to its node";
-            let what = "`host`, `none`, `bridge` or `service:NAME`";
-            project.expected(mode, "network_mode", what, hint).unwrap_or_default()
+            let hint = "sharing the network of a container outside this project is not supported";
+            let expected = "`host`, `none`, `bridge` or `service:NAME`";
+            project.expected(mode, "network_mode", expected, hint).unwrap_or_default()
         }
     }
 }
 
 /// Reads `pid` or `ipc`.
-fn space(project: &mut Project<'_>, service: &Node, key: &str) -> Option<String> {
+fn namespace_mode(project: &mut Project<'_>, service: &Node, key: &str) -> Option<String> {
     let node = service.get(key)?;
     let text = project.text(node, key)?;
     let is_known = text == "host" || (key == "ipc" && matches!(text, "private" | "shareable" | "none"));
     if is_known {
         return Some(text.to_owned());
     }
-    project.expected(node, key, "`host`", "containers do not share it with each other")
+    project.expected(node, key, "`host`", "sharing this namespace between containers is not supported")
 }
 
-/// Reads labels, and those of `deploy` and of files, which swarm and Traefik look at.
+/// Reads `labels` and `deploy.labels`. Traefik uses the latter in Swarm mode.
 fn labels(project: &mut Project<'_>, node: &Node) -> std::collections::BTreeMap<String, String> {
-    let mut labels = project.pairs(node, "labels");
+    let mut labels = project.string_map(node, "labels");
     if let Some(deploy) = node.get("deploy") {
-        labels.extend(project.pairs(deploy, "labels"));
+        labels.extend(project.string_map(deploy, "labels"));
     }
     if let Some((key, _)) = node.entry("label_file") {
-        let hint = "write what is in it under `labels`";
-        project.fault(key.at, "`label_file` is not read", hint);
+        let hint = "move its contents to `labels`";
+        project.error(key.at, "`label_file` is not supported", hint);
     }
     labels
 }
 
 impl Project<'_> {
-    /// Reads a mapping of texts, one without a value as an empty one.
-    pub fn pairs(&mut self, node: &Node, key: &str) -> std::collections::BTreeMap<String, String> {
+    /// Reads a mapping of strings. A null value becomes an empty string.
+    pub fn string_map(&mut self, node: &Node, key: &str) -> std::collections::BTreeMap<String, String> {
         let Some(node) = node.get(key) else { return Default::default() };
         if !matches!(node.value, Value::Map(_)) {
             return self.expected(node, key, "a mapping, or a list of `KEY=VALUE`", "").unwrap_or_default();
@@ -192,14 +203,10 @@ impl Project<'_> {
 fn ulimits(project: &mut Project<'_>, node: &Node, container: &mut Container) {
     for (key, value) in node.entries() {
         if !RLIMITS.iter().any(|(name, _)| *name == key.text) {
-            project.fault(
-                key.at,
-                format!("{} is no limit of the kernel", quote(&key.text)),
-                "for example `nofile`",
-            );
+            project.error(key.at, format!("unknown ulimit {}", quote(&key.text)), "for example `nofile`");
             continue;
         }
-        let mut limit = |node: &Node| match project.whole(node, &key.text, -1, i64::MAX) {
+        let mut limit = |node: &Node| match project.integer(node, &key.text, -1, i64::MAX) {
             Some(-1) | None => None,
             Some(number) => u64::try_from(number).ok(),
         };
@@ -217,7 +224,7 @@ fn ulimits(project: &mut Project<'_>, node: &Node, container: &mut Container) {
 fn healthcheck(project: &mut Project<'_>, node: &Node) -> Healthcheck {
     const KEYS: [&str; 7] =
         ["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"];
-    project.known_keys(node, "`healthcheck`", &KEYS);
+    project.check_keys(node, "`healthcheck`", &KEYS);
     let is_off = node.get("disable").and_then(|node| project.flag(node, "disable")) == Some(true);
     let test = match node.get("test") {
         _ if is_off => vec!["NONE".to_owned()],
@@ -230,27 +237,27 @@ fn healthcheck(project: &mut Project<'_>, node: &Node) -> Healthcheck {
     if let Some((key, _)) = node.entry("start_interval") {
         project.note(
             key.at,
-            "`start_interval` is left out: the container is asked every `interval` from the beginning",
+            "`start_interval` is ignored: the health check runs every `interval` from the start",
         );
     }
-    // 0 is what the image says.
+    // A zero duration means the image's default.
     let mut time =
         |key| node.get(key).and_then(|node| project.duration(node, key)).filter(|time| !time.is_zero());
     let (interval, timeout, start_period) = (time("interval"), time("timeout"), time("start_period"));
-    let retries = node.get("retries").and_then(|node| project.whole(node, "retries", 0, 1_000_000));
+    let retries = node.get("retries").and_then(|node| project.integer(node, "retries", 0, 1_000_000));
     let retries = retries.and_then(|retries| u32::try_from(retries).ok()).filter(|retries| *retries > 0);
     Healthcheck { test, interval, timeout, start_period, retries }
 }
 
 fn logging(project: &mut Project<'_>, node: &Node) -> Option<Logging> {
-    project.known_keys(node, "`logging`", &["driver", "options"]);
-    let driver = project.text_of(node, "driver").unwrap_or("json-file").to_owned();
-    let options = project.pairs(node, "options");
-    // What engines do by themselves; how much is kept says `logs` here.
-    let is_usual = matches!(driver.as_str(), "json-file" | "local" | "none" | "");
-    if is_usual {
+    project.check_keys(node, "`logging`", &["driver", "options"]);
+    let driver = project.optional_text(node, "driver").unwrap_or("json-file").to_owned();
+    let options = project.string_map(node, "options");
+    // minijob's own `logs` setting replaces Docker's built-in log drivers.
+    let is_builtin = matches!(driver.as_str(), "json-file" | "local" | "none" | "");
+    if is_builtin {
         if !options.is_empty() || driver == "none" {
-            project.note(node.at, "`logging` is left out: ten files of 10MiB are kept of each task, which `logs` of a job file changes");
+            project.note(node.at, "`logging` is ignored: each task keeps ten log files of 10MiB; change this with `logs` in a job file");
         }
         return None;
     }

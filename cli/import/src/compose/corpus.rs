@@ -4,16 +4,16 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use jobspec::jobfile::{explain, parse};
-use jobspec::yaml::{Files, Found};
+use jobspec::yaml::{FileSource, PathKind};
 
 use super::*;
 
-/// What becomes of each: `MJ_GOLDEN=write` writes it anew.
-const TABLE: &str = "src/compose/corpus.txt";
+/// The expected results. `MJ_GOLDEN=write` regenerates the file.
+const GOLDEN_FILE: &str = "src/compose/corpus.txt";
 
 struct Disk;
 
-impl Files for Disk {
+impl FileSource for Disk {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         match std::fs::read(path) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -22,7 +22,7 @@ impl Files for Disk {
         }
     }
 
-    fn look(&self, path: &Path) -> Found {
+    fn stat(&self, path: &Path) -> PathKind {
         let names = |entries: std::fs::ReadDir| {
             let mut names: Vec<String> =
                 entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -30,17 +30,17 @@ impl Files for Disk {
             names
         };
         match std::fs::read_dir(path) {
-            Ok(entries) => Found::Directory(names(entries)),
-            Err(_) if path.is_file() => Found::File { mode: 0o644 },
-            Err(_) => Found::Nothing,
+            Ok(entries) => PathKind::Directory(names(entries)),
+            Err(_) if path.is_file() => PathKind::File { mode: 0o644 },
+            Err(_) => PathKind::Missing,
         }
     }
 }
 
-fn projects(folder: &Path) -> Vec<PathBuf> {
-    let (mut open, mut found) = (vec![folder.to_owned()], Vec::new());
-    while let Some(folder) = open.pop() {
-        for entry in std::fs::read_dir(&folder).expect("can be read").flatten() {
+fn projects(dir: &Path) -> Vec<PathBuf> {
+    let (mut open, mut found) = (vec![dir.to_owned()], Vec::new());
+    while let Some(dir) = open.pop() {
+        for entry in std::fs::read_dir(&dir).expect("can be read").flatten() {
             let path = entry.path();
             let is_yaml = path.extension().is_some_and(|end| end == "yml" || end == "yaml");
             match path.is_dir() {
@@ -54,14 +54,14 @@ fn projects(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Says what becomes of a file: how many groups and tasks it is, and all that is said of it.
-fn told(path: &Path, corpus: &Path) -> String {
-    let name = path.strip_prefix(corpus).expect("lies there").display().to_string();
+/// Summarizes the conversion of a file: its groups and tasks, errors and notes.
+fn summarize(path: &Path, corpus: &Path) -> String {
+    let name = path.strip_prefix(corpus).expect("the path is inside the corpus").display().to_string();
     let text = std::fs::read_to_string(path).expect("text");
-    let given = Given { base: path.parent(), files: Some(&Disk), ..Given::default() };
+    let given = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
     let (converted, _) =
-        convert(&name, &text, &given, &Asked { machine: Some("here".into()), ..Asked::default() });
-    let mut told = format!("{name}: ");
+        convert(&name, &text, &given, &Options { hostname: Some("here".into()), ..Options::default() });
+    let mut summary = format!("{name}: ");
     match &converted.jobs {
         Ok(jobs) => {
             let groups: Vec<String> = jobs
@@ -71,40 +71,43 @@ fn told(path: &Path, corpus: &Path) -> String {
                     format!("{name}[{}]", group.tasks.keys().cloned().collect::<Vec<_>>().join(" "))
                 })
                 .collect();
-            told.push_str(&groups.join(" "));
+            summary.push_str(&groups.join(" "));
             for job in jobs {
                 assert_eq!(parse("x.yml", &explain(job)).as_deref(), Ok(std::slice::from_ref(job)), "{name}");
             }
         }
-        Err(faults) => {
-            told.push_str("refused");
-            for fault in &faults.0 {
-                write!(told, "\n  error, line {}: {}", fault.line, fault.message).expect("a text");
+        Err(errors) => {
+            summary.push_str("refused");
+            for error in &errors.0 {
+                write!(summary, "\n  error, line {}: {}", error.line, error.message).expect("a text");
             }
         }
     }
     for note in &converted.notes {
         let needs = note.needs.as_ref().map_or_else(String::new, |needs| format!(" [needs {needs}]"));
-        write!(told, "\n  line {}: {}{needs}", note.line, note.text).expect("a text");
+        write!(summary, "\n  line {}: {}{needs}", note.line, note.text).expect("a text");
     }
-    told.replace(&corpus.display().to_string(), "CORPUS")
+    summary.replace(&corpus.display().to_string(), "CORPUS")
 }
 
 #[test]
 #[ignore = "needs the corpus: set MJ_COMPOSE_CORPUS to its directory"]
 fn compose_corpus_matches_recorded_results() {
-    let own = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     let corpus = std::env::var_os("MJ_COMPOSE_CORPUS").expect("MJ_COMPOSE_CORPUS is set");
     let corpus = Path::new(&corpus).canonicalize().expect("the corpus directory exists");
     let files = projects(&corpus);
     assert!(files.len() > 100, "only {} files", files.len());
-    let all: Vec<String> = files.iter().map(|path| told(path, &corpus)).collect();
-    let table = own.join(TABLE);
+    let all: Vec<String> = files.iter().map(|path| summarize(path, &corpus)).collect();
+    let table = crate_dir.join(GOLDEN_FILE);
     let found = all.join("\n") + "\n";
-    if std::env::var("MJ_GOLDEN").is_ok_and(|what| what == "write") {
+    if std::env::var("MJ_GOLDEN").is_ok_and(|expected| expected == "write") {
         std::fs::write(&table, &found).expect("written");
     }
     let expected = std::fs::read_to_string(&table).unwrap_or_default();
     let differ = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
-    assert!(found == expected, "first difference: {differ:?}; `MJ_GOLDEN=write` writes the table anew");
+    assert!(
+        found == expected,
+        "first difference: {differ:?}; run with `MJ_GOLDEN=write` to update the expected results"
+    );
 }

@@ -1,21 +1,21 @@
-//! The variables that compose files are filled in with, and environment files as compose reads them.
+//! The variables used to interpolate Compose files, and the parser for Compose environment files.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use jobspec::envfile;
 
-use super::interpolate::{Names, fill};
+use super::interpolate::{Scope, interpolate};
 
-/// Where a variable is looked up: the first layer that has it wins.
+/// Layers of variables. The first layer that has a variable wins.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Environment(Vec<Rc<BTreeMap<String, String>>>);
 
 impl Environment {
-    /// Puts further variables below these.
+    /// Returns this environment with an additional layer of lower precedence.
     #[must_use]
-    pub fn above(&self, below: BTreeMap<String, String>) -> Self {
-        Self(self.0.iter().cloned().chain([Rc::new(below)]).collect())
+    pub fn with_fallback(&self, fallback: BTreeMap<String, String>) -> Self {
+        Self(self.0.iter().cloned().chain([Rc::new(fallback)]).collect())
     }
 
     pub fn get(&self, name: &str) -> Option<String> {
@@ -23,18 +23,21 @@ impl Environment {
     }
 }
 
-/// Reads an environment file by compose's rules: beside ours (`envfile`), ` #` begins a comment where a value has no quotes, variables are filled in but for those in
-/// single quotes, and a name without `=` has the value of the environment, if it has one there.
+/// Parses an environment file with Compose's extensions to the `envfile` syntax:
+///
+/// - ` #` starts a comment in an unquoted value.
+/// - Variables are interpolated, except inside single quotes.
+/// - A name without `=` takes its value from `env`, if it is set there.
 ///
 /// # Errors
-/// What is wrong with it, with its line; never what is in it.
-pub(super) fn variables(text: &str, above: &Environment) -> Result<BTreeMap<String, String>, String> {
+/// Returns a message with the line number. It never contains the value, which may be a secret.
+pub(super) fn parse_env_file(text: &str, env: &Environment) -> Result<BTreeMap<String, String>, String> {
     let mut variables = BTreeMap::new();
-    // `\$` is a `$` that names nothing.
+    // `\$` is a literal `$`.
     for line in envfile::lines(text, "$$") {
-        let line = line.map_err(|bad| bad.to_string())?;
+        let line = line.map_err(|error| error.to_string())?;
         let Some(mut value) = line.value else {
-            variables.extend(above.get(&line.name).map(|value| (line.name, value)));
+            variables.extend(env.get(&line.name).map(|value| (line.name, value)));
             continue;
         };
         if line.quote.is_none() {
@@ -42,10 +45,13 @@ pub(super) fn variables(text: &str, above: &Environment) -> Result<BTreeMap<Stri
             value = bare.trim_end().to_owned();
         }
         if line.quote != Some('\'') {
-            let lookup = |name: &str| above.get(name).or_else(|| variables.get(name).cloned());
-            let mut names = Names { lookup: &lookup, asked: Default::default(), unset: Default::default() };
-            value = fill(&value, &mut names).map_err(|_| {
-                format!("line {}: a `$` names no variable: put the value into single quotes", line.number)
+            let lookup = |name: &str| env.get(name).or_else(|| variables.get(name).cloned());
+            let mut names = Scope { lookup: &lookup, used: Default::default(), unset: Default::default() };
+            value = interpolate(&value, &mut names).map_err(|_| {
+                format!(
+                    "line {}: `$` is not followed by a valid variable name: put the value in single quotes",
+                    line.number
+                )
             })?;
         }
         variables.insert(line.name, value);
@@ -53,28 +59,28 @@ pub(super) fn variables(text: &str, above: &Environment) -> Result<BTreeMap<Stri
     Ok(variables)
 }
 
-/// Reads an environment file whose values stand for themselves (`format: raw`).
+/// Parses an environment file without interpolation (`format: raw`).
 ///
 /// # Errors
-/// As [`variables`].
-pub(super) fn raw(text: &str) -> Result<BTreeMap<String, String>, String> {
-    envfile::parse(text).map(|lines| lines.into_iter().collect()).map_err(|bad| bad.to_string())
+/// See [`parse_env_file`].
+pub(super) fn parse_raw_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
+    envfile::parse(text).map(|lines| lines.into_iter().collect()).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn above() -> Environment {
+    fn sample_env() -> Environment {
         Environment::default()
-            .above(BTreeMap::from([("HOME".into(), "/root".into()), ("TAG".into(), "2".into())]))
+            .with_fallback(BTreeMap::from([("HOME".into(), "/root".into()), ("TAG".into(), "2".into())]))
     }
 
     #[test]
-    fn values_are_filled_in_unless_they_stand_in_single_quotes() {
+    fn values_are_interpolated_unless_single_quoted() {
         let text =
             "TAG=1\nA=$HOME/x # note\nB=\"${A}:${TAG} # \\$no\"\nC='$HOME'\nHOME\nGONE\nD=#all\nE=a#b\n";
-        let read = variables(text, &above()).expect("right");
+        let read = parse_env_file(text, &sample_env()).expect("right");
         let expected = [
             ("A", "/root/x"),
             ("B", "/root/x:2 # $no"),
@@ -85,22 +91,25 @@ mod tests {
             ("TAG", "1"),
         ];
         assert_eq!(read, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
-        assert_eq!(raw("A=$HOME # x\n").expect("right")["A"], "$HOME # x");
+        assert_eq!(parse_raw_env_file("A=$HOME # x\n").expect("right")["A"], "$HOME # x");
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_its_line_and_never_shown() {
-        let said = variables("A=1\nPASSWORD=geheim$!\n", &above()).expect_err("no variable");
+    fn error_names_the_line_but_not_the_value() {
+        let message = parse_env_file("A=1\nPASSWORD=geheim$!\n", &sample_env()).expect_err("no variable");
         assert!(
-            said.starts_with("line 2: ") && said.contains("single quotes") && !said.contains("geheim"),
-            "{said}"
+            message.starts_with("line 2: ")
+                && message.contains("single quotes")
+                && !message.contains("geheim"),
+            "{message}"
         );
-        assert!(variables("!\n", &above()).is_err());
+        assert!(parse_env_file("!\n", &sample_env()).is_err());
     }
 
     #[test]
     fn the_first_layer_wins() {
-        let both = above().above(BTreeMap::from([("TAG".into(), "3".into()), ("X".into(), "x".into())]));
+        let both = sample_env()
+            .with_fallback(BTreeMap::from([("TAG".into(), "3".into()), ("X".into(), "x".into())]));
         assert_eq!(
             (both.get("TAG").as_deref(), both.get("X").as_deref(), both.get("Y")),
             (Some("2"), Some("x"), None)

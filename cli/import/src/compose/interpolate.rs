@@ -1,41 +1,44 @@
-//! `$NAME` and `${NAME}`, with what stands for a variable that is not set.
+//! Compose variable interpolation: `$NAME`, `${NAME}`, and the forms with defaults.
 
 use std::collections::BTreeSet;
 
-/// Levels of defaults within defaults: nobody writes three.
-const DEEPEST: usize = 16;
+/// Maximum nesting depth of defaults, far above any practical use.
+const MAX_DEPTH: usize = 16;
 
-/// What is wrong with a text.
+/// An invalid expression or a missing required variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Bad {
-    /// The part that is wrong.
+pub(super) struct InterpolationError {
+    /// The offending part of the string.
     pub part: String,
-    /// What is wrong with it.
     pub message: String,
-    /// What would be right, or empty.
+    /// A suggested fix. May be empty.
     pub hint: String,
 }
 
-/// The variables that may be named, and those that were.
-pub(super) struct Names<'v> {
+/// Provides variable values and records which variables are used.
+pub(super) struct Scope<'v> {
     /// Returns the value of a variable.
     pub lookup: &'v dyn Fn(&str) -> Option<String>,
-    /// All that were asked for.
-    pub asked: BTreeSet<String>,
-    /// Those that are not set and have nothing that stands for them.
+    /// All variables that were looked up.
+    pub used: BTreeSet<String>,
+    /// The variables that were unset and had no default.
     pub unset: BTreeSet<String>,
 }
 
-/// Fills in a text: `$$` is a `$`, `${X:-y}` is `y` where `X` is not set or empty, `${X-y}` only where it is not set; `${X:?why}` and `${X?why}`
-/// are errors there, `${X:+y}` and `${X+y}` are `y` where it is set.
+/// Interpolates a string:
+///
+/// - `$$` is a literal `$`.
+/// - `${X:-y}` is `y` if `X` is unset or empty, and `${X-y}` only if it is unset.
+/// - `${X:?why}` and `${X?why}` are errors under the same conditions.
+/// - `${X:+y}` and `${X+y}` are `y` under the opposite conditions, and otherwise empty.
 ///
 /// # Errors
-/// The first [`Bad`] part.
-pub(super) fn fill(text: &str, names: &mut Names<'_>) -> Result<String, Bad> {
-    filled(text, names, 0)
+/// The first [`InterpolationError`] in the string.
+pub(super) fn interpolate(text: &str, names: &mut Scope<'_>) -> Result<String, InterpolationError> {
+    interpolate_nested(text, names, 0)
 }
 
-fn filled(text: &str, names: &mut Names<'_>, depth: usize) -> Result<String, Bad> {
+fn interpolate_nested(text: &str, names: &mut Scope<'_>, depth: usize) -> Result<String, InterpolationError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -46,18 +49,18 @@ fn filled(text: &str, names: &mut Names<'_>, depth: usize) -> Result<String, Bad
             out.push('$');
             rest = more;
         } else if let Some(inner) = after.strip_prefix('{') {
-            let Some(end) = closing(inner) else {
-                return Err(bad(from, "its `}` is missing", "write `$$` for a `$`"));
+            let Some(end) = find_closing_brace(inner) else {
+                return Err(error(from, "the closing `}` is missing", "write `$$` for a `$`"));
             };
-            if depth >= DEEPEST {
-                return Err(bad(from, "it is nested too deeply", ""));
+            if depth >= MAX_DEPTH {
+                return Err(error(from, "it is nested too deeply", ""));
             }
             out.push_str(&braced(&inner[..end], names, depth)?);
             rest = &inner[end + 1..];
         } else {
             let length = name_length(after);
             if length == 0 {
-                return Err(bad(from, "no name follows its `$`", "write `$$` for a `$`"));
+                return Err(error(from, "no name follows the `$`", "write `$$` for a `$`"));
             }
             out.push_str(&value(&after[..length], names).unwrap_or_default());
             rest = &after[length..];
@@ -67,14 +70,18 @@ fn filled(text: &str, names: &mut Names<'_>, depth: usize) -> Result<String, Bad
     Ok(out)
 }
 
-fn bad(part: &str, message: &str, hint: &str) -> Bad {
-    const MOST: usize = 40;
+fn error(part: &str, message: &str, hint: &str) -> InterpolationError {
+    const MAX_CHARS: usize = 40;
     let line = part.lines().next().unwrap_or_default();
-    Bad { part: line.chars().take(MOST).collect(), message: message.to_owned(), hint: hint.to_owned() }
+    InterpolationError {
+        part: line.chars().take(MAX_CHARS).collect(),
+        message: message.to_owned(),
+        hint: hint.to_owned(),
+    }
 }
 
-/// Returns where the `}` stands that closes what has been opened before this text.
-fn closing(text: &str) -> Option<usize> {
+/// Returns the index of the `}` that closes the `${` just before `text`.
+fn find_closing_brace(text: &str) -> Option<usize> {
     let mut open = 0usize;
     let bytes = text.as_bytes();
     for (at, byte) in bytes.iter().enumerate() {
@@ -88,7 +95,7 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-/// Returns how many bytes of the beginning are a name.
+/// Returns the length in bytes of the variable name at the start of `text`.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 0;
@@ -96,44 +103,55 @@ fn name_length(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
 }
 
-fn value(name: &str, names: &mut Names<'_>) -> Option<String> {
+fn value(name: &str, names: &mut Scope<'_>) -> Option<String> {
     let value = (names.lookup)(name);
-    names.asked.insert(name.to_owned());
+    names.used.insert(name.to_owned());
     if value.is_none() {
         names.unset.insert(name.to_owned());
     }
     value
 }
 
-/// Fills in what stands in braces.
-fn braced(inner: &str, names: &mut Names<'_>, depth: usize) -> Result<String, Bad> {
+/// Evaluates the expression inside `${...}`.
+fn braced(inner: &str, names: &mut Scope<'_>, depth: usize) -> Result<String, InterpolationError> {
     let (name, rest) = inner.split_at(name_length(inner));
     let whole = || format!("${{{inner}}}");
     if name.is_empty() {
-        return Err(bad(&whole(), "no name follows its `{`", "write `$$` for a `$`"));
+        return Err(error(&whole(), "no name follows the `{`", "write `$$` for a `$`"));
     }
     if rest.is_empty() {
         return Ok(value(name, names).unwrap_or_default());
     }
     let set = (names.lookup)(name);
-    names.asked.insert(name.to_owned());
+    names.used.insert(name.to_owned());
     let (set, rest) = match rest.strip_prefix(':') {
         Some(rest) => (set.filter(|value| !value.is_empty()), rest),
         None => (set, rest),
     };
     match (rest.split_at_checked(1), set) {
         (Some(("-", _)), Some(value)) | (Some(("?", _)), Some(value)) => Ok(value),
-        (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => filled(other, names, depth + 1),
+        (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => {
+            interpolate_nested(other, names, depth + 1)
+        }
         (Some(("+", _)), None) => Ok(String::new()),
-        (Some(("?", why)), None) => {
-            let why =
-                if why.is_empty() { "it is required".to_owned() } else { filled(why, names, depth + 1)? };
-            let hint = format!("give it: `--var {name}=VALUE`, or a line `{name}=VALUE` in `.env`");
-            Err(Bad { hint, ..bad(&format!("${{{name}"), &format!("`{name}` is not set: {why}"), "") })
+        (Some(("?", reason)), None) => {
+            let reason = if reason.is_empty() {
+                "it is required".to_owned()
+            } else {
+                interpolate_nested(reason, names, depth + 1)?
+            };
+            let hint = format!("set it with `--var {name}=VALUE`, or add `{name}=VALUE` to `.env`");
+            Err(InterpolationError {
+                hint,
+                ..error(&format!("${{{name}"), &format!("`{name}` is not set: {reason}"), "")
+            })
         }
         _ => {
             let hint = format!("for example `${{{name}:-default}}`; write `$$` for a `$`");
-            Err(Bad { hint, ..bad(&whole(), "what follows the name is neither `:-`, `:?` nor `:+`", "") })
+            Err(InterpolationError {
+                hint,
+                ..error(&whole(), "the operator after the name is neither `:-`, `:?` nor `:+`", "")
+            })
         }
     }
 }
@@ -152,14 +170,14 @@ mod tests {
         }
     }
 
-    fn filled(text: &str) -> (Result<String, Bad>, Vec<String>) {
-        let mut names = Names { lookup: &lookup, asked: BTreeSet::new(), unset: BTreeSet::new() };
-        let filled = fill(text, &mut names);
+    fn run(text: &str) -> (Result<String, InterpolationError>, Vec<String>) {
+        let mut names = Scope { lookup: &lookup, used: BTreeSet::new(), unset: BTreeSet::new() };
+        let filled = interpolate(text, &mut names);
         (filled, names.unset.into_iter().collect())
     }
 
     #[test]
-    fn every_form_is_filled_in() {
+    fn all_interpolation_forms_are_supported() {
         for (text, expected) in [
             ("x$A-${A}y$$A$${A}", "xa-ay$A${A}"),
             ("${X:-d}${X-d}${EMPTY:-d}${EMPTY-d}|", "ddd|"),
@@ -169,14 +187,14 @@ mod tests {
             ("${A?no}${A:?no}", "aa"),
             ("100%", "100%"),
         ] {
-            let (filled, unset) = filled(text);
+            let (filled, unset) = run(text);
             assert_eq!((filled.as_deref(), unset.len()), (Ok(expected), 0), "{text}");
         }
-        assert_eq!(filled("$X${Y}"), (Ok(String::new()), vec!["X".into(), "Y".into()]));
+        assert_eq!(run("$X${Y}"), (Ok(String::new()), vec!["X".into(), "Y".into()]));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_part() {
+    fn error_quotes_the_offending_part() {
         for (text, part, message) in [
             ("cost: $5", "$5", "no name follows"),
             ("a ${X", "${X", "`}` is missing"),
@@ -185,15 +203,15 @@ mod tests {
             ("${A%x}", "${A%x}", "neither"),
             ("${}", "${}", "no name"),
         ] {
-            let bad = filled(text).0.expect_err(text);
-            assert!(bad.part == part && bad.message.contains(message), "{text}: {bad:?}");
+            let error = run(text).0.expect_err(text);
+            assert!(error.part == part && error.message.contains(message), "{text}: {error:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "[$A{}:?+é -]{0,60}") {
-            let _ = filled(&text);
+        fn arbitrary_input_does_not_panic(text in "[$A{}:?+é -]{0,60}") {
+            let _ = run(&text);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A project as one job: which services it has, and which of them share a group.
+//! Builds the job of a project: selects the services and divides them into groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,105 +6,109 @@ use std::path::Path;
 use jobspec::validate::TASKS_PER_GROUP;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 use proto::ids::{DEFAULT_NAMESPACE, JobKey};
-use proto::model::dependency::{Wrong, faults};
+use proto::model::dependency::{DependencyError, validate};
 use proto::model::{Condition, Dependency, Group, Job, JobType, Network, Program};
 use proto::names;
-use proto::names::NAME_CHARS;
+use proto::names::MAX_NAME_LEN;
 
 use super::environment::Environment;
 use super::group::{self, Members};
 use super::project::Project;
-use super::service::{Around, Service, service};
+use super::service::{Service, ServiceContext, service};
 use super::value::{Node, Span};
-use super::volumes::Declared;
+use super::volumes::DeclaredVolumes;
 use super::{keys, networks};
 
-/// The services of a project that run, each with the name of its task.
+/// The enabled services, keyed by task name.
 pub(super) type Services = BTreeMap<String, Service>;
 
-/// Makes the job of a project; with faults it makes no sense.
+/// Builds the job and returns it with the position of each group. The result is meaningful only if no error
+/// was recorded.
 pub(super) fn job(
     project: &mut Project<'_>,
     file: &str,
     root: &Node,
     env: &Environment,
 ) -> Option<(Job, BTreeMap<String, Span>)> {
-    keys::top(project, root);
-    let name = name(project, file, root, env);
+    keys::check_top_level(project, root);
+    let name = project_name(project, file, root, env);
     project.name.clone_from(&name);
-    let around =
-        Around { env, volumes: Declared { prefix: format!("{name}_"), section: root.get("volumes") }, root };
-    let chosen = chosen(project, root, env)?;
+    let context = ServiceContext {
+        env,
+        volumes: DeclaredVolumes { prefix: format!("{name}_"), section: root.get("volumes") },
+        root,
+    };
+    let chosen = enabled_services(project, root, env)?;
     let mut services = Services::new();
     for (service_name, node) in &chosen {
-        let task = free_name(service_name, |name| services.contains_key(name));
+        let task = unique_name(service_name, |name| services.contains_key(name));
         if task != *service_name {
             let text = format!(
-                "the service {} becomes the task `{task}`, and is found by both names",
+                "the service {} becomes the task `{task}` and is reachable by both names",
                 quote(service_name)
             );
             project.note(node.at, text);
         }
-        services.insert(task, service(project, service_name, node, &around));
+        services.insert(task, service(project, service_name, node, &context));
     }
-    networks::networks(project, root, &chosen);
-    known(project, &mut services, root);
-    join(project, &mut services);
-    let job_name = free_name(&name, |_| false);
-    let parts = parts(project, &job_name, services);
-    let places = parts.iter().map(|(name, part)| (name.clone(), part.at())).collect();
+    networks::check(project, root, &chosen);
+    resolve_references(project, &mut services, root);
+    share_networks(project, &mut services);
+    let job_name = unique_name(&name, |_| false);
+    let partitions = partition(project, &job_name, services);
+    let spans = partitions.iter().map(|(name, part)| (name.clone(), part.at())).collect();
     let mut groups: BTreeMap<String, Box<Group>> = BTreeMap::new();
-    let names: BTreeMap<String, String> = parts.iter().flat_map(|(group, part)| part.owners(group)).collect();
-    for (name, part) in parts {
+    let names: BTreeMap<String, String> =
+        partitions.iter().flat_map(|(group, part)| part.owners(group)).collect();
+    for (name, part) in partitions {
         groups.insert(name, Box::new(group::group(project, part, &names)));
     }
-    without_cycles(project, &job_name, &mut groups, &places);
+    fix_dependencies(project, &job_name, &mut groups, &spans);
     let mut kinds = groups.values().map(|group| group.kind);
     let first = kinds.next().unwrap_or(JobType::Service);
     let kind = if kinds.all(|kind| kind == first) { first } else { JobType::Service };
-    Some((Job { groups, ..Job::new(JobKey::new(DEFAULT_NAMESPACE, job_name), kind, []) }, places))
+    Some((Job { groups, ..Job::new(JobKey::new(DEFAULT_NAMESPACE, job_name), kind, []) }, spans))
 }
 
-/// Returns what compose calls the project: its volumes begin with it.
-fn name(project: &mut Project<'_>, file: &str, root: &Node, env: &Environment) -> String {
-    let of_file = root.get("name").and_then(|node| project.text(node, "name")).map(str::to_owned);
-    let of_env = || env.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
-    let given = project.asked.project.clone().or_else(of_env).or(of_file);
-    let folder =
-        || project.given.base.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+/// Returns the Compose project name, which prefixes the volume names.
+fn project_name(project: &mut Project<'_>, file: &str, root: &Node, env: &Environment) -> String {
+    let from_file = root.get("name").and_then(|node| project.text(node, "name")).map(str::to_owned);
+    let from_env = || env.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
+    let given = project.options.project.clone().or_else(from_env).or(from_file);
+    let dir = || project.given.base.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     let stem = || Path::new(file).file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    let name = given.filter(|name| !name.is_empty()).or_else(folder).or_else(stem).unwrap_or_default();
-    let fits = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    let plain: String = name.to_lowercase().chars().filter(fits).collect();
+    let name = given.filter(|name| !name.is_empty()).or_else(dir).or_else(stem).unwrap_or_default();
+    let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let plain: String = name.to_lowercase().chars().filter(is_allowed).collect();
     let plain = plain.trim_start_matches(['_', '-']);
     if plain.is_empty() { "compose".to_owned() } else { plain.to_owned() }
 }
 
-/// A name by our rules that is not taken yet.
-pub(super) fn free_name(wanted: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let name = names::proposed_name(wanted);
+/// Returns a valid minijob name that is based on `preferred` and is not taken.
+pub(super) fn unique_name(preferred: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let name = names::suggest_name(preferred);
     let name = if name.is_empty() { "compose".to_owned() } else { name };
     let numbered = (2..).map(|number| {
         let ending = format!("-{number}");
-        let room = NAME_CHARS - ending.len();
-        format!("{}{ending}", name[..name.len().min(room)].trim_end_matches('-'))
+        let max_len = MAX_NAME_LEN - ending.len();
+        format!("{}{ending}", name[..name.len().min(max_len)].trim_end_matches('-'))
     });
     std::iter::once(name.clone()).chain(numbered).find(|name| !is_taken(name)).unwrap_or(name)
 }
 
-/// Returns the services that run: those without `profiles`, and those whose profile is asked for.
-fn chosen<'n>(
+/// Returns the services that have no profile or an enabled one.
+fn enabled_services<'n>(
     project: &mut Project<'_>,
     root: &'n Node,
     env: &Environment,
 ) -> Option<Vec<(String, &'n Node)>> {
-    let of_env = env.get("COMPOSE_PROFILES").unwrap_or_default();
-    let asked: BTreeSet<String> = project
-        .asked
+    let from_env = env.get("COMPOSE_PROFILES").unwrap_or_default();
+    let enabled_profiles: BTreeSet<String> = project
+        .options
         .profiles
         .iter()
         .map(String::as_str)
-        .chain(of_env.split(','))
+        .chain(from_env.split(','))
         .map(|name| name.trim().to_owned())
         .collect();
     let all = root.get("services").map(Node::entries).unwrap_or_default();
@@ -117,58 +121,63 @@ fn chosen<'n>(
         return None;
     }
     if all.len() > TASKS_PER_GROUP {
-        let message = format!("{} services, at most {} in a project", all.len(), TASKS_PER_GROUP);
-        project.fault(root.at, message, "split the file");
+        let message = format!("{} services, but a project may have at most {}", all.len(), TASKS_PER_GROUP);
+        project.error(root.at, message, "split the file");
         return None;
     }
     let mut chosen = Vec::new();
-    let mut others = BTreeSet::new();
+    let mut disabled_profiles = BTreeSet::new();
     for (key, node) in all {
         let profiles = node.get("profiles").map(|node| project.texts(node, "profiles")).unwrap_or_default();
-        if profiles.is_empty() || asked.contains("*") || profiles.iter().any(|name| asked.contains(name)) {
+        if profiles.is_empty()
+            || enabled_profiles.contains("*")
+            || profiles.iter().any(|name| enabled_profiles.contains(name))
+        {
             chosen.push((key.text.clone(), node));
             continue;
         }
         let text = format!(
-            "{} is left out for its profile: `--profile {}` takes it in",
+            "{} is skipped because of its profile: enable it with `--profile {}`",
             quote(&key.text),
             profiles[0]
         );
         project.note(key.at, text);
-        others.extend(profiles);
+        disabled_profiles.extend(profiles);
     }
     if chosen.is_empty() {
-        let names: Vec<String> = others.iter().map(|name| format!("`--profile {name}`")).collect();
-        project.fault(
+        let names: Vec<String> = disabled_profiles.iter().map(|name| format!("`--profile {name}`")).collect();
+        project.error(
             root.at,
-            "every service has a profile, and none is asked for",
-            format!("say which: {}", names.join(", ")),
+            "every service has a profile, and no profile is enabled",
+            format!("enable one: {}", names.join(", ")),
         );
         return None;
     }
     Some(chosen)
 }
 
-/// Checks that what services name is there, and takes over what follows from it within the project.
-fn known(project: &mut Project<'_>, services: &mut Services, root: &Node) {
+/// Validates references between services, and applies `links` and `volumes_from`.
+fn resolve_references(project: &mut Project<'_>, services: &mut Services, root: &Node) {
     let by_name: BTreeMap<String, String> =
         services.iter().map(|(task, service)| (service.name.clone(), task.clone())).collect();
     let all = root.get("services").map(Node::entries).unwrap_or_default();
-    let mut missing = |at: Span, name: &str, what: &str| {
-        let is_out = all.iter().find(|(key, _)| key.text == name);
+    let mut missing = |at: Span, name: &str, section: &str| {
+        let declared = all.iter().find(|(key, _)| key.text == name);
         let near = nearest(name, by_name.keys().map(String::as_str)).map(did_you_mean).unwrap_or_default();
-        let (why, hint) = match is_out.and_then(|(_, node)| node.get("profiles")) {
-            Some(_) => ("is left out for its profile", "ask for that with `--profile`".to_owned()),
-            None => ("is no service of this file", near),
+        let (reason, hint) = match declared.and_then(|(_, node)| node.get("profiles")) {
+            Some(_) => {
+                ("is skipped because of its profile", "enable the profile with `--profile`".to_owned())
+            }
+            None => ("is not a service in this file", near),
         };
-        project.missing(at, format!("`{what}` names {}, which {why}", quote(name)), hint);
+        project.missing(at, format!("`{section}` names {}, which {reason}", quote(name)), hint);
     };
     let mut aliases: Vec<(String, String)> = Vec::new();
     let mut volumes = Vec::new();
     for (task, service) in services.iter_mut() {
         service.after.retain(|after| {
             let is_known = by_name.contains_key(&after.service);
-            if !is_known && after.is_needed {
+            if !is_known && after.is_required {
                 missing(after.at, &after.service, "depends_on");
             }
             is_known
@@ -201,9 +210,9 @@ fn known(project: &mut Project<'_>, services: &mut Services, root: &Node) {
         }
     }
     for (task, other, read_only) in volumes {
-        let theirs = services.get(&other).map(|service| service.volumes.clone()).unwrap_or_default();
+        let inherited = services.get(&other).map(|service| service.volumes.clone()).unwrap_or_default();
         let Some(service) = services.get_mut(&task) else { continue };
-        for mut volume in theirs {
+        for mut volume in inherited {
             if service.volumes.iter().all(|own| own.to != volume.to) {
                 volume.read_only |= read_only;
                 service.volumes.push(volume);
@@ -212,8 +221,8 @@ fn known(project: &mut Project<'_>, services: &mut Services, root: &Node) {
     }
 }
 
-/// Puts services that share a network (`network_mode: service:x`) onto one.
-fn join(project: &mut Project<'_>, services: &mut Services) {
+/// Applies `network_mode: service:NAME` by giving both services the same network.
+fn share_networks(project: &mut Project<'_>, services: &mut Services) {
     let sharing: Vec<(String, String, Span)> = services
         .iter()
         .filter_map(|(task, service)| {
@@ -234,8 +243,8 @@ fn join(project: &mut Project<'_>, services: &mut Services) {
             targets.insert(of);
         }
         if targets.len() > 1 {
-            let hint = "all services that share a network share one: put them into files of their own";
-            project.fault(at, "services share the networks of different ones", hint);
+            let hint = "a project can have only one shared network: move these services to separate files";
+            project.error(at, "`network_mode` refers to more than one service", hint);
         }
         if let Some(Program::Container(container)) =
             services.get_mut(&task).map(|service| &mut service.task.program)
@@ -245,8 +254,8 @@ fn join(project: &mut Project<'_>, services: &mut Services) {
     }
 }
 
-/// Says which services share a group: all that are there once, unless each is to have its own.
-fn parts(project: &mut Project<'_>, job: &str, services: Services) -> BTreeMap<String, Members> {
+/// Divides the services into groups. Single-replica services share one group unless `--spread` is given.
+fn partition(project: &mut Project<'_>, job: &str, services: Services) -> BTreeMap<String, Members> {
     let is_alone = services.len() == 1;
     let sharing: BTreeSet<String> =
         services.values().filter_map(|one| Some(one.network_of.as_ref()?.0.clone())).collect();
@@ -254,64 +263,64 @@ fn parts(project: &mut Project<'_>, job: &str, services: Services) -> BTreeMap<S
     let mut together = Members::default();
     for (task, service) in services {
         let is_bound = service.network_of.is_some() || sharing.contains(&service.name);
-        let is_usual = service.replicas == Some(1) && !service.is_batch;
-        if is_bound && !is_usual {
-            let hint = "services that share a network run once, and on one node";
-            project.fault(
+        let is_single = service.replicas == Some(1) && !service.is_batch;
+        if is_bound && !is_single {
+            let hint = "services that share a network must have one replica and run on the same node";
+            project.error(
                 service.at,
-                format!("{} shares a network, and is not there once", quote(&service.name)),
+                format!("{} shares a network but is not a single-replica service", quote(&service.name)),
                 hint,
             );
         }
-        if is_alone || is_bound || (is_usual && !project.asked.spread) {
+        if is_alone || is_bound || (is_single && !project.options.spread) {
             together.0.insert(task, service);
             continue;
         }
-        let many = match service.replicas {
+        let reason = match service.replicas {
             None => "runs on every node".to_owned(),
             Some(1) => "may run on another node".to_owned(),
             Some(count) => format!("has {count} replicas"),
         };
         let text = format!(
-            "{} {many}, in a group of its own: it and the other services do not find each other by name; give addresses in `environment`",
+            "{} {reason}, so it gets a separate group: it and the other services cannot reach each other by name; set their addresses in `environment`",
             quote(&service.name)
         );
         project.needs(service.at, format!("addresses for {}", service.name), text);
         parts.insert(task.clone(), Members(BTreeMap::from([(task, service)])));
     }
     if !together.0.is_empty() {
-        parts.insert(free_name(job, |name| parts.contains_key(name)), together);
+        parts.insert(unique_name(job, |name| parts.contains_key(name)), together);
     }
     parts
 }
 
-/// Takes out what groups could wait for without end: services of one group wait for services of another, and these for others of the first.
-fn without_cycles(
+/// Removes or weakens group dependencies that could never be satisfied, such as cycles created by grouping.
+fn fix_dependencies(
     project: &mut Project<'_>,
     job: &str,
     groups: &mut BTreeMap<String, Box<Group>>,
-    places: &BTreeMap<String, Span>,
+    spans: &BTreeMap<String, Span>,
 ) {
     loop {
-        let found = faults(job, groups).into_iter().next();
-        let Some((name, at, wrong)) = found else { return };
+        let found = validate(job, groups).into_iter().next();
+        let Some((name, at, problem)) = found else { return };
         let Some(group) = groups.get_mut(&name).filter(|group| at < group.depends_on.len()) else { return };
         let Dependency { group: other, condition, .. } = &mut group.depends_on[at];
         let other = other.clone().unwrap_or_default();
-        let place = places.get(&name).copied().unwrap_or(Project::start());
-        if wrong == Wrong::NeverCompletes && *condition == Condition::Completed {
+        let span = spans.get(&name).copied().unwrap_or(Project::start());
+        if problem == DependencyError::NeverCompletes && *condition == Condition::Completed {
             *condition = Condition::Started;
             project.note(
-                place,
+                span,
                 format!(
-                    "group `{name}` waits for group `{other}` to start, not for one service of it to be done"
+                    "group `{name}` waits for group `{other}` to start, instead of waiting for one of its services to complete"
                 ),
             );
             continue;
         }
         group.depends_on.remove(at);
-        if wrong != Wrong::Twice {
-            project.note(place, format!("group `{name}` does not wait for group `{other}`, whose services wait for others of `{name}`"));
+        if problem != DependencyError::Duplicate {
+            project.note(span, format!("group `{name}` does not wait for group `{other}`, because the two groups would wait for each other"));
         }
     }
 }

@@ -1,59 +1,65 @@
-//! From files to one tree: variables filled in, services with what they extend, further files laid over and included.
+//! Loads a project's files into one tree, applying interpolation, `extends`, `include` and override files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use jobspec::validate::{TASKS_PER_GROUP, TRAVELLING_FILE_BYTES};
-use jobspec::yaml::{self, Found, JOB_FILE_BYTES, Mark, did_you_mean, nearest, quote};
+use jobspec::validate::{EMBEDDED_FILE_BYTES, TASKS_PER_GROUP};
+use jobspec::yaml::{self, JOB_FILE_BYTES, Mark, PathKind, did_you_mean, nearest, quote};
 
 use super::environment::{self, Environment};
-use super::interpolate::{Names, fill};
-use super::merge::{lengthen, merge, settled};
+use super::interpolate::{Scope, interpolate};
+use super::merge::{apply_resets, merge, normalize};
 use super::project::Project;
-use super::value::{Key, Node, Span, TAGS, Value, owned};
+use super::value::{Key, Node, Span, TAGS, Value, from_yaml};
 
-/// Files that may include or extend each other in a row: nobody has more, and a cycle ends here at the latest.
-const DEEPEST: usize = 20;
+/// Maximum length of an `include` or `extends` chain. It also stops any undetected cycle.
+const MAX_DEPTH: usize = 20;
 
-/// Sections that hold things by name.
+/// The top-level sections whose entries are named.
 pub(super) const SECTIONS: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
 
-/// Reads the file that was named, and all that belongs to it, as one tree. Nothing where it is no YAML, or holds nothing.
+/// Loads the main file and all related files as one tree. Returns `None` if the file is empty or invalid.
 pub(super) fn load(project: &mut Project<'_>, name: &str, text: &str, env: &Environment) -> Option<Node> {
     let base = project.given.base.map(Path::to_owned);
-    let own = Path::new(name).file_name().zip(base.as_deref()).map(|(name, base)| base.join(name));
-    let way: Vec<PathBuf> = own.into_iter().collect();
-    let mut root = document(project, name, text, base.clone(), env, &way)?;
-    let over =
-        if project.asked.only_these { project.asked.over.clone() } else { usual_over(project, name, env) };
-    for path in &over {
-        let named = Node::new(Project::start(), Value::Null);
-        let Some(text) = text_of(project, &named, path) else { continue };
-        let name = project.called(path);
-        // Paths in files that are laid over another one are relative to the first.
-        let Some(above) = document(project, &name, &text, base.clone(), env, &way) else { continue };
+    let main_path = Path::new(name).file_name().zip(base.as_deref()).map(|(name, base)| base.join(name));
+    let chain: Vec<PathBuf> = main_path.into_iter().collect();
+    let mut root = load_file(project, name, text, base.clone(), env, &chain)?;
+    let overrides = if project.options.skip_default_override {
+        project.options.overrides.clone()
+    } else {
+        default_overrides(project, name, env)
+    };
+    for path in &overrides {
+        let origin = Node::new(Project::start(), Value::Null);
+        let Some(text) = read_text(project, &origin, path) else { continue };
+        let name = project.display_path(path);
+        // Paths in override files are relative to the main file.
+        let Some(overlay) = load_file(project, &name, &text, base.clone(), env, &chain) else { continue };
         let at = root.at;
-        root = merge(root, above, "").unwrap_or_else(|| Node::new(at, Value::Map(Vec::new())));
+        root = merge(root, overlay, "").unwrap_or_else(|| Node::new(at, Value::Map(Vec::new())));
     }
-    settled(root)
+    apply_resets(root)
 }
 
-/// Returns the file that `docker compose up` lays over one of the usual name.
-fn usual_over(project: &mut Project<'_>, name: &str, env: &Environment) -> Vec<PathBuf> {
+/// Returns the override file that `docker compose up` merges by default, if it exists.
+fn default_overrides(project: &mut Project<'_>, name: &str, env: &Environment) -> Vec<PathBuf> {
     const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
     let file = Path::new(name).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let (Some(base), Some(files)) = (project.given.base, project.given.files) else { return Vec::new() };
     if let Some(several) = env.get("COMPOSE_FILE").filter(|files| files.contains([':', ','])) {
-        let text = format!("`COMPOSE_FILE` is {}: name these with `-f`, each one", quote(&several));
+        let text = format!(
+            "`COMPOSE_FILE` lists several files ({}) and is ignored: pass each one with `-f`",
+            quote(&several)
+        );
         project.note(Project::start(), text);
     }
     let Some((stem, _)) = file.split_once('.').filter(|_| NAMES.contains(&file)) else { return Vec::new() };
     let paths = ["yml", "yaml"].map(|end| base.join(format!("{stem}.override.{end}")));
-    let found = paths.into_iter().find(|path| matches!(files.look(path), Found::File { .. }));
+    let found = paths.into_iter().find(|path| matches!(files.stat(path), PathKind::File { .. }));
     if let Some(path) = &found {
         let shown = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let text = format!(
-            "{} lies over it, as for `docker compose up`; `-f {file}` alone leaves it out",
+            "{} is merged into this file, as with `docker compose up`; use `-f {file}` to skip it",
             quote(&shown)
         );
         project.note(Project::start(), text);
@@ -61,33 +67,34 @@ fn usual_over(project: &mut Project<'_>, name: &str, env: &Environment) -> Vec<P
     found.into_iter().collect()
 }
 
-/// Reads the text of another file of the project; says so where `named` names it if there is none.
-fn text_of(project: &mut Project<'_>, named: &Node, path: &Path) -> Option<String> {
+/// Reads another file of the project. Errors are reported at `origin`, the node that refers to the file.
+fn read_text(project: &mut Project<'_>, origin: &Node, path: &Path) -> Option<String> {
     let text = match project.read(path, JOB_FILE_BYTES) {
-        Ok(Some(bytes)) => String::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned()),
-        Ok(None) => Err("there is no such file".to_owned()),
-        Err(why) => Err(why),
+        Ok(Some(bytes)) => String::from_utf8(bytes).map_err(|_| "not valid UTF-8".to_owned()),
+        Ok(None) => Err("no such file".to_owned()),
+        Err(reason) => Err(reason),
     };
     match text {
         Ok(text) => Some(text),
-        Err(why) => {
-            let shown = named.text().map_or_else(|| project.called(path), str::to_owned);
-            project.fault(named.at, format!("{}: {why}", quote(&shown)), "");
+        Err(reason) => {
+            let shown = origin.text().map_or_else(|| project.display_path(path), str::to_owned);
+            project.error(origin.at, format!("{}: {reason}", quote(&shown)), "");
             None
         }
     }
 }
 
-/// Reads one file with what it includes and extends. `way` are the files by which it came to be read, itself included.
-fn document(
+/// Loads one file and resolves its `include` and `extends`. `chain` lists the files that led to this one,
+/// including itself.
+fn load_file(
     project: &mut Project<'_>,
     name: &str,
     text: &str,
     base: Option<PathBuf>,
     env: &Environment,
-    way: &[PathBuf],
+    chain: &[PathBuf],
 ) -> Option<Node> {
-    let mut root = tree(project, name, text, base, env)?;
+    let mut root = parse_file(project, name, text, base, env)?;
     let file = root.at.file;
     extend_all(project, &mut root, env);
     let Some((_, include)) = root.entry("include") else { return Some(root) };
@@ -97,34 +104,34 @@ fn document(
         return Some(root);
     };
     for item in items {
-        let Some(part) = included(project, item, env, file, way) else { continue };
-        root = beside(project, root, part);
+        let Some(part) = load_include(project, item, env, file, chain) else { continue };
+        root = add_included(project, root, part);
     }
     Some(root)
 }
 
-/// Reads the text of a file into a tree whose services are in the long form.
-fn tree(
+/// Parses and interpolates a file, and normalizes its services to the long syntax.
+fn parse_file(
     project: &mut Project<'_>,
     name: &str,
     text: &str,
     base: Option<PathBuf>,
     env: &Environment,
 ) -> Option<Node> {
-    let file = project.add(name, text, base);
-    let mut faults = Vec::new();
+    let file = project.add_file(name, text, base);
+    let mut errors = Vec::new();
     let read = yaml::read_tagged(name, text, &TAGS, |_, root| {
         root.map(|root| {
-            owned(root, file, &mut |mark, message, hint| faults.push((mark, message, hint.to_owned())))
+            from_yaml(root, file, &mut |mark, message, hint| errors.push((mark, message, hint.to_owned())))
         })
     });
-    let note =
-        |(mark, message, hint): (Mark, String, String)| project.fault(Span { file, mark }, message, hint);
-    faults.into_iter().for_each(note);
+    let report =
+        |(mark, message, hint): (Mark, String, String)| project.error(Span { file, mark }, message, hint);
+    errors.into_iter().for_each(report);
     let mut root = match read {
         Ok(root) => root?,
-        Err(faults) => {
-            project.broken(faults);
+        Err(errors) => {
+            project.add_syntax_errors(errors);
             return None;
         }
     };
@@ -137,29 +144,27 @@ fn tree(
         );
         return None;
     }
-    first_format(project, &mut root);
-    let mut asked = Filling { env, unset: BTreeSet::new() };
+    upgrade_v1(project, &mut root);
+    let mut interpolator = Interpolator { env, unset: BTreeSet::new() };
     if let Value::Map(entries) = &mut root.value {
-        // What is only an anchor for others has been taken over where it is used.
+        // `x-` sections only hold anchors, which have already been expanded where they are used.
         entries.retain(|(key, _)| !key.text.starts_with("x-"));
-        entries.iter_mut().for_each(|(_, node)| asked.fill(project, node));
+        entries.iter_mut().for_each(|(_, node)| interpolator.apply(project, node));
     }
     let services = root_entries(&mut root, "services");
-    services.into_iter().flatten().for_each(|(_, service)| lengthen(service));
+    services.into_iter().flatten().for_each(|(_, service)| normalize(service));
     Some(root)
 }
 
-/// The first format had services at the top, and nothing else.
-fn first_format(project: &mut Project<'_>, root: &mut Node) {
+/// Converts version 1 of the Compose format, which has the services at the top level.
+fn upgrade_v1(project: &mut Project<'_>, root: &mut Node) {
     let is_service = |node: &Node| node.get("image").is_some() || node.get("build").is_some();
-    let is_first = root.get("services").is_none() && root.entries().iter().any(|(_, node)| is_service(node));
-    if !is_first {
+    let is_v1 = root.get("services").is_none() && root.entries().iter().any(|(_, node)| is_service(node));
+    if !is_v1 {
         return;
     }
-    project.note(
-        root.at,
-        "this is the first format of docker-compose, without `services`; it is read as if all stood there",
-    );
+    project
+        .note(root.at, "the file uses Compose format version 1; its top-level keys are read as `services`");
     let services = std::mem::replace(&mut root.value, Value::Null);
     let key = Key { text: "services".into(), at: root.at };
     root.value = Value::Map(vec![(key, Node::new(root.at, services))]);
@@ -174,82 +179,84 @@ fn root_entries<'n>(root: &'n mut Node, section: &str) -> Option<&'n mut Vec<(Ke
     }
 }
 
-/// The filling in of one file; what is not set is said once.
-struct Filling<'e> {
+/// Interpolates one file and reports each unset variable once.
+struct Interpolator<'e> {
     env: &'e Environment,
     unset: BTreeSet<String>,
 }
 
-impl Filling<'_> {
-    fn fill(&mut self, project: &mut Project<'_>, node: &mut Node) {
+impl Interpolator<'_> {
+    fn apply(&mut self, project: &mut Project<'_>, node: &mut Node) {
         match &mut node.value {
             Value::Null => {}
-            Value::List(items) => items.iter_mut().for_each(|item| self.fill(project, item)),
-            Value::Map(entries) => entries.iter_mut().for_each(|(_, node)| self.fill(project, node)),
+            Value::List(items) => items.iter_mut().for_each(|item| self.apply(project, item)),
+            Value::Map(entries) => entries.iter_mut().for_each(|(_, node)| self.apply(project, node)),
             Value::Text(text) if !text.contains('$') => {}
             Value::Text(text) => {
                 let lookup = |name: &str| self.env.get(name);
-                let mut names = Names { lookup: &lookup, asked: BTreeSet::new(), unset: BTreeSet::new() };
-                let filled = fill(text, &mut names);
-                project.variables.extend(names.asked);
+                let mut names = Scope { lookup: &lookup, used: BTreeSet::new(), unset: BTreeSet::new() };
+                let filled = interpolate(text, &mut names);
+                project.variables.extend(names.used);
                 for name in names.unset {
                     if self.unset.insert(name.clone()) {
                         let text = format!(
-                            "`{name}` is not set, and empty: give it with `--var {name}=...` or in `.env`"
+                            "`{name}` is not set and defaults to an empty string: set it with `--var {name}=...` or in `.env`"
                         );
                         project.note(node.at, text);
                     }
                 }
                 match filled {
                     Ok(filled) => *text = filled,
-                    Err(bad) => {
-                        project.fault(node.at, format!("{}: {}", quote(&bad.part), bad.message), bad.hint)
-                    }
+                    Err(error) => project.error(
+                        node.at,
+                        format!("{}: {}", quote(&error.part), error.message),
+                        error.hint,
+                    ),
                 }
             }
         }
     }
 }
 
-/// Gives every service of a file what it extends.
+/// Resolves `extends` for every service of a file.
 fn extend_all(project: &mut Project<'_>, root: &mut Node, env: &Environment) {
     let Some(services) = root.get("services").cloned() else { return };
     if services.entries().iter().all(|(_, service)| service.get("extends").is_none()) {
         return;
     }
     if services.entries().len() > TASKS_PER_GROUP {
-        return; // Refused where services become tasks; copying them first could take any amount of memory.
+        return; // The count is rejected later. Copying the services first could use unbounded memory.
     }
-    let mut extending = Extending { env, others: BTreeMap::new(), way: Vec::new() };
+    let mut resolver = ExtendsResolver { env, files: BTreeMap::new(), chain: Vec::new() };
     for (key, service) in root_entries(root, "services").into_iter().flatten() {
-        if let Some(whole) = extending.whole(project, &services, &key.text) {
-            *service = whole;
+        if let Some(merged) = resolver.resolve(project, &services, &key.text) {
+            *service = merged;
         }
     }
 }
 
-/// Services as they are worked out.
-struct Extending<'e> {
+/// The state needed to resolve `extends`.
+struct ExtendsResolver<'e> {
     env: &'e Environment,
-    /// The services of other files; none: it could not be read.
-    others: BTreeMap<PathBuf, Option<Node>>,
-    /// Which service is extended by which, each with the number of its file.
-    way: Vec<(usize, String)>,
+    /// A cache of the services of other files. `None` marks an unreadable file.
+    files: BTreeMap<PathBuf, Option<Node>>,
+    /// The services being resolved, as (file index, name), for cycle detection.
+    chain: Vec<(usize, String)>,
 }
 
-impl Extending<'_> {
-    /// Returns a service with what it extends.
-    fn whole(&mut self, project: &mut Project<'_>, services: &Node, name: &str) -> Option<Node> {
+impl ExtendsResolver<'_> {
+    /// Returns a service merged over the service that it extends.
+    fn resolve(&mut self, project: &mut Project<'_>, services: &Node, name: &str) -> Option<Node> {
         let (_, service) = services.entry(name)?;
-        let Some((_, wanted)) = service.entry("extends") else { return Some(service.clone()) };
+        let Some((_, requested)) = service.entry("extends") else { return Some(service.clone()) };
         let step = (services.at.file, name.to_owned());
-        if self.way.contains(&step) || self.way.len() >= DEEPEST {
-            project.fault(service.at, format!("{} extends itself", quote(name)), "");
+        if self.chain.contains(&step) || self.chain.len() >= MAX_DEPTH {
+            project.error(service.at, format!("{} extends itself", quote(name)), "");
             return None;
         }
-        self.way.push(step);
-        let base = self.base(project, services, wanted);
-        self.way.pop();
+        self.chain.push(step);
+        let base = self.base(project, services, requested);
+        self.chain.pop();
         let mut own = service.clone();
         if let Value::Map(entries) = &mut own.value {
             entries.retain(|(key, _)| key.text != "extends");
@@ -260,51 +267,57 @@ impl Extending<'_> {
         }
     }
 
-    /// Returns what is extended.
-    fn base(&mut self, project: &mut Project<'_>, services: &Node, wanted: &Node) -> Option<Node> {
-        let (of, from) = match wanted.text() {
+    /// Returns the service that an `extends` value refers to.
+    fn base(&mut self, project: &mut Project<'_>, services: &Node, requested: &Node) -> Option<Node> {
+        let (base_name, from) = match requested.text() {
             Some(of) => (Some(of), None),
-            None => (wanted.get("service").and_then(Node::text), wanted.get("file")),
+            None => (requested.get("service").and_then(Node::text), requested.get("file")),
         };
-        let Some(of) = of else {
-            let hint = "write `extends: {service: NAME}`, with `file: other.yml` where it is in another file";
-            return project.expected(wanted, "extends", "a service", hint);
+        let Some(of) = base_name else {
+            let hint = "write `extends: {service: NAME}`, and add `file: other.yml` if the service is in another file";
+            return project.expected(requested, "extends", "a service", hint);
         };
-        let Some(from) = from else { return self.known(project, services, wanted, of) };
-        let path = local(project, from, "file")?;
-        if !self.others.contains_key(&path) {
-            let read = text_of(project, from, &path).and_then(|text| {
-                let name = project.called(&path);
-                tree(project, &name, &text, path.parent().map(Path::to_owned), self.env)
+        let Some(from) = from else { return self.find_and_resolve(project, services, requested, of) };
+        let path = local_path(project, from, "file")?;
+        if !self.files.contains_key(&path) {
+            let read = read_text(project, from, &path).and_then(|text| {
+                let name = project.display_path(&path);
+                parse_file(project, &name, &text, path.parent().map(Path::to_owned), self.env)
             });
-            self.others.insert(path.clone(), read.and_then(|root| root.get("services").cloned()));
+            self.files.insert(path.clone(), read.and_then(|root| root.get("services").cloned()));
         }
-        let others = self.others.get(&path).cloned().flatten()?;
-        self.known(project, &others, from, of)
+        let others = self.files.get(&path).cloned().flatten()?;
+        self.find_and_resolve(project, &others, from, of)
     }
 
-    fn known(&mut self, project: &mut Project<'_>, services: &Node, at: &Node, name: &str) -> Option<Node> {
+    fn find_and_resolve(
+        &mut self,
+        project: &mut Project<'_>,
+        services: &Node,
+        at: &Node,
+        name: &str,
+    ) -> Option<Node> {
         if services.get(name).is_some() {
-            return self.whole(project, services, name);
+            return self.resolve(project, services, name);
         }
         let names = services.entries().iter().map(|(key, _)| key.text.as_str());
         let hint = nearest(name, names).map(did_you_mean).unwrap_or_default();
-        project.fault(at.at, format!("there is no service {} to extend", quote(name)), hint);
+        project.error(at.at, format!("there is no service {} to extend", quote(name)), hint);
         None
     }
 }
 
-/// Returns the path of a file of this machine.
-fn local(project: &mut Project<'_>, node: &Node, key: &str) -> Option<PathBuf> {
+/// Resolves the path of a local file. Remote files are errors.
+fn local_path(project: &mut Project<'_>, node: &Node, key: &str) -> Option<PathBuf> {
     let Some(text) = node.text().filter(|text| !text.is_empty()) else {
         return project.expected(node, key, "a file", "");
     };
     let is_remote = ["://", "git@", "oci:", "github.com/"].iter().any(|sign| text.contains(sign));
     if is_remote {
-        let hint = "fetch it first, and name the file";
-        project.fault(
+        let hint = "download it first and use the local file";
+        project.error(
             node.at,
-            format!("{} is on another machine, and nothing is fetched here", quote(text)),
+            format!("{} is remote, and remote files are not supported", quote(text)),
             hint,
         );
         return None;
@@ -312,13 +325,13 @@ fn local(project: &mut Project<'_>, node: &Node, key: &str) -> Option<PathBuf> {
     project.path(node.at, key, text)
 }
 
-/// Reads what an entry of `include` names: one file, or several that lie over each other.
-fn included(
+/// Loads an `include` entry, which is one file or a list of files to merge.
+fn load_include(
     project: &mut Project<'_>,
     item: &Node,
     env: &Environment,
     from: usize,
-    way: &[PathBuf],
+    chain: &[PathBuf],
 ) -> Option<Node> {
     let named = item.get("path").unwrap_or(item);
     let nodes = match &named.value {
@@ -326,15 +339,18 @@ fn included(
         _ => vec![named.clone()],
     };
     let paths: Vec<(&Node, PathBuf)> =
-        nodes.iter().filter_map(|node| Some((node, local(project, node, "include")?))).collect();
-    let own = item.get("project_directory").and_then(|node| local(project, node, "project_directory"));
-    let base = own.or_else(|| paths.first()?.1.parent().map(Path::to_owned));
+        nodes.iter().filter_map(|node| Some((node, local_path(project, node, "include")?))).collect();
+    let project_dir =
+        item.get("project_directory").and_then(|node| local_path(project, node, "project_directory"));
+    let base = project_dir.or_else(|| paths.first()?.1.parent().map(Path::to_owned));
     let env = match (item.get("env_file"), &base) {
         (Some(files), _) => {
             let files =
                 if let Value::List(files) = &files.value { files.clone() } else { vec![files.clone()] };
-            let paths: Vec<_> =
-                files.iter().filter_map(|file| Some((file.at, local(project, file, "env_file")?))).collect();
+            let paths: Vec<_> = files
+                .iter()
+                .filter_map(|file| Some((file.at, local_path(project, file, "env_file")?)))
+                .collect();
             paths.iter().fold(env.clone(), |env, (at, path)| dotenv(project, *at, path, &env, true))
         }
         (None, Some(base)) if project.base(from) != Some(base) => {
@@ -342,55 +358,61 @@ fn included(
         }
         _ => env.clone(),
     };
-    let mut whole: Option<Node> = None;
+    let mut merged: Option<Node> = None;
     for (named, path) in &paths {
-        if way.contains(path) || way.len() >= DEEPEST {
+        if chain.contains(path) || chain.len() >= MAX_DEPTH {
             let shown = quote(named.text().unwrap_or_default());
-            project.fault(named.at, format!("{shown} includes itself"), "take one `include` out");
+            project.error(
+                named.at,
+                format!("{shown} includes itself"),
+                "remove one `include` from the cycle",
+            );
             continue;
         }
-        let Some(text) = text_of(project, named, path) else { continue };
-        let name = project.called(path);
-        let further = [way, std::slice::from_ref(path)].concat();
-        let Some(next) = document(project, &name, &text, base.clone(), &env, &further) else { continue };
-        whole = match whole {
-            Some(below) => merge(below, next, ""),
+        let Some(text) = read_text(project, named, path) else { continue };
+        let name = project.display_path(path);
+        let next_chain = [chain, std::slice::from_ref(path)].concat();
+        let Some(next) = load_file(project, &name, &text, base.clone(), &env, &next_chain) else { continue };
+        merged = match merged {
+            Some(base) => merge(base, next, ""),
             None => Some(next),
         };
     }
-    whole
+    merged
 }
 
-/// Puts the variables of a file below others. One that need not be there says nothing where it is not.
+/// Returns `env` with the variables of a file as a fallback layer. A missing file is an error only if it is
+/// required.
 pub(super) fn dotenv(
     project: &mut Project<'_>,
     at: Span,
     path: &Path,
     env: &Environment,
-    is_needed: bool,
+    is_required: bool,
 ) -> Environment {
-    let shown = quote(&project.called(path));
-    let read = match project.read(path, TRAVELLING_FILE_BYTES) {
-        Ok(None) if !is_needed => return env.clone(),
-        Ok(None) => Err("there is no such file".to_owned()),
-        Err(_) if !is_needed && project.given.files.is_none() => return env.clone(),
-        Err(why) => Err(why),
+    let shown = quote(&project.display_path(path));
+    let read = match project.read(path, EMBEDDED_FILE_BYTES) {
+        Ok(None) if !is_required => return env.clone(),
+        Ok(None) => Err("no such file".to_owned()),
+        Err(_) if !is_required && project.given.files.is_none() => return env.clone(),
+        Err(reason) => Err(reason),
         Ok(Some(bytes)) => match String::from_utf8(bytes) {
-            Ok(text) => environment::variables(&text, env),
-            Err(_) => Err("it is not UTF-8".to_owned()),
+            Ok(text) => environment::parse_env_file(&text, env),
+            Err(_) => Err("not valid UTF-8".to_owned()),
         },
     };
     match read {
-        Ok(variables) => env.above(variables),
-        Err(why) => {
-            project.fault(at, format!("{shown}: {why}"), "");
+        Ok(variables) => env.with_fallback(variables),
+        Err(reason) => {
+            project.error(at, format!("{shown}: {reason}"), "");
             env.clone()
         }
     }
 }
 
-/// Adds what another file holds. The same name in both is a fault: neither is meant to lie over the other.
-fn beside(project: &mut Project<'_>, mut root: Node, part: Node) -> Node {
+/// Adds the sections of an included file. A duplicate service name is an error, because included files do not
+/// override each other.
+fn add_included(project: &mut Project<'_>, mut root: Node, part: Node) -> Node {
     let Value::Map(sections) = part.value else { return root };
     for (key, section) in sections.into_iter().filter(|(key, _)| SECTIONS.contains(&key.text.as_str())) {
         let Value::Map(entries) = section.value else { continue };
@@ -400,16 +422,16 @@ fn beside(project: &mut Project<'_>, mut root: Node, part: Node) -> Node {
             all.retain(|(other, _)| other.text != key.text);
             all.push((key.clone(), Node::new(section.at, Value::Map(Vec::new()))));
         }
-        let Some(own) = root_entries(&mut root, &key.text) else { continue };
+        let Some(existing) = root_entries(&mut root, &key.text) else { continue };
         for (name, node) in entries {
-            match own.iter().find(|(other, _)| other.text == name.text) {
-                None => own.push((name, node)),
-                // Two files may name the same volume or network.
+            match existing.iter().find(|(other, _)| other.text == name.text) {
+                None => existing.push((name, node)),
+                // Two files may declare the same volume or network.
                 Some(_) if key.text != "services" => {}
                 Some((other, _)) => {
-                    let hint = "give one of them another name";
-                    let message = format!("a file that is included has a service {}, too", quote(&name.text));
-                    project.fault(other.at, message, hint);
+                    let hint = "rename one of the services";
+                    let message = format!("an included file also defines the service {}", quote(&name.text));
+                    project.error(other.at, message, hint);
                 }
             }
         }

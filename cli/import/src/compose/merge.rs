@@ -1,42 +1,42 @@
-//! How one compose file lies over another, and a service over the one that it extends.
+//! Compose's merge rules for override files and `extends`.
 
-use super::value::{Key, Lies, Node, Value};
+use super::value::{Key, MergeMode, Node, Value};
 
-/// Lists that are one thing: the later one takes the place of the earlier.
-const WHOLE: [&str; 3] = ["command", "entrypoint", "test"];
+/// Lists that an override replaces instead of extending.
+const REPLACED_LISTS: [&str; 3] = ["command", "entrypoint", "test"];
 
-/// Lists of `KEY=VALUE` that may be mappings.
-const TEXTS: [&str; 6] = ["environment", "labels", "annotations", "sysctls", "args", "driver_opts"];
+/// Keys that accept a mapping or a list of `KEY=VALUE`.
+const KEY_VALUE_LISTS: [&str; 6] = ["environment", "labels", "annotations", "sysctls", "args", "driver_opts"];
 
-/// Lists of names that may be mappings with more about each.
-const NAMES: [&str; 2] = ["depends_on", "networks"];
+/// Keys that accept a mapping or a list of names.
+const NAME_LISTS: [&str; 2] = ["depends_on", "networks"];
 
-/// Lists that may be one text.
-const LISTS: [&str; 6] = ["env_file", "dns", "dns_search", "dns_opt", "tmpfs", "label_file"];
+/// Keys that accept a list or a single string.
+const STRING_OR_LIST: [&str; 6] = ["env_file", "dns", "dns_search", "dns_opt", "tmpfs", "label_file"];
 
-/// Brings the short forms of a service into the long ones, so that both can be merged.
-pub(super) fn lengthen(service: &mut Node) {
+/// Converts the short syntax of a service to the long syntax, so that the two can be merged.
+pub(super) fn normalize(service: &mut Node) {
     let Value::Map(entries) = &mut service.value else { return };
     for (key, node) in entries {
         let name = key.text.as_str();
         if name == "deploy" || name == "build" {
-            lengthen(node);
+            normalize(node);
             continue;
         }
         node.value = match std::mem::replace(&mut node.value, Value::Null) {
-            Value::List(items) if TEXTS.contains(&name) => texts(items),
-            Value::List(items) if NAMES.contains(&name) => named(items),
-            Value::Text(text) if LISTS.contains(&name) => {
+            Value::List(items) if KEY_VALUE_LISTS.contains(&name) => key_values_to_map(items),
+            Value::List(items) if NAME_LISTS.contains(&name) => names_to_map(items),
+            Value::Text(text) if STRING_OR_LIST.contains(&name) => {
                 Value::List(vec![Node::new(node.at, Value::Text(text))])
             }
-            Value::Map(pairs) if name == "extra_hosts" => hosts(pairs),
+            Value::Map(pairs) if name == "extra_hosts" => hosts_to_list(pairs),
             other => other,
         };
     }
 }
 
-/// `[A=b, C]` as `{A: b, C: }`. What is no text stays a list, for whoever reads it to refuse.
-fn texts(items: Vec<Node>) -> Value {
+/// Converts `[A=b, C]` to `{A: b, C: }`. A list with non-string items is left unchanged and rejected later.
+fn key_values_to_map(items: Vec<Node>) -> Value {
     if items.iter().any(|item| item.text().is_none()) {
         return Value::List(items);
     }
@@ -54,9 +54,9 @@ fn texts(items: Vec<Node>) -> Value {
     Value::Map(entries)
 }
 
-fn named(items: Vec<Node>) -> Value {
-    match texts(items) {
-        // A name holds no `=`; who writes one is told by its name that there is no such thing.
+fn names_to_map(items: Vec<Node>) -> Value {
+    match key_values_to_map(items) {
+        // Names cannot contain `=`, so any value after one is dropped.
         Value::Map(entries) => Value::Map(
             entries.into_iter().map(|(key, node)| (key, Node::new(node.at, Value::Null))).collect(),
         ),
@@ -64,15 +64,17 @@ fn named(items: Vec<Node>) -> Value {
     }
 }
 
-/// `{name: address}` as `[name:address]`: one name may have several.
-fn hosts(pairs: Vec<(Key, Node)>) -> Value {
+/// Converts `{name: address}` to `[name:address]`. A name may have several addresses.
+fn hosts_to_list(pairs: Vec<(Key, Node)>) -> Value {
     let mut items = Vec::new();
     for (key, node) in pairs {
-        let of = |address: &str| Value::Text(format!("{}:{address}", key.text));
+        let entry = |address: &str| Value::Text(format!("{}:{address}", key.text));
         match &node.value {
-            Value::Text(address) => items.push(Node::new(node.at, of(address))),
+            Value::Text(address) => items.push(Node::new(node.at, entry(address))),
             Value::List(addresses) => {
-                items.extend(addresses.iter().filter_map(|node| Some(Node::new(node.at, of(node.text()?)))));
+                items.extend(
+                    addresses.iter().filter_map(|node| Some(Node::new(node.at, entry(node.text()?)))),
+                );
             }
             _ => items.push(node),
         }
@@ -80,41 +82,44 @@ fn hosts(pairs: Vec<(Key, Node)>) -> Value {
     Value::List(items)
 }
 
-/// Lays a value over another one; nothing is left where it is `!reset`. `key` is the name under which both stand.
-pub(super) fn merge(below: Node, above: Node, key: &str) -> Option<Node> {
-    match above.lies {
-        Lies::Gone => return None,
-        Lies::Instead => return settled(above),
-        Lies::Merged => {}
+/// Merges `overlay` over `base`. Returns `None` if the overlay is tagged `!reset`. `key` is the key of both
+/// values.
+pub(super) fn merge(base: Node, overlay: Node, key: &str) -> Option<Node> {
+    match overlay.merge_mode {
+        MergeMode::Reset => return None,
+        MergeMode::Override => return apply_resets(overlay),
+        MergeMode::Merge => {}
     }
     let driver = |node: &Node| node.get("driver").and_then(Node::text).map(str::to_owned);
-    // What one logging driver is told means nothing to another.
-    let is_other = key == "logging" && driver(&above).is_some() && driver(&below) != driver(&above);
-    let value = match (below.value, above.value) {
-        (value @ (Value::Map(_) | Value::List(_)), Value::Null) => return Some(Node { value, ..below }),
-        (Value::Map(lower), Value::Map(upper)) if !is_other => Value::Map(entries(lower, upper)),
-        (Value::List(lower), Value::List(upper)) if !WHOLE.contains(&key) => Value::List(items(lower, upper)),
+    // The options of one logging driver do not apply to another.
+    let changes_driver = key == "logging" && driver(&overlay).is_some() && driver(&base) != driver(&overlay);
+    let value = match (base.value, overlay.value) {
+        (value @ (Value::Map(_) | Value::List(_)), Value::Null) => return Some(Node { value, ..base }),
+        (Value::Map(lower), Value::Map(upper)) if !changes_driver => Value::Map(merge_entries(lower, upper)),
+        (Value::List(lower), Value::List(upper)) if !REPLACED_LISTS.contains(&key) => {
+            Value::List(merge_items(lower, upper))
+        }
         (_, value) => value,
     };
-    settled(Node::new(above.at, value))
+    apply_resets(Node::new(overlay.at, value))
 }
 
-fn entries(mut lower: Vec<(Key, Node)>, upper: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
-    for (key, above) in upper {
+fn merge_entries(mut lower: Vec<(Key, Node)>, upper: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
+    for (key, overlay) in upper {
         let Some(at) = lower.iter().position(|(old, _)| old.text == key.text) else {
-            lower.push((key, above));
+            lower.push((key, overlay));
             continue;
         };
-        let (_, below) = lower.remove(at);
-        if let Some(merged) = merge(below, above, &key.text) {
+        let (_, base) = lower.remove(at);
+        if let Some(merged) = merge(base, overlay, &key.text) {
             lower.insert(at, (key, merged));
         }
     }
     lower
 }
 
-/// A text that both have is there once.
-fn items(mut lower: Vec<Node>, upper: Vec<Node>) -> Vec<Node> {
+/// Concatenates two lists, skipping duplicate strings.
+fn merge_items(mut lower: Vec<Node>, upper: Vec<Node>) -> Vec<Node> {
     let is_known = |lower: &[Node], item: &Node| {
         item.text().is_some_and(|text| lower.iter().any(|old| old.text() == Some(text)))
     };
@@ -126,17 +131,17 @@ fn items(mut lower: Vec<Node>, upper: Vec<Node>) -> Vec<Node> {
     lower
 }
 
-/// Takes out what is `!reset` where there was nothing below it.
-pub(super) fn settled(mut node: Node) -> Option<Node> {
-    if node.lies == Lies::Gone {
+/// Removes the remaining `!reset` nodes and clears all merge tags.
+pub(super) fn apply_resets(mut node: Node) -> Option<Node> {
+    if node.merge_mode == MergeMode::Reset {
         return None;
     }
-    node.lies = Lies::Merged;
+    node.merge_mode = MergeMode::Merge;
     node.value = match node.value {
-        Value::Map(entries) => {
-            Value::Map(entries.into_iter().filter_map(|(key, node)| Some((key, settled(node)?))).collect())
-        }
-        Value::List(items) => Value::List(items.into_iter().filter_map(settled).collect()),
+        Value::Map(entries) => Value::Map(
+            entries.into_iter().filter_map(|(key, node)| Some((key, apply_resets(node)?))).collect(),
+        ),
+        Value::List(items) => Value::List(items.into_iter().filter_map(apply_resets).collect()),
         other => other,
     };
     Some(node)
@@ -146,38 +151,38 @@ pub(super) fn settled(mut node: Node) -> Option<Node> {
 mod tests {
     use jobspec::yaml;
 
-    use super::super::value::{TAGS, owned};
+    use super::super::value::{TAGS, from_yaml};
     use super::*;
 
     fn read(text: &str) -> Node {
         let read = yaml::read_tagged("x.yml", text, &TAGS, |_, root| {
-            owned(root.expect("not empty"), 0, &mut |_, message, _| panic!("{message}"))
+            from_yaml(root.expect("not empty"), 0, &mut |_, message, _| panic!("{message}"))
         });
         let mut node = read.expect("YAML");
-        lengthen(&mut node);
+        normalize(&mut node);
         node
     }
 
-    /// Shows a value in one line.
-    fn shown(node: &Node) -> String {
+    /// Formats a value on one line.
+    fn render(node: &Node) -> String {
         match &node.value {
             Value::Null => "~".into(),
             Value::Text(text) => text.clone(),
-            Value::List(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
+            Value::List(items) => format!("[{}]", items.iter().map(render).collect::<Vec<_>>().join(" ")),
             Value::Map(entries) => {
-                let entries = entries.iter().map(|(key, node)| format!("{}:{}", key.text, shown(node)));
+                let entries = entries.iter().map(|(key, node)| format!("{}:{}", key.text, render(node)));
                 format!("{{{}}}", entries.collect::<Vec<_>>().join(" "))
             }
         }
     }
 
-    fn merged(below: &str, above: &str) -> String {
-        merge(read(below), read(above), "web").map_or_else(|| "gone".to_owned(), |node| shown(&node))
+    fn merged(base: &str, overlay: &str) -> String {
+        merge(read(base), read(overlay), "web").map_or_else(|| "gone".to_owned(), |node| render(&node))
     }
 
     #[test]
-    fn services_are_merged_by_the_rules_of_compose() {
-        for (below, above, expected) in [
+    fn services_follow_compose_merge_rules() {
+        for (base, overlay, expected) in [
             ("{command: [a, b], image: x}", "{command: [c]}", "{command:[c] image:x}"),
             ("{environment: [A=1, B=2]}", "{environment: {B: 3, C: }}", "{environment:{A:1 B:3 C:~}}"),
             ("{ports: ['80:80']}", "{ports: ['80:80', '81:81']}", "{ports:[80:80 81:81]}"),
@@ -211,10 +216,10 @@ mod tests {
             ("{ports: [1]}", "{ports: !override [2]}", "{ports:[2]}"),
             ("{volumes: [a]}", "{volumes: }", "{volumes:[a]}"),
         ] {
-            assert_eq!(merged(below, above), expected, "{below} < {above}");
+            assert_eq!(merged(base, overlay), expected, "{base} < {overlay}");
         }
         assert_eq!(merged("{a: 1}", "!reset {}"), "gone");
-        let alone = settled(read("{ports: !reset [], x: [a, !reset b]}")).map(|node| shown(&node));
+        let alone = apply_resets(read("{ports: !reset [], x: [a, !reset b]}")).map(|node| render(&node));
         assert_eq!(alone.as_deref(), Some("{x:[a]}"));
     }
 }

@@ -1,4 +1,4 @@
-//! `deploy.placement`: where a service may run.
+//! Converts `deploy.placement`.
 
 use jobspec::yaml::quote;
 use proto::model::{DEFAULT_WEIGHT, Placement, Spread};
@@ -6,8 +6,8 @@ use proto::model::{DEFAULT_WEIGHT, Placement, Spread};
 use super::project::Project;
 use super::value::{Node, Value};
 
-/// What swarm calls the facts of a node, and what they are here.
-const FACTS: [(&str, &str); 5] = [
+/// Swarm's node attributes and their minijob equivalents.
+const ATTRIBUTES: [(&str, &str); 5] = [
     ("node.hostname", "node.hostname"),
     ("node.ip", "node.address"),
     ("node.platform.os", "node.os"),
@@ -17,7 +17,7 @@ const FACTS: [(&str, &str); 5] = [
 
 /// Reads `placement`.
 pub(super) fn placement(project: &mut Project<'_>, node: &Node) -> Placement {
-    project.known_keys(node, "`placement`", &["constraints", "preferences", "max_replicas_per_node"]);
+    project.check_keys(node, "`placement`", &["constraints", "preferences", "max_replicas_per_node"]);
     let mut placement = Placement::default();
     if let Some(Node { value: Value::List(items), .. }) = node.get("constraints") {
         for item in items {
@@ -28,91 +28,86 @@ pub(super) fn placement(project: &mut Project<'_>, node: &Node) -> Placement {
         placement.spread.extend(items.iter().filter_map(|item| spread(project, item)));
     }
     if let Some(node) = node.get("max_replicas_per_node") {
-        match project.whole(node, "max_replicas_per_node", 0, i64::from(u32::MAX)) {
+        match project.integer(node, "max_replicas_per_node", 0, i64::from(u32::MAX)) {
             Some(1) => placement.distinct = Some("node".to_owned()),
-            Some(2..) => project.note(node.at, "`max_replicas_per_node` is left out: replicas go to different nodes first, and a node takes any number"),
+            Some(2..) => project.note(node.at, "`max_replicas_per_node` above 1 is ignored: replicas prefer different nodes, but there is no limit per node"),
             _ => {}
         }
     }
     placement
 }
 
-/// Returns the fact of a node that swarm means.
-fn fact(project: &mut Project<'_>, node: &Node, name: &str) -> Option<String> {
-    if let Some((_, fact)) = FACTS.iter().find(|(theirs, _)| *theirs == name) {
-        return Some((*fact).to_owned());
+/// Translates a Swarm node attribute or label to a minijob expression.
+fn node_attribute(project: &mut Project<'_>, node: &Node, name: &str) -> Option<String> {
+    if let Some((_, attribute)) = ATTRIBUTES.iter().find(|(swarm_name, _)| *swarm_name == name) {
+        return Some((*attribute).to_owned());
     }
     let label = name.strip_prefix("node.labels.").or_else(|| name.strip_prefix("engine.labels."))?;
     let is_plain = !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    let fact = if is_plain && !label.starts_with(|c: char| c.is_ascii_digit()) {
+    let attribute = if is_plain && !label.starts_with(|c: char| c.is_ascii_digit()) {
         format!("meta.{label}")
     } else {
-        format!("meta[{}]", text(label))
+        format!("meta[{}]", string_literal(label))
     };
-    let why = format!(
-        "{} is `{fact}` here, which the agents of such nodes say: `minijob agent --meta {label}=...`",
+    let reason = format!(
+        "{} becomes `{attribute}`; set it on the matching nodes with `minijob agent --meta {label}=...`",
         quote(name)
     );
-    project.needs(node.at, format!("nodes with `meta` {label}"), why);
-    Some(fact)
+    project.needs(node.at, format!("nodes with `meta` {label}"), reason);
+    Some(attribute)
 }
 
-/// A text as expressions have it.
-fn text(text: &str) -> String {
+/// Formats a string literal for a constraint expression.
+fn string_literal(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
-    const WHAT: &str = "a condition such as `node.hostname == vm7`";
-    let written = project.text(node, "constraints")?;
-    let parts = written
-        .split_once("==")
-        .map(|parts| ("==", parts))
-        .or_else(|| Some(("!=", written.split_once("!=")?)));
+    const EXPECTED: &str = "a condition such as `node.hostname == vm7`";
+    let raw = project.text(node, "constraints")?;
+    let parts =
+        raw.split_once("==").map(|parts| ("==", parts)).or_else(|| Some(("!=", raw.split_once("!=")?)));
     let Some((operator, (name, value))) = parts else {
-        return project.expected(node, "constraints", WHAT, "");
+        return project.expected(node, "constraints", EXPECTED, "");
     };
     let (name, value) = (name.trim(), value.trim());
     if name == "node.role" {
-        let text = format!(
-            "{} is left out: servers have no part in where work goes, and any node may take it",
-            quote(written)
-        );
+        let text = format!("{} is ignored: nodes have no roles, so any node can run the service", quote(raw));
         project.note(node.at, text);
         return None;
     }
-    match fact(project, node, name) {
-        Some(fact) => Some(format!("{fact} {operator} {}", text(value))),
+    match node_attribute(project, node, name) {
+        Some(attribute) => Some(format!("{attribute} {operator} {}", string_literal(value))),
         None => {
-            let hint = "`node.hostname`, `node.platform.os` and `node.labels.NAME` are";
-            project.fault(node.at, format!("{} is nothing that is known of a node", quote(name)), hint);
+            let hint = "use `node.hostname`, `node.platform.os` or `node.labels.NAME`";
+            project.error(node.at, format!("unknown node attribute {}", quote(name)), hint);
             None
         }
     }
 }
 
 fn spread(project: &mut Project<'_>, node: &Node) -> Option<Spread> {
-    let over = node.get("spread")?;
-    let name = project.text(over, "spread")?;
-    let Some(fact) = fact(project, over, name) else {
-        let hint = "`node.labels.NAME` is";
-        project.fault(over.at, format!("{} is nothing that is known of a node", quote(name)), hint);
+    let key = node.get("spread")?;
+    let name = project.text(key, "spread")?;
+    let Some(attribute) = node_attribute(project, key, name) else {
+        let hint = "use `node.labels.NAME`";
+        project.error(key.at, format!("unknown node attribute {}", quote(name)), hint);
         return None;
     };
-    Some(Spread { over: fact, weight: DEFAULT_WEIGHT, targets: Default::default() })
+    Some(Spread { over: attribute, weight: DEFAULT_WEIGHT, targets: Default::default() })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{converted, faults, task};
+    use super::super::testing::{converted, error_text, task};
 
-    fn placed(placement: &str) -> proto::model::Placement {
+    fn convert_placement(placement: &str) -> proto::model::Placement {
         task(&format!("services: {{web: {{image: nginx, deploy: {{placement: {placement}}}}}}}")).0.placement
     }
 
     #[test]
-    fn conditions_of_swarm_become_expressions() {
-        let placement = placed(
+    fn swarm_constraints_become_expressions() {
+        let placement = convert_placement(
             "{constraints: [node.hostname == vm7, 'node.labels.zone != a\"b', node.labels.my-disk==ssd, node.role == manager], \
              preferences: [{spread: node.labels.rack}], max_replicas_per_node: 1}",
         );
@@ -127,16 +122,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_needed_or_unknown_is_said() {
+    fn required_labels_and_unknown_attributes_are_reported() {
         let text =
             "services: {web: {image: nginx, deploy: {placement: {constraints: [node.labels.zone == a]}}}}";
         let needs: Vec<_> = converted(text).notes.into_iter().filter_map(|note| note.needs).collect();
         assert_eq!(needs, ["nodes with `meta` zone"]);
-        let said =
-            faults("services: {web: {image: nginx, deploy: {placement: {constraints: [colour == red, x]}}}}");
+        let message = error_text(
+            "services: {web: {image: nginx, deploy: {placement: {constraints: [colour == red, x]}}}}",
+        );
         assert!(
-            said.contains("`colour` is nothing that is known") && said.contains("expected a condition"),
-            "{said}"
+            message.contains("unknown node attribute `colour`") && message.contains("expected a condition"),
+            "{message}"
         );
     }
 }

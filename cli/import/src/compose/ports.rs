@@ -1,4 +1,4 @@
-//! `ports` of a service: what of a container is reached from outside.
+//! Converts the `ports` of a service.
 
 use std::net::IpAddr;
 
@@ -8,36 +8,36 @@ use proto::model::Protocol;
 use super::project::Project;
 use super::value::{Node, Span, Value};
 
-/// A port of a container that the node passes on.
+/// A container port that is published on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Published {
+pub(super) struct PublishedPort {
     pub at: Span,
-    /// Its own name, where it has one.
+    /// The name from the long syntax, if any.
     pub name: Option<String>,
-    /// Within the container.
+    /// The port in the container.
     pub target: u16,
-    /// On the node; none: one that is free.
+    /// The port on the node. `None` means a dynamic port.
     pub host: Option<u16>,
     pub address: Option<IpAddr>,
     pub protocol: Protocol,
 }
 
-const SHORT: &str = "`HOST:CONTAINER`, as in `8080:80`";
+const SHORT_SYNTAX: &str = "`HOST:CONTAINER`, as in `8080:80`";
 
-/// Reads `ports`, each of a range by itself, those that are written twice once.
-pub(super) fn ports(project: &mut Project<'_>, node: &Node) -> Vec<Published> {
+/// Reads `ports`, expanding ranges and merging duplicates.
+pub(super) fn ports(project: &mut Project<'_>, node: &Node) -> Vec<PublishedPort> {
     let Value::List(items) = &node.value else {
         return project.expected(node, "ports", "a list", "write `ports: [\"8080:80\"]`").unwrap_or_default();
     };
-    let mut ports: Vec<Published> = Vec::new();
+    let mut ports: Vec<PublishedPort> = Vec::new();
     for item in items {
-        let written = match &item.value {
-            Value::Map(_) => long(project, item),
-            _ => short(project, item),
+        let raw = match &item.value {
+            Value::Map(_) => parse_long(project, item),
+            _ => parse_short(project, item),
         };
-        let Some(written) = written else { continue };
-        for port in each(project, item, written) {
-            let is_same = |other: &&mut Published| {
+        let Some(raw) = raw else { continue };
+        for port in expand(project, item, raw) {
+            let is_same = |other: &&mut PublishedPort| {
                 (other.target, other.host, other.address) == (port.target, port.host, port.address)
             };
             match ports.iter_mut().find(is_same) {
@@ -47,11 +47,11 @@ pub(super) fn ports(project: &mut Project<'_>, node: &Node) -> Vec<Published> {
             }
         }
         if ports.len() > PORTS_PER_GROUP {
-            let message = format!("more than {} ports, and so many is the most", PORTS_PER_GROUP);
-            project.fault(
+            let message = format!("a service can have at most {} ports", PORTS_PER_GROUP);
+            project.error(
                 item.at,
                 message,
-                "`network_mode: host` has all ports of the node without naming them",
+                "use `network_mode: host` to expose all ports without listing them",
             );
             return Vec::new();
         }
@@ -59,8 +59,8 @@ pub(super) fn ports(project: &mut Project<'_>, node: &Node) -> Vec<Published> {
     ports
 }
 
-/// What is written of one entry: ports are ranges, the first and the last.
-struct Written {
+/// One entry of `ports`. Port ranges are inclusive.
+struct PortEntry {
     name: Option<String>,
     target: (u16, u16),
     host: Option<(u16, u16)>,
@@ -68,7 +68,7 @@ struct Written {
     protocol: Protocol,
 }
 
-fn short(project: &mut Project<'_>, node: &Node) -> Option<Written> {
+fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<PortEntry> {
     let text = project.text(node, "ports")?.trim();
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let protocol = self::protocol(project, node, protocol)?;
@@ -77,22 +77,22 @@ fn short(project: &mut Project<'_>, node: &Node) -> Option<Written> {
     let (address, host) =
         before.map(|before| before.rsplit_once(':').unwrap_or(("", before))).unwrap_or_default();
     let address = address.trim_start_matches('[').trim_end_matches(']');
-    let wrong = |project: &mut Project<'_>| project.expected(node, "ports", SHORT, "");
-    let Some(target) = range(target) else { return wrong(project) };
+    let invalid = |project: &mut Project<'_>| project.expected(node, "ports", SHORT_SYNTAX, "");
+    let Some(target) = range(target) else { return invalid(project) };
     let host = match host {
         "" | "0" => None,
         host => match range(host) {
-            None => return wrong(project),
+            None => return invalid(project),
             host => host,
         },
     };
-    let Ok(address) = address_of(address) else { return wrong(project) };
-    Some(Written { name: None, target, host, address, protocol })
+    let Ok(address) = parse_host_ip(address) else { return invalid(project) };
+    Some(PortEntry { name: None, target, host, address, protocol })
 }
 
-fn long(project: &mut Project<'_>, node: &Node) -> Option<Written> {
+fn parse_long(project: &mut Project<'_>, node: &Node) -> Option<PortEntry> {
     const KEYS: [&str; 7] = ["target", "published", "host_ip", "protocol", "mode", "name", "app_protocol"];
-    project.known_keys(node, "a port", &KEYS);
+    project.check_keys(node, "a port", &KEYS);
     let range_of = |project: &mut Project<'_>, key: &str| {
         let node = node.get(key)?;
         match node.text().and_then(range) {
@@ -102,35 +102,32 @@ fn long(project: &mut Project<'_>, node: &Node) -> Option<Written> {
     };
     let target = range_of(project, "target");
     if node.get("target").is_none() {
-        project.fault(node.at, "the port has no `target`", "name the port of the container: `target: 80`");
+        project.error(node.at, "the port has no `target`", "set the container port: `target: 80`");
     }
-    let host = match project.text_of(node, "published") {
+    let host = match project.optional_text(node, "published") {
         None | Some("" | "0") => None,
         Some(_) => Some(range_of(project, "published")?),
     };
-    let address = match project.text_of(node, "host_ip").map(address_of) {
+    let address = match project.optional_text(node, "host_ip").map(parse_host_ip) {
         Some(Err(())) => return project.expected(node.get("host_ip")?, "host_ip", "an address", ""),
         Some(Ok(address)) => address,
         None => None,
     };
-    let protocol = match project.text_of(node, "protocol") {
+    let protocol = match project.optional_text(node, "protocol") {
         Some(text) => self::protocol(project, node, text)?,
         None => Protocol::Tcp,
     };
-    let name = project.text_of(node, "name").map(str::to_owned);
-    Some(Written { name, target: target?, host, address, protocol })
+    let name = project.optional_text(node, "name").map(str::to_owned);
+    Some(PortEntry { name, target: target?, host, address, protocol })
 }
 
 fn protocol(project: &mut Project<'_>, node: &Node, text: &str) -> Option<Protocol> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Some(Protocol::Tcp),
         "udp" => Some(Protocol::Udp),
-        _ => project.expected(
-            node,
-            "ports",
-            "a port for `tcp` or `udp`",
-            "nothing else is passed on to containers",
-        ),
+        _ => {
+            project.expected(node, "ports", "a port for `tcp` or `udp`", "other protocols are not supported")
+        }
     }
 }
 
@@ -142,8 +139,8 @@ fn range(text: &str) -> Option<(u16, u16)> {
     (first <= last).then_some((first, last))
 }
 
-/// Returns an address; none where it means all of them.
-fn address_of(text: &str) -> Result<Option<IpAddr>, ()> {
+/// Parses a host IP address. Returns `None` for an empty or wildcard address.
+fn parse_host_ip(text: &str) -> Result<Option<IpAddr>, ()> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -151,12 +148,13 @@ fn address_of(text: &str) -> Result<Option<IpAddr>, ()> {
     Ok(Some(address).filter(|address| !address.is_unspecified()))
 }
 
-/// Takes ranges apart.
-fn each(project: &mut Project<'_>, node: &Node, written: Written) -> Vec<Published> {
-    let Written { name, target, host, address, protocol } = written;
+/// Expands the ranges of an entry to individual ports.
+fn expand(project: &mut Project<'_>, node: &Node, raw: PortEntry) -> Vec<PublishedPort> {
+    let PortEntry { name, target, host, address, protocol } = raw;
     let length = |(first, last): (u16, u16)| usize::from(last - first) + 1;
-    let port = |target, host| Published { at: node.at, name: name.clone(), target, host, address, protocol };
-    // Enough to be refused by their number, whatever the range.
+    let port =
+        |target, host| PublishedPort { at: node.at, name: name.clone(), target, host, address, protocol };
+    // One port beyond the limit is enough for the caller to reject the range.
     let targets = (target.0..=target.1).take(PORTS_PER_GROUP + 1);
     match host {
         None => targets.map(|target| port(target, None)).collect(),
@@ -165,14 +163,18 @@ fn each(project: &mut Project<'_>, node: &Node, written: Written) -> Vec<Publish
         }
         Some(host) if length(target) == 1 => {
             let text = format!(
-                "port {} gets any that is free on the node, not one of {}-{}: write one number to have a certain one",
+                "port {} gets a dynamic host port instead of one in {}-{}: specify a single host port to fix its number",
                 target.0, host.0, host.1
             );
             project.note(node.at, text);
             vec![port(target.0, None)]
         }
         Some(_) => {
-            project.fault(node.at, format!("{} are two ranges of different lengths", node.shown()), "");
+            project.error(
+                node.at,
+                format!("the port ranges in {} have different lengths", node.describe()),
+                "",
+            );
             Vec::new()
         }
     }

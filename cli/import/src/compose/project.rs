@@ -1,14 +1,14 @@
-//! The files of a project while they are read: what is found in them, and what lies beside them.
+//! The state of a conversion: the project's files, and the errors and notes collected so far.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use jobspec::validate::JOB_STORED_BYTES;
-use jobspec::yaml::{Diagnostic, Diagnostics, ERRORS_PER_FILE, Given, Mark, Source, quote};
+use jobspec::yaml::{Diagnostic, Diagnostics, ERRORS_PER_FILE, Inputs, Mark, Source, quote};
 use proto::units::show_size;
 
 use super::value::{Node, Span};
-use super::{Asked, Build, Note};
+use super::{Build, Note, Options};
 
 /// A file that was read.
 struct File {
@@ -17,137 +17,140 @@ struct File {
     base: Option<PathBuf>,
 }
 
-/// What is found while files are read; the first file is the one that was named.
+/// The state of a conversion. File 0 is the main file.
 pub(super) struct Project<'g> {
-    pub given: &'g Given<'g>,
-    pub asked: &'g Asked,
+    pub given: &'g Inputs<'g>,
+    pub options: &'g Options,
     /// Variables that were looked up.
     pub variables: BTreeSet<String>,
     /// The project's name, once it is known.
     pub name: String,
-    /// What it builds.
+    /// The images to build.
     pub builds: Vec<Build>,
-    /// Whether all files could be read: else what seems to be missing may stand in one that could not.
-    pub is_whole: bool,
+    /// Whether all files were loaded. If not, an undefined name may be defined in an unreadable file.
+    pub is_complete: bool,
     files: Vec<File>,
-    faults: BTreeSet<(Span, String, String)>,
-    /// Diagnostics of syntax.
-    broken: Vec<Diagnostic>,
+    errors: BTreeSet<(Span, String, String)>,
+    /// YAML syntax errors.
+    syntax_errors: Vec<Diagnostic>,
     notes: BTreeSet<(Span, usize, Note)>,
-    /// Bytes of the files that travel with the job.
-    travelling: usize,
+    /// Total size of the files embedded in the job.
+    embedded_bytes: usize,
 }
 
 impl<'g> Project<'g> {
-    pub const fn new(given: &'g Given<'g>, asked: &'g Asked) -> Self {
+    pub const fn new(given: &'g Inputs<'g>, options: &'g Options) -> Self {
         Self {
             given,
-            asked,
+            options,
             variables: BTreeSet::new(),
             name: String::new(),
             builds: Vec::new(),
-            is_whole: true,
+            is_complete: true,
             files: Vec::new(),
-            faults: BTreeSet::new(),
-            broken: Vec::new(),
+            errors: BTreeSet::new(),
+            syntax_errors: Vec::new(),
             notes: BTreeSet::new(),
-            travelling: 0,
+            embedded_bytes: 0,
         }
     }
 
-    /// Adds a file; relative paths in it are relative to `base`. Returns its number.
-    pub fn add(&mut self, name: &str, text: &str, base: Option<PathBuf>) -> usize {
+    /// Adds a file whose relative paths are resolved against `base`. Returns its index.
+    pub fn add_file(&mut self, name: &str, text: &str, base: Option<PathBuf>) -> usize {
         self.files.push(File { name: name.to_owned(), text: text.to_owned(), base });
         self.files.len() - 1
     }
 
-    /// Returns what a path is called beside the file that was named.
-    pub fn called(&self, path: &Path) -> String {
-        let below = self.given.base.and_then(|base| path.strip_prefix(base).ok());
+    /// Formats a path for messages, relative to the directory of the main file as the user named it.
+    pub fn display_path(&self, path: &Path) -> String {
+        let relative = self.given.base.and_then(|base| path.strip_prefix(base).ok());
         let first = self.files.first().and_then(|file| Path::new(&file.name).parent());
-        below
-            .map_or(path.to_owned(), |below| first.unwrap_or(Path::new("")).join(below))
+        relative
+            .map_or(path.to_owned(), |relative| first.unwrap_or(Path::new("")).join(relative))
             .display()
             .to_string()
     }
 
-    /// Returns the folder that relative paths in a file are relative to.
+    /// Returns the directory against which a file's relative paths are resolved.
     pub fn base(&self, file: usize) -> Option<&Path> {
         self.files.get(file)?.base.as_deref()
     }
 
-    /// Returns the beginning of the file that was named.
+    /// Returns the position of the start of the main file.
     pub const fn start() -> Span {
         Span { file: 0, mark: Mark::START }
     }
 
-    /// Notes a fault: with it there is no job.
-    pub fn fault(&mut self, at: Span, message: impl Into<String>, hint: impl Into<String>) {
-        // What would never be shown need not be kept; a file may have any number of them.
-        if self.faults.len() < 10 * ERRORS_PER_FILE {
-            self.faults.insert((at, message.into(), hint.into()));
+    /// Records an error, which makes the conversion fail.
+    pub fn error(&mut self, at: Span, message: impl Into<String>, hint: impl Into<String>) {
+        // Bound the memory use: only the first errors are shown anyway.
+        if self.errors.len() < 10 * ERRORS_PER_FILE {
+            self.errors.insert((at, message.into(), hint.into()));
         }
     }
 
-    /// Notes that something is not there, unless it may stand in a file that could not be read.
+    /// Records an error about something missing, unless an unreadable file might define it.
     pub fn missing(&mut self, at: Span, message: impl Into<String>, hint: impl Into<String>) {
-        if self.is_whole {
-            self.fault(at, message, hint);
+        if self.is_complete {
+            self.error(at, message, hint);
         }
     }
 
-    /// Notes what the reader of YAML found.
-    pub fn broken(&mut self, faults: Diagnostics) {
-        self.broken.extend(faults.0);
+    /// Records errors from the YAML parser.
+    pub fn add_syntax_errors(&mut self, errors: Diagnostics) {
+        self.syntax_errors.extend(errors.0);
     }
 
-    /// Notes that a value is not what its key wants.
-    pub fn expected<T>(&mut self, node: &Node, key: &str, what: &str, hint: &str) -> Option<T> {
-        self.fault(node.at, format!("{} is {}, expected {what}", quote(key), node.shown()), hint);
+    /// Records that a key has an invalid value, and returns `None`.
+    pub fn expected<T>(&mut self, node: &Node, key: &str, expected: &str, hint: &str) -> Option<T> {
+        self.error(node.at, format!("{} is {}, expected {expected}", quote(key), node.describe()), hint);
         None
     }
 
-    pub fn has_faults(&self) -> bool {
-        !self.faults.is_empty() || !self.broken.is_empty()
+    pub fn has_errors(&self) -> bool {
+        !self.errors.is_empty() || !self.syntax_errors.is_empty()
     }
 
-    /// Says something about a place: what becomes of it.
+    /// Records a note on how a setting is handled.
     pub fn note(&mut self, at: Span, text: impl Into<String>) {
-        self.noted(at, Note::new(at.mark.line, text));
+        self.add_note(at, Note::new(at.mark.line, text));
     }
 
-    /// Says something that matters only where there are several nodes.
-    pub fn note_of_cluster(&mut self, at: Span, text: impl Into<String>) {
-        self.noted(at, Note { in_cluster_only: true, ..Note::new(at.mark.line, text) });
+    /// Records a note that applies only to clusters.
+    pub fn cluster_note(&mut self, at: Span, text: impl Into<String>) {
+        self.add_note(at, Note { in_cluster_only: true, ..Note::new(at.mark.line, text) });
     }
 
-    /// Says what must be given or done before the job runs as the project did, in a few words and as a sentence.
-    pub fn needs(&mut self, at: Span, what: impl Into<String>, text: impl Into<String>) {
-        self.noted(at, Note { needs: Some(what.into()), ..Note::new(at.mark.line, text) });
+    /// Records an action that is required before the job runs as the project did. `summary` is a short form
+    /// of `text`.
+    pub fn needs(&mut self, at: Span, summary: impl Into<String>, text: impl Into<String>) {
+        self.add_note(at, Note { needs: Some(summary.into()), ..Note::new(at.mark.line, text) });
     }
 
-    /// Says what agents give only where their files say so; who runs jobs as themselves (`dev`, `supervise`) gives it.
-    pub fn needs_leave(&mut self, at: Span, what: impl Into<String>, text: impl Into<String>) {
-        let needs = Some(what.into());
-        self.noted(at, Note { needs, in_cluster_only: true, ..Note::new(at.mark.line, text) });
+    /// Records a permission that the agent's configuration must grant. `minijob dev` and `minijob supervise`
+    /// grant it implicitly.
+    pub fn needs_permission(&mut self, at: Span, summary: impl Into<String>, text: impl Into<String>) {
+        let needs = Some(summary.into());
+        self.add_note(at, Note { needs, in_cluster_only: true, ..Note::new(at.mark.line, text) });
     }
 
-    fn noted(&mut self, at: Span, note: Note) {
+    fn add_note(&mut self, at: Span, note: Note) {
         let file = (at.file > 0).then(|| self.files.get(at.file).map(|file| file.name.clone())).flatten();
-        // Those of one place stay in the order in which they were said: one may follow from another.
-        let is_new = self.notes.iter().all(|(other, _, said)| *other != at || said.text != note.text);
+        // Notes at the same position keep their order, because one may depend on another.
+        let is_new = self.notes.iter().all(|(other, _, existing)| *other != at || existing.text != note.text);
         if is_new && self.notes.len() < 10 * ERRORS_PER_FILE {
             self.notes.insert((at, self.notes.len(), Note { file, ..note }));
         }
     }
 
-    /// Returns the absolute path that a text of a file means, without detours; `~` is the home of whoever runs the command.
+    /// Resolves a path from a file to a normalized absolute path. `~` is the home directory of the current
+    /// user.
     pub fn path(&mut self, at: Span, key: &str, text: &str) -> Option<PathBuf> {
-        let home = self.asked.environment.get("HOME").filter(|_| text == "~" || text.starts_with("~/"));
+        let home = self.options.environment.get("HOME").filter(|_| text == "~" || text.starts_with("~/"));
         let text = home.map_or_else(|| text.to_owned(), |home| format!("{home}{}", &text[1..]));
         if self.base(at.file).is_none() && !text.starts_with('/') {
-            let hint = "it is relative to the file, and this one has no place: write an absolute path";
-            self.fault(at, format!("`{key}` has {}, a relative path", quote(&text)), hint);
+            let hint = "relative paths cannot be resolved when the file is read from standard input: use an absolute path";
+            self.error(at, format!("`{key}` has {}, a relative path", quote(&text)), hint);
             return None;
         }
         let mut path = PathBuf::from("/");
@@ -161,44 +164,45 @@ impl<'g> Project<'g> {
         Some(path)
     }
 
-    /// Reads a file that another one refers to; nothing where there is none.
+    /// Reads a referenced file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// Why it cannot be read.
-    pub fn read(&self, path: &Path, most: usize) -> Result<Option<Vec<u8>>, String> {
-        let Some(files) = self.given.files else { return Err("it cannot be read here".to_owned()) };
-        match files.read(path, most)? {
-            Some(bytes) if bytes.len() > most => Err(format!("it is larger than {}", show_size(most as u64))),
+    /// Returns a message if the file is unreadable or larger than `max` bytes.
+    pub fn read(&self, path: &Path, max: usize) -> Result<Option<Vec<u8>>, String> {
+        let Some(files) = self.given.files else {
+            return Err("referenced files cannot be read in this context".to_owned());
+        };
+        match files.read(path, max)? {
+            Some(bytes) if bytes.len() > max => {
+                Err(format!("the file is larger than {}", show_size(max as u64)))
+            }
             read => Ok(read),
         }
     }
 
-    /// Counts the bytes of a file that travels with the job. What is too much together is refused where it becomes too much.
-    pub fn carry(&mut self, at: Span, bytes: usize) -> bool {
-        let before = self.travelling;
-        self.travelling = before.saturating_add(bytes);
-        if self.travelling > JOB_STORED_BYTES && before <= JOB_STORED_BYTES {
-            let most = show_size(JOB_STORED_BYTES as u64);
+    /// Counts a file's size toward the job's limit for embedded files. Returns whether the total is within
+    /// the limit, and records an error when it is first exceeded.
+    pub fn count_embedded(&mut self, at: Span, bytes: usize) -> bool {
+        let before = self.embedded_bytes;
+        self.embedded_bytes = before.saturating_add(bytes);
+        if self.embedded_bytes > JOB_STORED_BYTES && before <= JOB_STORED_BYTES {
+            let max = show_size(JOB_STORED_BYTES as u64);
             let hint = "put data into a volume, or large files into the image";
-            self.fault(
-                at,
-                format!("with this the files that travel with the job have more than {most}"),
-                hint,
-            );
+            self.error(at, format!("the files embedded in the job exceed {max} in total"), hint);
         }
-        self.travelling <= JOB_STORED_BYTES
+        self.embedded_bytes <= JOB_STORED_BYTES
     }
 
-    /// Returns all faults in the order of the files, or nothing if there is none, and all notes.
+    /// Returns the errors in file order, or `None` if there are none, and all notes.
     pub fn finish(self) -> (Option<Diagnostics>, Vec<Note>) {
         let sources: Vec<Source<'_>> =
             self.files.iter().map(|file| Source::new(&file.name, &file.text)).collect();
-        let found = self.faults.iter().filter_map(|(at, message, hint)| {
-            Some(sources.get(at.file)?.fault(at.mark, message.clone(), hint.clone()))
+        let found = self.errors.iter().filter_map(|(at, message, hint)| {
+            Some(sources.get(at.file)?.diagnostic(at.mark, message.clone(), hint.clone()))
         });
-        let mut faults: Vec<Diagnostic> = self.broken.iter().cloned().chain(found).collect();
-        faults.truncate(ERRORS_PER_FILE);
+        let mut errors: Vec<Diagnostic> = self.syntax_errors.iter().cloned().chain(found).collect();
+        errors.truncate(ERRORS_PER_FILE);
         let notes = self.notes.into_iter().map(|(.., note)| note).collect();
-        ((!faults.is_empty()).then_some(Diagnostics(faults)), notes)
+        ((!errors.is_empty()).then_some(Diagnostics(errors)), notes)
     }
 }

@@ -1,42 +1,42 @@
-//! `restart` of a service, and `deploy.restart_policy`, which wins over it.
+//! Converts `restart` and `deploy.restart_policy`. The latter takes precedence.
 
 use std::time::Duration;
 
 use jobspec::validate::rules;
-use proto::model::policy::LEAST_DELAY;
+use proto::model::policy::MIN_DELAY;
 use proto::model::{Backoff, Interval, OnExhausted, Restart, RestartOn};
 
 use super::project::Project;
 use super::value::Node;
 
-/// Returns what is done after an end. Nothing written is no restart, as compose has it.
+/// Returns the restart policy of a service. As in Compose, the default is no restart.
 pub(super) fn restart(project: &mut Project<'_>, service: &Node) -> Restart {
     if let Some(policy) = service.get("deploy").and_then(|deploy| deploy.get("restart_policy")) {
-        return of_policy(project, policy);
+        return from_restart_policy(project, policy);
     }
     let Some(node) = service.get("restart") else { return never() };
     let text = project.text(node, "restart").unwrap_or("no");
     let (word, attempts) = text.split_once(':').map_or((text, None), |(word, number)| (word, Some(number)));
     let attempts =
-        attempts.map(|number| number.parse::<u32>().ok().filter(|n| i64::from(*n) <= rules::ATTEMPTS_MOST));
+        attempts.map(|number| number.parse::<u32>().ok().filter(|n| i64::from(*n) <= rules::MAX_ATTEMPTS));
     match (word, attempts) {
         ("no" | "false", None) => never(),
-        ("always" | "unless-stopped", None) => endless(RestartOn::Any),
-        ("on-failure", None | Some(Some(0))) => endless(RestartOn::Failure),
+        ("always" | "unless-stopped", None) => unlimited(RestartOn::Any),
+        ("on-failure", None | Some(Some(0))) => unlimited(RestartOn::Failure),
         ("on-failure", Some(Some(attempts))) => limited(attempts, RestartOn::Failure),
         _ => {
-            let what = "`no`, `always`, `unless-stopped`, `on-failure` or `on-failure:5`";
-            project.expected(node, "restart", what, "").unwrap_or_else(never)
+            let expected = "`no`, `always`, `unless-stopped`, `on-failure` or `on-failure:5`";
+            project.expected(node, "restart", expected, "").unwrap_or_else(never)
         }
     }
 }
 
-/// It runs once, and stays where and as it ended.
+/// The task runs once and is neither restarted nor rescheduled.
 const fn never() -> Restart {
     Restart { on: RestartOn::Never, on_exhausted: OnExhausted::Fail, ..Restart::SERVICE }
 }
 
-const fn endless(on: RestartOn) -> Restart {
+const fn unlimited(on: RestartOn) -> Restart {
     Restart { attempts: None, on, ..Restart::SERVICE }
 }
 
@@ -45,9 +45,9 @@ const fn limited(attempts: u32, on: RestartOn) -> Restart {
     Restart { attempts: Some(attempts), interval, on, on_exhausted: OnExhausted::Fail, ..Restart::SERVICE }
 }
 
-fn of_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
-    project.known_keys(policy, "`restart_policy`", &["condition", "delay", "max_attempts", "window"]);
-    let on = match project.text_of(policy, "condition") {
+fn from_restart_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
+    project.check_keys(policy, "`restart_policy`", &["condition", "delay", "max_attempts", "window"]);
+    let on = match project.optional_text(policy, "condition") {
         None | Some("any") => RestartOn::Any,
         Some("on-failure") => RestartOn::Failure,
         Some("none") => return never(),
@@ -58,14 +58,14 @@ fn of_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
                 .unwrap_or_else(never);
         }
     };
-    let most = policy.get("max_attempts");
-    let attempts = most.and_then(|node| project.whole(node, "max_attempts", 0, rules::ATTEMPTS_MOST));
+    let max = policy.get("max_attempts");
+    let attempts = max.and_then(|node| project.integer(node, "max_attempts", 0, rules::MAX_ATTEMPTS));
     let mut restart = match attempts.and_then(|attempts| u32::try_from(attempts).ok()) {
-        None | Some(0) => endless(on),
+        None | Some(0) => unlimited(on),
         Some(attempts) => limited(attempts, on),
     };
     let mut time = |key| policy.get(key).and_then(|node| project.duration(node, key));
-    if let Some(delay) = time("delay").map(|delay| delay.max(LEAST_DELAY)) {
+    if let Some(delay) = time("delay").map(|delay| delay.max(MIN_DELAY)) {
         (restart.delay, restart.max_delay, restart.backoff) = (delay, delay, Backoff::Constant);
     }
     let window = time("window").filter(|window| *window >= Duration::from_secs(1));
@@ -77,7 +77,7 @@ fn of_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{faults, task};
+    use super::super::testing::{error_text, task};
     use super::*;
 
     fn read(service: &str) -> Restart {
@@ -86,20 +86,20 @@ mod tests {
     }
 
     #[test]
-    fn every_word_has_its_policy() {
+    fn each_restart_value_maps_to_a_policy() {
         assert_eq!(read("tty: true"), never());
         assert_eq!(read("restart: \"no\""), never());
         assert_eq!(read("restart: no"), never());
-        assert_eq!(read("restart: always"), endless(RestartOn::Any));
-        assert_eq!(read("restart: unless-stopped"), endless(RestartOn::Any));
-        assert_eq!(read("restart: on-failure"), endless(RestartOn::Failure));
+        assert_eq!(read("restart: always"), unlimited(RestartOn::Any));
+        assert_eq!(read("restart: unless-stopped"), unlimited(RestartOn::Any));
+        assert_eq!(read("restart: on-failure"), unlimited(RestartOn::Failure));
         assert_eq!(read("restart: on-failure:5"), limited(5, RestartOn::Failure));
-        let said = faults("services: {web: {image: nginx, restart: allways}}");
-        assert!(said.contains("`restart` is `allways`, expected `no`"), "{said}");
+        let message = error_text("services: {web: {image: nginx, restart: allways}}");
+        assert!(message.contains("`restart` is `allways`, expected `no`"), "{message}");
     }
 
     #[test]
-    fn a_policy_of_deploy_wins() {
+    fn deploy_restart_policy_takes_precedence() {
         let restart = read(
             "restart: always\n    deploy: {restart_policy: {condition: on-failure, delay: 5s, max_attempts: 3, window: 2m}}",
         );

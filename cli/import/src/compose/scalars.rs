@@ -1,4 +1,4 @@
-//! Single values as compose writes them: `512m`, `1m30s`, `yes`.
+//! Reads scalar values in Compose syntax, such as `512m`, `1m30s` and `yes`.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use super::project::Project;
 use super::value::{Node, Value};
 
 impl Project<'_> {
-    /// Reads a text; numbers are texts, too.
+    /// Reads a string. Numbers are also accepted as strings.
     pub fn text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         match node.text() {
             Some(text) if text.contains('\0') => {
-                self.expected(node, key, "a text without NUL characters", "")
+                self.expected(node, key, "a string without NUL characters", "")
             }
             Some(text) => Some(text),
-            None => self.expected(node, key, "a text", ""),
+            None => self.expected(node, key, "a string", ""),
         }
     }
 
-    /// Reads an entry that is a text, if it is there.
-    pub fn text_of<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+    /// Reads the string at `key` in a mapping, if the key is present.
+    pub fn optional_text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         node.get(key).and_then(|node| self.text(node, key))
     }
 
-    /// Reads the texts of a list.
+    /// Reads a list of strings.
     pub fn texts(&mut self, node: &Node, key: &str) -> Vec<String> {
         match &node.value {
             Value::List(items) => {
@@ -34,7 +34,7 @@ impl Project<'_> {
         }
     }
 
-    /// Reads `true` or `false` in all the words that YAML has had for them.
+    /// Reads a boolean in any of its YAML 1.1 spellings.
     pub fn flag(&mut self, node: &Node, key: &str) -> Option<bool> {
         match node.text().map(str::to_ascii_lowercase).as_deref() {
             Some("true" | "yes" | "on" | "y" | "1") => Some(true),
@@ -43,46 +43,47 @@ impl Project<'_> {
         }
     }
 
-    /// Reads a whole number.
-    pub fn whole(&mut self, node: &Node, key: &str, least: i64, most: i64) -> Option<i64> {
+    /// Reads an integer between `min` and `max`, inclusive.
+    pub fn integer(&mut self, node: &Node, key: &str, min: i64, max: i64) -> Option<i64> {
         let number = node.text().and_then(|text| text.trim().parse().ok());
-        match number.filter(|number| (least..=most).contains(number)) {
+        match number.filter(|number| (min..=max).contains(number)) {
             Some(number) => Some(number),
-            None => self.expected(node, key, &format!("a whole number from {least} to {most}"), ""),
+            None => self.expected(node, key, &format!("a whole number from {min} to {max}"), ""),
         }
     }
 
     /// Reads a size in bytes.
     pub fn size(&mut self, node: &Node, key: &str) -> Option<u64> {
-        match node.text().and_then(bytes) {
+        match node.text().and_then(parse_size) {
             Some(bytes) => Some(bytes),
             None => self.expected(node, key, "a size such as `512m` or `1.5g`", ""),
         }
     }
 
-    /// Reads an amount of CPU in thousandths of one.
+    /// Reads a number of CPUs and returns it in millicores.
     pub fn cpus(&mut self, node: &Node, key: &str) -> Option<u32> {
-        const MOST: f64 = 10_000.0;
+        const MAX_DURATION: f64 = 10_000.0;
         let number = node.text().and_then(|text| text.trim().parse::<f64>().ok());
-        match number.filter(|cpus| (0.0..=MOST).contains(cpus)) {
-            // Less than a thousandth is a thousandth, the least that there is.
+        match number.filter(|cpus| (0.0..=MAX_DURATION).contains(cpus)) {
+            // Round a positive value up to at least one millicore.
             Some(cpus) => Some(((cpus * 1000.0).round() as u32).max(u32::from(cpus > 0.0))),
             None => self.expected(node, key, "a number of CPUs such as `0.5`", ""),
         }
     }
 
-    /// Reads a duration in whole milliseconds.
+    /// Reads a duration, rounded to whole milliseconds.
     pub fn duration(&mut self, node: &Node, key: &str) -> Option<Duration> {
-        const MOST: Duration = Duration::from_secs(3650 * 86_400);
-        match node.text().and_then(duration::of_compose).filter(|duration| *duration <= MOST) {
+        const MAX_DURATION: Duration = Duration::from_secs(3650 * 86_400);
+        match node.text().and_then(duration::parse_compose).filter(|duration| *duration <= MAX_DURATION) {
             Some(exact) => Some(Duration::from_millis(proto::time::millis(exact))),
             None => self.expected(node, key, "a duration such as `30s` or `1m30s`", ""),
         }
     }
 }
 
-/// Reads a size as engines do: units of 1024 in any case, with or without `b` or `ib`; a bare number counts bytes.
-fn bytes(text: &str) -> Option<u64> {
+/// Parses a size as Docker does: case-insensitive binary units with an optional `b` or `ib` suffix. A bare
+/// number means bytes.
+fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let number: f64 = text[..split].parse().ok()?;
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_engines_read_them() {
+    fn sizes_are_parsed_like_docker_does() {
         for (text, expected) in [
             ("10000", Some(10_000)),
             ("512m", Some(512 << 20)),
@@ -113,7 +114,7 @@ mod tests {
             ("1e30g", None),
             ("", None),
         ] {
-            assert_eq!(bytes(text), expected, "{text:?}");
+            assert_eq!(parse_size(text), expected, "{text:?}");
         }
     }
 }

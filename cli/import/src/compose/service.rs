@@ -1,4 +1,4 @@
-//! A service as a task: its image, what it is given, what it is allowed.
+//! Converts a Compose service to a task and the settings for its group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,73 +7,78 @@ use jobspec::yaml::quote;
 use proto::model::{Condition, Container, ImageName, Placement, Program, Restart, Task};
 
 use super::environment::Environment;
-use super::ports::{Published, ports};
+use super::ports::{PublishedPort, ports};
 use super::project::Project;
 use super::value::{Node, Span, Value};
-use super::volumes::{Declared, Mounted, volumes};
-use super::{build, carried, container, deploy, keys, restart, variables};
+use super::volumes::{DeclaredVolumes, ResolvedMount, volumes};
+use super::{build, configs, container, deploy, keys, restart, variables};
 
-/// A service, before it is known what it shares a group with.
+/// A converted service that has not been assigned to a group yet.
 pub(super) struct Service {
-    /// As the file names it.
+    /// The name in the Compose file.
     pub name: String,
     pub at: Span,
     pub task: Task,
     pub restart: Restart,
-    pub ports: Vec<Published>,
-    pub volumes: Vec<Mounted>,
+    pub ports: Vec<PublishedPort>,
+    pub volumes: Vec<ResolvedMount>,
     pub placement: Placement,
-    /// How many of it; none: one on every node.
+    /// The number of replicas, or `None` for one per node.
     pub replicas: Option<u32>,
-    /// Whether it is done when it has ended well.
+    /// Whether the service runs to completion.
     pub is_batch: bool,
-    /// Services that must have come so far before it starts.
-    pub after: Vec<After>,
-    /// The service whose network it shares.
+    /// The entries of `depends_on`.
+    pub after: Vec<DependsOn>,
+    /// The service named by `network_mode: service:NAME`.
     pub network_of: Option<(String, Span)>,
-    /// Services that it knows by further names, each with that name.
+    /// The entries of `links`, as service name and alias.
     pub links: Vec<(String, String, Span)>,
-    /// Services whose volumes it has, too, and whether it may only read them.
+    /// The entries of `volumes_from`, as service name and read-only flag.
     pub volumes_from: Vec<(String, bool, Span)>,
 }
 
-/// A service that another one waits for.
-pub(super) struct After {
+/// An entry of `depends_on`.
+pub(super) struct DependsOn {
     pub service: String,
     pub at: Span,
     pub condition: Condition,
-    /// Whether it is an error that there is none.
-    pub is_needed: bool,
+    /// Whether it is an error if the service does not exist.
+    pub is_required: bool,
 }
 
-/// What services of a project are read with.
-pub(super) struct Around<'n> {
+/// Project-wide data needed to convert a service.
+pub(super) struct ServiceContext<'n> {
     pub env: &'n Environment,
-    pub volumes: Declared<'n>,
+    pub volumes: DeclaredVolumes<'n>,
     pub root: &'n Node,
 }
 
-/// Reads a service; it makes sense only if no fault was noted.
-pub(super) fn service(project: &mut Project<'_>, name: &str, node: &Node, around: &Around<'_>) -> Service {
+/// Converts a service. The result is meaningful only if no error was recorded.
+pub(super) fn service(
+    project: &mut Project<'_>,
+    name: &str,
+    node: &Node,
+    context: &ServiceContext<'_>,
+) -> Service {
     if !matches!(node.value, Value::Map(_)) {
         let hint = "write `web: {image: nginx}`";
         project.expected::<()>(node, name, "a mapping (`key: value`)", hint);
     }
-    keys::service(project, node);
-    let mut task = Task::of_container(Container::new(image(project, name, node, around.env)));
+    keys::check_service(project, node);
+    let mut task = Task::from_container(Container::new(image(project, name, node, context.env)));
     let volumes =
-        node.get("volumes").map(|node| volumes(project, node, name, &around.volumes)).unwrap_or_default();
-    task.env = variables::variables(project, node, around.env);
+        node.get("volumes").map(|node| volumes(project, node, name, &context.volumes)).unwrap_or_default();
+    task.env = variables::variables(project, node, context.env);
     let (network_of, links) = (network_of(project, node), links(project, node));
     if let Program::Container(container) = &mut task.program {
-        container::settings(project, node, container);
-        names(project, name, node, container);
+        container::read_container_settings(project, node, container);
+        set_aliases(project, name, node, container);
         check(project, node, container);
     }
-    container::task(project, node, &mut task);
-    task.files = carried::files(project, node, around);
+    container::read_task_settings(project, node, &mut task);
+    task.files = configs::files(project, node, context);
     let ports = node.get("ports").map(|node| ports(project, node)).unwrap_or_default();
-    let deployed = deploy::deploy(project, node, &mut task);
+    let deploy_settings = deploy::deploy(project, node, &mut task);
     Service {
         name: name.to_owned(),
         at: node.at,
@@ -81,33 +86,33 @@ pub(super) fn service(project: &mut Project<'_>, name: &str, node: &Node, around
         task,
         ports,
         volumes,
-        placement: deployed.placement,
-        replicas: deployed.replicas,
-        is_batch: deployed.is_batch,
-        after: after(project, node),
+        placement: deploy_settings.placement,
+        replicas: deploy_settings.replicas,
+        is_batch: deploy_settings.is_batch,
+        after: depends_on(project, node),
         network_of,
         links,
         volumes_from: volumes_from(project, node),
     }
 }
 
-/// Returns the image: one that is fetched, or one that is built before.
+/// Returns the name of the service's image, and records its build if building is enabled.
 fn image(project: &mut Project<'_>, name: &str, node: &Node, env: &Environment) -> String {
     let (image, built) =
-        (project.text_of(node, "image").filter(|image| !image.is_empty()), node.entry("build"));
+        (project.optional_text(node, "image").filter(|image| !image.is_empty()), node.entry("build"));
     match (image, built) {
-        (image, Some((key, how))) if project.asked.builds => {
-            let image = image.map_or_else(|| built_name(&project.name, name), str::to_owned);
-            project.needs(key.at, "`run --build`", format!("{} is built here first", quote(&image)));
-            if let Some(build) = build::build(project, name, &image, how, env) {
-                project.builds(key.at, build);
+        (image, Some((key, build_node))) if project.options.builds => {
+            let image = image.map_or_else(|| default_image_name(&project.name, name), str::to_owned);
+            project.needs(key.at, "`run --build`", format!("{} is built on this host first", quote(&image)));
+            if let Some(build) = build::build(project, name, &image, build_node, env) {
+                project.add_build(key.at, build);
             }
             image
         }
         (Some(image), None) => image.to_owned(),
         (Some(image), Some((key, _))) => {
             let text = format!(
-                "`build` is left out: nodes fetch {} from its registry, so push it first, or let `minijob run --build` do that",
+                "`build` is ignored: nodes pull {} from its registry, so push it first or use `minijob run --build`",
                 quote(image)
             );
             project.needs(key.at, format!("{image} in its registry"), text);
@@ -115,9 +120,9 @@ fn image(project: &mut Project<'_>, name: &str, node: &Node, env: &Environment) 
         }
         (None, Some((key, _))) => {
             let message =
-                format!("{} has no `image`, only `build`: nodes fetch images, they build none", quote(name));
-            let hint = "`minijob run --build --push REGISTRY FILE` builds it here and gives it to the nodes; without `--push` the job runs on this machine";
-            project.fault(key.at, message, hint);
+                format!("{} has no `image`, only `build`, but nodes do not build images", quote(name));
+            let hint = "build and push it with `minijob run --build --push REGISTRY FILE`; without `--push`, the job runs on this host";
+            project.error(key.at, message, hint);
             "built".to_owned()
         }
         (None, None) => {
@@ -131,38 +136,38 @@ fn image(project: &mut Project<'_>, name: &str, node: &Node, env: &Environment) 
     }
 }
 
-/// Returns what compose calls an image that has no name.
-fn built_name(project: &str, service: &str) -> String {
-    format!("{}-{}", project.trim_end_matches(['-', '_']), proto::names::proposed_name(service))
+/// Returns Compose's default name for a built image.
+fn default_image_name(project: &str, service: &str) -> String {
+    format!("{}-{}", project.trim_end_matches(['-', '_']), proto::names::suggest_name(service))
 }
 
-/// Refuses what no engine would take, where it stands.
+/// Reports settings that Docker would reject or that need the agent's permission.
 fn check(project: &mut Project<'_>, node: &Node, container: &Container) {
-    if let Err(why) = ImageName::parse(&container.image) {
+    if let Err(reason) = ImageName::parse(&container.image) {
         let at = node.get("image").map_or(node.at, |node| node.at);
         let hint = "for example `nginx:1.27` or `registry.local:5000/shop:1.4`";
-        project.fault(at, format!("`image` is {}, which is {why}", quote(&container.image)), hint);
+        project.error(at, format!("`image` is {}, which is {reason}", quote(&container.image)), hint);
     }
     for key in ["privileged", "cap_add", "devices", "pid"] {
         if let Some((key, _)) = node.entry(key).filter(|(_, value)| value.text() != Some("false")) {
-            let text = format!("`{}` is given by agents with `allow_root: true`", key.text);
-            project.needs_leave(key.at, "`allow_root`", text);
+            let text = format!("`{}` requires an agent with `allow_root: true`", key.text);
+            project.needs_permission(key.at, "`allow_root`", text);
         }
     }
     for violation in docker::violations(container) {
         // Errors in `image` are reported above.
         let [_, Step::Key(key), ..] = violation.path.as_slice() else { continue };
-        let theirs = if key == "dns_options" { "dns_opt" } else { key };
-        let at = node.get(theirs).map_or(node.at, |node| node.at);
-        let why = violation.expected.map_or(violation.message, |what| format!("expected {what}"));
-        project.fault(at, format!("`{theirs}` is not what it can be: {why}"), violation.hint);
+        let compose_key = if key == "dns_options" { "dns_opt" } else { key };
+        let at = node.get(compose_key).map_or(node.at, |node| node.at);
+        let reason = violation.expected.map_or(violation.message, |expected| format!("expected {expected}"));
+        project.error(at, format!("invalid `{compose_key}`: {reason}"), violation.hint);
     }
 }
 
-/// Adds the names under which others find it, beside that of its task.
-fn names(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Container) {
+/// Sets the network aliases by which other services can reach this one, in addition to its task name.
+fn set_aliases(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Container) {
     let mut names = BTreeSet::new();
-    names.extend(project.text_of(node, "container_name").map(str::to_owned));
+    names.extend(project.optional_text(node, "container_name").map(str::to_owned));
     names.extend(container.hostname.clone());
     for (_, network) in node.get("networks").map(Node::entries).unwrap_or_default() {
         if let Some(aliases) = network.get("aliases") {
@@ -171,16 +176,16 @@ fn names(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Con
         for key in ["ipv4_address", "ipv6_address"] {
             if let Some((key, _)) = network.entry(key) {
                 let text = format!(
-                    "`{}` is left out: a container gets its address when it starts, and is found by name",
+                    "`{}` is ignored: containers get their address at startup and are reached by name",
                     key.text
                 );
                 project.note(key.at, text);
             }
         }
     }
-    // The task has the name by our rules, which may differ.
+    // Keep the Compose name as an alias if it differs from the task name.
     names.insert(name.to_owned());
-    names.remove(&proto::names::proposed_name(name));
+    names.remove(&proto::names::suggest_name(name));
     container.aliases = names.into_iter().collect();
 }
 
@@ -190,7 +195,7 @@ fn network_of(project: &mut Project<'_>, node: &Node) -> Option<(String, Span)> 
     text.strip_prefix("service:").map(|service| (service.to_owned(), mode.at))
 }
 
-/// Returns `links`: the services, and what they are called there.
+/// Reads `links` as pairs of service name and alias.
 fn links(project: &mut Project<'_>, node: &Node) -> Vec<(String, String, Span)> {
     let Some(links) = node.get("links") else { return Vec::new() };
     let link = |text: String| match text.split_once(':') {
@@ -206,8 +211,9 @@ fn volumes_from(project: &mut Project<'_>, node: &Node) -> Vec<(String, bool, Sp
     for text in project.texts(node, "volumes_from") {
         let (name, mode) = text.split_once(':').unwrap_or((&text, "rw"));
         if name == "container" {
-            let hint = "name the volumes under `volumes`, with `external: true` at the top";
-            project.fault(node.at, format!("{} is a container of another project", quote(&text)), hint);
+            let hint =
+                "list the volumes under `volumes`, and declare them with `external: true` at the top level";
+            project.error(node.at, format!("{} is a container of another project", quote(&text)), hint);
             continue;
         }
         from.push((name.to_owned(), mode == "ro", node.at));
@@ -215,39 +221,46 @@ fn volumes_from(project: &mut Project<'_>, node: &Node) -> Vec<(String, bool, Sp
     from
 }
 
-/// Reads `depends_on`; what is linked must have started, too.
-fn after(project: &mut Project<'_>, node: &Node) -> Vec<After> {
+/// Reads `depends_on`.
+fn depends_on(project: &mut Project<'_>, node: &Node) -> Vec<DependsOn> {
     const CONDITIONS: [(&str, Condition); 3] = [
         ("service_started", Condition::Started),
         ("service_healthy", Condition::Healthy),
         ("service_completed_successfully", Condition::Completed),
     ];
-    let mut after: BTreeMap<String, After> = BTreeMap::new();
+    let mut after: BTreeMap<String, DependsOn> = BTreeMap::new();
     let Some(depends) = node.get("depends_on") else { return Vec::new() };
     if !matches!(depends.value, Value::Map(_)) {
         project.expected::<()>(depends, "depends_on", "a list of services", "write `depends_on: [db]`");
     }
     for (key, value) in depends.entries() {
-        project.known_keys(value, "`depends_on`", &["condition", "required", "restart"]);
-        let condition = match project.text_of(value, "condition") {
+        project.check_keys(value, "`depends_on`", &["condition", "required", "restart"]);
+        let condition = match project.optional_text(value, "condition") {
             None => Condition::Started,
             Some(word) => match CONDITIONS.iter().find(|(known, _)| *known == word) {
                 Some((_, condition)) => *condition,
                 None => {
                     let node = value.get("condition").unwrap_or(value);
-                    let what = "`service_started`, `service_healthy` or `service_completed_successfully`";
-                    project.expected(node, "condition", what, "").unwrap_or(Condition::Started)
+                    let expected = "`service_started`, `service_healthy` or `service_completed_successfully`";
+                    project.expected(node, "condition", expected, "").unwrap_or(Condition::Started)
                 }
             },
         };
-        let is_needed = value.get("required").and_then(|node| project.flag(node, "required")).unwrap_or(true);
+        let is_required =
+            value.get("required").and_then(|node| project.flag(node, "required")).unwrap_or(true);
         if value.get("restart").and_then(|node| project.flag(node, "restart")) == Some(true) {
             project.note(
                 value.at,
-                format!("`restart` is left out: it is not started again when {} is", quote(&key.text)),
+                format!(
+                    "`restart` is ignored: the service is not restarted when {} restarts",
+                    quote(&key.text)
+                ),
             );
         }
-        after.insert(key.text.clone(), After { service: key.text.clone(), at: key.at, condition, is_needed });
+        after.insert(
+            key.text.clone(),
+            DependsOn { service: key.text.clone(), at: key.at, condition, is_required },
+        );
     }
     after.into_values().collect()
 }

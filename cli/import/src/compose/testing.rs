@@ -1,20 +1,20 @@
-//! Projects for tests: files in memory.
+//! Test helpers that convert in-memory projects.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use jobspec::yaml::{Files, Found, Given};
+use jobspec::yaml::{FileSource, Inputs, PathKind};
 use proto::model::{Group, Job, Task};
 
-use super::{Asked, convert};
+use super::{Options, convert};
 use crate::Converted;
 
-/// Files below `/srv/shop`, by their paths there.
-pub(super) struct Folder<'t>(pub &'t [(&'t str, &'t str)]);
+/// In-memory files, as pairs of path below `/srv/shop` and contents.
+pub(super) struct FakeDir<'t>(pub &'t [(&'t str, &'t str)]);
 
-impl Files for Folder<'_> {
+impl FileSource for FakeDir<'_> {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
-        let name = path.strip_prefix("/srv/shop").map_err(|_| "it is elsewhere".to_owned())?;
+        let name = path.strip_prefix("/srv/shop").map_err(|_| "outside the test directory".to_owned())?;
         Ok(self
             .0
             .iter()
@@ -22,47 +22,47 @@ impl Files for Folder<'_> {
             .map(|(_, text)| text.as_bytes().to_vec()))
     }
 
-    fn look(&self, path: &Path) -> Found {
-        let Ok(name) = path.strip_prefix("/srv/shop") else { return Found::Nothing };
+    fn stat(&self, path: &Path) -> PathKind {
+        let Ok(name) = path.strip_prefix("/srv/shop") else { return PathKind::Missing };
         if self.0.iter().any(|(known, _)| Path::new(known) == name) {
             let is_script = name.extension().is_some_and(|end| end == "sh");
-            return Found::File { mode: if is_script { 0o755 } else { 0o644 } };
+            return PathKind::File { mode: if is_script { 0o755 } else { 0o644 } };
         }
         let below = self.0.iter().filter_map(|(known, _)| Path::new(known).strip_prefix(name).ok());
         let mut names: Vec<String> =
             below.filter_map(|rest| Some(rest.iter().next()?.to_string_lossy().into_owned())).collect();
         names.dedup();
-        if names.is_empty() { Found::Nothing } else { Found::Directory(names) }
+        if names.is_empty() { PathKind::Missing } else { PathKind::Directory(names) }
     }
 }
 
-/// Converts a file in a folder.
-pub(super) fn in_folder(text: &str, files: &[(&str, &str)], asked: &Asked) -> Converted {
-    let (none, folder) = (BTreeMap::new(), Folder(files));
-    let given = Given { base: Some(Path::new("/srv/shop")), variables: &none, files: Some(&folder) };
-    convert("compose.yml", text, &given, asked).0
+/// Converts a file in a directory that contains `files`.
+pub(super) fn convert_with(text: &str, files: &[(&str, &str)], options: &Options) -> Converted {
+    let (none, dir) = (BTreeMap::new(), FakeDir(files));
+    let given = Inputs { base: Some(Path::new("/srv/shop")), variables: &none, files: Some(&dir) };
+    convert("compose.yml", text, &given, options).0
 }
 
-/// Converts a file that lies alone.
+/// Converts a file in an otherwise empty directory.
 pub(super) fn converted(text: &str) -> Converted {
-    in_folder(text, &[], &Asked { machine: Some("vm1".into()), ..Asked::default() })
+    convert_with(text, &[], &Options { hostname: Some("vm1".into()), ..Options::default() })
 }
 
-/// Converts a file that is right.
+/// Converts a valid file and returns its job.
 pub(super) fn job(text: &str) -> Job {
-    let mut jobs = converted(text).jobs.unwrap_or_else(|faults| panic!("{text}\n{faults}"));
+    let mut jobs = converted(text).jobs.unwrap_or_else(|errors| panic!("{text}\n{errors}"));
     assert_eq!(jobs.len(), 1, "{text}");
     jobs.remove(0)
 }
 
-/// Converts a file of one service.
+/// Converts a file with one service and returns its group and task.
 pub(super) fn task(text: &str) -> (Group, Task) {
     let group = job(text).groups.into_values().next().expect("a group");
     let task = group.tasks.values().next().expect("a task").clone();
     (*group, *task)
 }
 
-/// Returns all that is wrong with a file.
-pub(super) fn faults(text: &str) -> String {
+/// Converts an invalid file and returns its errors as text.
+pub(super) fn error_text(text: &str) -> String {
     converted(text).jobs.expect_err(text).to_string()
 }

@@ -1,4 +1,4 @@
-//! Whole projects.
+//! Tests that convert whole projects.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use proto::model::{
     Condition, Healthcheck, JobType, Network, Port, Protocol, Pull, RestartOn, Rlimit, Task, VolumeSource,
 };
 
-use super::testing::{converted, faults, in_folder, job, task};
+use super::testing::{convert_with, converted, error_text, job, task};
 use super::*;
 
 const SHOP: &str = "
@@ -47,7 +47,7 @@ fn a_project_is_one_group_whose_tasks_keep_their_names() {
     assert_eq!(group.ports["web-80"], Port { to: Some(80), ..Port::fixed(8080) });
     assert_eq!(group.volumes["data"].source, VolumeSource::Docker("shop_data".into()));
     let web = &group.tasks["web"];
-    assert_eq!(web.env["MOTTO"], "$${HOME}", "nothing is filled in by us");
+    assert_eq!(web.env["MOTTO"], "$${HOME}", "minijob does not interpolate the value");
     assert_eq!(web.container().expect("a container").ports, ["web-80"]);
     let waits: Vec<_> = web.after.iter().map(|after| (after.task.as_str(), after.condition)).collect();
     assert_eq!(waits, [("db", Condition::Healthy), ("migrate", Condition::Completed)]);
@@ -60,7 +60,7 @@ fn a_project_is_one_group_whose_tasks_keep_their_names() {
 }
 
 #[test]
-fn everything_that_a_container_can_have_is_taken_over() {
+fn all_container_settings_are_converted() {
     let (group, task) = task(
         "services:
   all:
@@ -128,12 +128,9 @@ fn everything_that_a_container_can_have_is_taken_over() {
 }
 
 #[test]
-fn compose_has_defaults_of_its_own() {
+fn compose_defaults_are_kept() {
     let (group, task) = task("services: {web: {image: nginx}}");
-    assert!(
-        !task.container().expect("a container").init,
-        "images with an init of their own insist on being first"
-    );
+    assert!(!task.container().expect("a container").init, "images with their own init must run as PID 1");
     assert_eq!((task.stop_timeout, group.restart.on), (Duration::from_secs(10), RestartOn::Never));
 }
 
@@ -164,18 +161,18 @@ fn ports_are_read_in_all_forms() {
         [one("site", Some(8080), Some(80), tcp)]
     );
     assert_eq!(ports("['8000-8010:80']"), [one("web-80", None, Some(80), tcp)]);
-    for wrong in
+    for invalid in
         ["['80:x']", "['1-3:1-2']", "['70000']", "['80/sctp']", "['a:80:80']", "['10000-20000:10000-20000']"]
     {
-        let said = faults(&format!("services: {{web: {{image: nginx, ports: {wrong}}}}}"));
-        assert!(said.starts_with("compose.yml:1:"), "{wrong}: {said}");
+        let message = error_text(&format!("services: {{web: {{image: nginx, ports: {invalid}}}}}"));
+        assert!(message.starts_with("compose.yml:1:"), "{invalid}: {message}");
     }
-    let said = faults("services: {a: {image: x, ports: ['80:80']}, b: {image: x, ports: ['80:81']}}");
-    assert!(said.contains("port 80 of the node is wanted twice"), "{said}");
+    let message = error_text("services: {a: {image: x, ports: ['80:80']}, b: {image: x, ports: ['80:81']}}");
+    assert!(message.contains("host port 80 is already used"), "{message}");
 }
 
 #[test]
-fn files_beside_the_project_travel_and_data_stays_on_its_machine() {
+fn small_files_are_embedded_and_data_pins_the_group() {
     let text = "services:
   web:
     image: nginx
@@ -193,14 +190,14 @@ fn files_beside_the_project_travel_and_data_stays_on_its_machine() {
         ("start.sh", "#!"),
         ("data/db", ""),
     ];
-    let asked = Asked { machine: Some("vm1".into()), ..Asked::default() };
-    let converted = in_folder(text, &files, &asked);
+    let options = Options { hostname: Some("vm1".into()), ..Options::default() };
+    let converted = convert_with(text, &files, &options);
     let job = &converted.jobs.expect("right")[0];
     let group = &job.groups["shop"];
     let task = &group.tasks["web"];
-    let travelling: Vec<_> = task.files.iter().map(|file| (file.to.as_str(), file.mode)).collect();
+    let embedded: Vec<_> = task.files.iter().map(|file| (file.to.as_str(), file.mode)).collect();
     assert_eq!(
-        travelling,
+        embedded,
         [
             ("/etc/nginx/nginx.conf", 0o644),
             ("/etc/nginx/conf.d/x.conf", 0o644),
@@ -216,26 +213,26 @@ fn files_beside_the_project_travel_and_data_stays_on_its_machine() {
         ["the node that has ./data, with `allow_paths`", "`allow_paths` with /var/run/docker.sock"]
     );
     assert!(
-        texts(&converted.notes)[0].contains("line 7: `./start.sh` travels with the job"),
+        texts(&converted.notes)[0].contains("line 7: `./start.sh` is embedded in the job"),
         "{:?}",
         converted.notes
     );
-    let named = in_folder(text, &files, &Asked { has_node: true, ..asked });
+    let named = convert_with(text, &files, &Options { has_node: true, ..options });
     assert!(named.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty());
-    let system = in_folder(
+    let system = convert_with(
         "services: {a: {image: x, volumes: ['/etc/localtime:/etc/localtime:ro']}}",
         &[],
-        &Asked::default(),
+        &Options::default(),
     );
     assert_eq!(system.notes[0].needs.as_deref(), Some("`allow_paths` with /etc/localtime"));
     assert!(
         system.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty(),
-        "every machine has it"
+        "every host has this path"
     );
 }
 
 #[test]
-fn volumes_have_the_names_that_they_had() {
+fn docker_volume_names_are_preserved() {
     let text = "name: my_shop
 services:
   db:
@@ -260,14 +257,18 @@ volumes:
             ("other", docker("other"))
         ]
     );
-    let said = faults("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {date: {}}");
-    assert!(said.contains("there is no volume `data`") && said.contains("did you mean `date`?"), "{said}");
-    let said = faults("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {data: {driver: nfs}}");
-    assert!(said.contains("made without options"), "{said}");
+    let message = error_text("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {date: {}}");
+    assert!(
+        message.contains("volume `data` is not declared") && message.contains("did you mean `date`?"),
+        "{message}"
+    );
+    let message =
+        error_text("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {data: {driver: nfs}}");
+    assert!(message.contains("uses a driver or driver options"), "{message}");
 }
 
 #[test]
-fn replicas_and_spread_services_have_groups_of_their_own() {
+fn replicated_and_spread_services_get_separate_groups() {
     let text = "services:
   web: {image: x, deploy: {replicas: 3}, depends_on: [db]}
   db: {image: x, depends_on: {agent: {condition: service_started}}}
@@ -289,16 +290,16 @@ fn replicas_and_spread_services_have_groups_of_their_own() {
         "{:?}",
         converted.notes
     );
-    let spread = in_folder(
+    let spread = convert_with(
         "services: {a: {image: x}, b: {image: x}}",
         &[],
-        &Asked { spread: true, ..Asked::default() },
+        &Options { spread: true, ..Options::default() },
     );
     assert_eq!(spread.jobs.expect("right")[0].groups.keys().collect::<Vec<_>>(), ["a", "b"]);
 }
 
 #[test]
-fn names_become_ours_and_stay_what_others_call_them() {
+fn renamed_services_keep_their_names_as_aliases() {
     let (_, task) =
         task("services: {My_Web: {image: x, links: ['My_Web:site'], networks: {default: {aliases: [www]}}}}");
     assert_eq!(task.container().expect("a container").aliases, ["My_Web", "www", "site"]);
@@ -307,11 +308,12 @@ fn names_become_ours_and_stay_what_others_call_them() {
 }
 
 #[test]
-fn variables_come_from_what_is_given_the_environment_and_dotenv() {
+fn variables_come_from_the_environment_and_dotenv() {
     let text = "services: {web: {image: 'x:${TAG}', environment: {A: '${A}', B: , C: '${GONE}', D: '${D:-d}'}, env_file: [web.env]}}";
     let environment = BTreeMap::from([("A".to_owned(), "env".to_owned()), ("B".to_owned(), "b".to_owned())]);
-    let asked = Asked { environment, ..Asked::default() };
-    let converted = in_folder(text, &[(".env", "TAG=2\nA=file\n"), ("web.env", "E=$TAG\nD=file\n")], &asked);
+    let options = Options { environment, ..Options::default() };
+    let converted =
+        convert_with(text, &[(".env", "TAG=2\nA=file\n"), ("web.env", "E=$TAG\nD=file\n")], &options);
     let job = &converted.jobs.expect("right")[0];
     let task = &job.groups["shop"].tasks["web"];
     let env: Vec<_> = task.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -319,22 +321,25 @@ fn variables_come_from_what_is_given_the_environment_and_dotenv() {
     assert_eq!(task.container().expect("a container").image, "x:2");
     assert_eq!(converted.notes.len(), 1, "{:?}", converted.notes);
     assert!(converted.notes[0].text.contains("`GONE` is not set"));
-    let said = faults("services: {web: {image: 'x:${TAG:?say which}'}}");
-    assert!(said.contains("`TAG` is not set: say which") && said.contains("--var TAG=VALUE"), "{said}");
+    let message = error_text("services: {web: {image: 'x:${TAG:?say which}'}}");
+    assert!(
+        message.contains("`TAG` is not set: say which") && message.contains("--var TAG=VALUE"),
+        "{message}"
+    );
 }
 
 #[test]
-fn services_extend_others_and_files_lie_over_each_other() {
+fn extends_and_override_files_are_merged() {
     let files = [
         ("common/base.yml", "services: {base: {image: base, env_file: [base.env], restart: always}}"),
         ("common/base.env", "A=1\n"),
         ("prod.yml", "services: {web: {image: prod, ports: !reset []}, extra: {image: x}}"),
         ("compose.override.yml", "services: {web: {environment: [B=2]}}"),
     ];
-    let own = in_folder(
+    let own = convert_with(
         "services: {a: {extends: {file: compose.yml, service: b}}, b: {image: x}}",
         &[("compose.yml", "services: {b: {image: own}}")],
-        &Asked::default(),
+        &Options::default(),
     );
     assert_eq!(
         own.jobs.expect("right")[0].groups["shop"].tasks["a"]
@@ -344,38 +349,46 @@ fn services_extend_others_and_files_lie_over_each_other() {
         Some("own")
     );
     let text = "services: {web: {extends: {file: common/base.yml, service: base}, ports: ['80:80']}, two: {extends: web, image: two}}";
-    let usual = in_folder(text, &files, &Asked::default());
-    assert!(usual.notes[0].text.contains("`compose.override.yml` lies over it"), "{:?}", usual.notes);
-    let job = &usual.jobs.expect_err("the same port twice");
+    let default = convert_with(text, &files, &Options::default());
+    assert!(
+        default.notes[0].text.contains("`compose.override.yml` is merged into this file"),
+        "{:?}",
+        default.notes
+    );
+    let job = &default.jobs.expect_err("the same port twice");
     assert!(job.to_string().contains("port 80"), "{job}");
-    let asked = Asked { over: vec!["/srv/shop/prod.yml".into()], only_these: true, ..Asked::default() };
-    let laid = in_folder(text, &files, &asked);
-    assert!(laid.notes.is_empty(), "{:?}", laid.notes);
-    let job = &laid.jobs.expect("right")[0];
+    let options = Options {
+        overrides: vec!["/srv/shop/prod.yml".into()],
+        skip_default_override: true,
+        ..Options::default()
+    };
+    let overridden = convert_with(text, &files, &options);
+    assert!(overridden.notes.is_empty(), "{:?}", overridden.notes);
+    let job = &overridden.jobs.expect("right")[0];
     let tasks = &job.groups["shop"].tasks;
     let image = |name: &str| tasks[name].container().map(|container| container.image.clone());
     assert_eq!(
         (image("web").as_deref(), image("two").as_deref(), tasks.len()),
         (Some("prod"), Some("two"), 3)
     );
-    assert_eq!(tasks["web"].env["A"], "1", "its file lies beside the base");
+    assert_eq!(tasks["web"].env["A"], "1", "`env_file` is relative to the base file");
     assert!(tasks["web"].container().expect("a container").ports.is_empty());
-    for (wrong, said) in [
+    for (invalid, expected) in [
         ("services: {a: {extends: b}, b: {extends: a}}", "extends itself"),
         ("services: {a: {extends: c, image: x}}", "no service `c` to extend"),
-        ("services: {a: {extends: {file: gone.yml, service: a}}}", "there is no such file"),
+        ("services: {a: {extends: {file: gone.yml, service: a}}}", "no such file"),
         ("include: [compose.yml]\nservices: {a: {image: x}}", "includes itself"),
         (
             "services: {a: {extends: {file: gone.yml, service: a}}, b: {image: x, depends_on: [c]}}",
-            "there is no such file",
+            "no such file",
         ),
     ] {
-        assert!(faults(wrong).contains(said), "{wrong}: {}", faults(wrong));
+        assert!(error_text(invalid).contains(expected), "{invalid}: {}", error_text(invalid));
     }
 }
 
 #[test]
-fn files_are_included_with_their_own_folder_and_variables() {
+fn included_files_use_their_own_directory_and_dotenv() {
     let files = [
         ("db/compose.yml", "services: {db: {image: 'pg:${TAG}', env_file: db.env}}\nvolumes: {data: }"),
         ("db/.env", "TAG=16\n"),
@@ -383,29 +396,33 @@ fn files_are_included_with_their_own_folder_and_variables() {
         ("twice.yml", "services: {web: {image: x}}"),
         ("round.yml", "include: [round.yml]\nservices: {a: {image: x}}"),
     ];
-    let read = |text: &str| in_folder(text, &files, &Asked::default()).jobs;
+    let read = |text: &str| convert_with(text, &files, &Options::default()).jobs;
     let job = &read(
         "include: [db/compose.yml]\nservices: {web: {image: x, depends_on: [db], volumes: ['data:/x']}}",
     )
     .expect("right")[0];
     let db = &job.groups["shop"].tasks["db"];
     assert_eq!((db.container().expect("a container").image.as_str(), db.env["A"].as_str()), ("pg:16", "1"));
-    let said = |text: &str| read(text).expect_err("wrong").to_string();
-    assert!(said("include: [twice.yml]\nservices: {web: {image: x}}").contains("has a service `web`, too"));
-    assert!(said("include: [round.yml]").contains("`round.yml` includes itself"));
+    let error_of = |text: &str| read(text).expect_err("wrong").to_string();
+    assert!(
+        error_of("include: [twice.yml]\nservices: {web: {image: x}}")
+            .contains("also defines the service `web`")
+    );
+    assert!(error_of("include: [round.yml]").contains("`round.yml` includes itself"));
 }
 
 #[test]
 fn profiles_choose_services() {
     let text = "services: {web: {image: x}, debug: {image: x, profiles: [dev]}}";
     let converted = converted(text);
-    assert!(converted.notes[0].text.contains("`--profile dev` takes it in"), "{:?}", converted.notes);
+    assert!(converted.notes[0].text.contains("enable it with `--profile dev`"), "{:?}", converted.notes);
     assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 1);
-    let asked = Asked { profiles: vec!["dev".into()], ..Asked::default() };
-    assert_eq!(in_folder(text, &[], &asked).jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
-    let said = faults("services: {web: {image: x, depends_on: [debug]}, debug: {image: x, profiles: [dev]}}");
-    assert!(said.contains("left out for its profile"), "{said}");
-    assert!(faults("services: {debug: {image: x, profiles: [dev]}}").contains("--profile dev"));
+    let options = Options { profiles: vec!["dev".into()], ..Options::default() };
+    assert_eq!(convert_with(text, &[], &options).jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
+    let message =
+        error_text("services: {web: {image: x, depends_on: [debug]}, debug: {image: x, profiles: [dev]}}");
+    assert!(message.contains("skipped because of its profile"), "{message}");
+    assert!(error_text("services: {debug: {image: x, profiles: [dev]}}").contains("--profile dev"));
 }
 
 #[test]
@@ -414,8 +431,9 @@ fn configs_and_secrets_are_files() {
 configs: {app: {content: 'a=${A:-1}'}}
 secrets: {key: {environment: KEY}}
 ";
-    let asked = Asked { environment: BTreeMap::from([("KEY".into(), "geheim".into())]), ..Asked::default() };
-    let converted = in_folder(text, &[], &asked);
+    let options =
+        Options { environment: BTreeMap::from([("KEY".into(), "geheim".into())]), ..Options::default() };
+    let converted = convert_with(text, &[], &options);
     let job = &converted.jobs.expect("right")[0];
     let files: Vec<_> = job.groups["shop"].tasks["web"]
         .files
@@ -423,9 +441,9 @@ secrets: {key: {environment: KEY}}
         .map(|file| (&file.to[..], &file.content[..], file.mode))
         .collect();
     assert_eq!(files, [("/etc/app.conf", &b"a=1"[..], 0o440), ("/run/secrets/key", &b"geheim"[..], 0o444)]);
-    assert!(converted.notes[0].text.contains("whoever may read the job"), "{:?}", converted.notes);
-    let said = faults("services: {web: {image: x, secrets: [key]}}\nsecrets: {key: {external: true}}");
-    assert!(said.contains("kept by swarm"), "{said}");
+    assert!(converted.notes[0].text.contains("anyone who can read the job"), "{:?}", converted.notes);
+    let message = error_text("services: {web: {image: x, secrets: [key]}}\nsecrets: {key: {external: true}}");
+    assert!(message.contains("stored in Docker Swarm"), "{message}");
 }
 
 #[test]
@@ -443,7 +461,7 @@ fn services_can_share_a_network() {
 }
 
 #[test]
-fn what_traefik_looks_for_is_published() {
+fn traefik_port_is_published_and_registered() {
     let converted = converted(
         "services: {web: {image: x, labels: {traefik.enable: 'true', traefik.http.services.web.loadbalancer.server.port: 8080}}}",
     );
@@ -451,20 +469,20 @@ fn what_traefik_looks_for_is_published() {
     assert_eq!(job.groups["shop"].ports["web-8080"], Port { to: Some(8080), ..Port::DYNAMIC });
     let service = &job.groups["shop"].services[0];
     assert_eq!((service.name.as_deref(), service.port.as_deref()), (Some("web"), Some("web-8080")));
-    assert_eq!(service.tags, ["traefik.enable=true"], "Consul knows the port of the node");
+    assert_eq!(service.tags, ["traefik.enable=true"], "Consul provides the host port");
     assert_eq!(converted.notes, []);
 }
 
 #[test]
-fn what_a_container_says_to_registrator_is_said_of_its_services() {
+fn registrator_variables_become_service_registrations() {
     let converted = converted(
         "services: {web: {image: 'shop/my_api:3', ports: ['80', '8443:443', '9:9/udp'], environment: {SERVICE_80_NAME: shop, SERVICE_TAGS: 'a,b', SERVICE_443_IGNORE: 1, \
          SERVICE_REGION: us2, SERVICE_80_CHECK_HTTP: /health, SERVICE_CHECK_INTERVAL: 15s}}}",
     );
     let services = &converted.jobs.expect("right")[0].groups["shop"].services;
-    let told: Vec<_> =
+    let registered: Vec<_> =
         services.iter().map(|it| (it.name.as_deref().unwrap_or(""), it.checks.len())).collect();
-    assert_eq!(told, [("shop", 1), ("my_api-9", 0)], "as others know it");
+    assert_eq!(registered, [("shop", 1), ("my_api-9", 0)], "the names match Registrator's");
     assert_eq!(
         (services[0].tags.as_slice(), &services[0].meta["region"]),
         (&["b".to_owned(), "a".into()][..], &"us2".into())
@@ -473,51 +491,52 @@ fn what_a_container_says_to_registrator_is_said_of_its_services() {
 }
 
 #[test]
-fn what_has_no_counterpart_is_told_by_whether_it_changes_meaning() {
+fn unsupported_keys_produce_notes_or_errors() {
     let text = "services:\n  web:\n    image: x\n    mac_address: aa\n    blkio_config: {weight: 5}\n    deploy:\n      update_config: {parallelism: 2}\n";
     let notes = texts(&converted(text).notes);
     assert!(
-        notes[0].starts_with("line 4: `mac_address` is left out")
+        notes[0].starts_with("line 4: `mac_address` is ignored")
             && notes[2].starts_with("line 7: `update_config`"),
         "{notes:?}"
     );
-    let said = faults("services:\n  web:\n    image: x\n    gpus: all\n    imagee: y\n");
+    let message = error_text("services:\n  web:\n    image: x\n    gpus: all\n    imagee: y\n");
     assert!(
-        said.contains("compose.yml:4:5: `gpus` has no counterpart") && said.contains("did you mean `image`?"),
-        "{said}"
+        message.contains("compose.yml:4:5: `gpus` is not supported")
+            && message.contains("did you mean `image`?"),
+        "{message}"
     );
-    let said = faults("services:\n  web:\n    build: .\n");
-    assert!(said.contains("only `build`") && said.contains("minijob run --build"), "{said}");
+    let message = error_text("services:\n  web:\n    build: .\n");
+    assert!(message.contains("only `build`") && message.contains("minijob run --build"), "{message}");
     let pushed = converted("services: {web: {image: registry.local/x, build: .}}");
     assert_eq!(pushed.notes[0].needs.as_deref(), Some("registry.local/x in its registry"));
 }
 
 #[test]
-fn services_that_wait_for_each_other_are_wrong() {
+fn invalid_dependencies_are_rejected() {
     for text in [
         "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}",
         "services: {a: {image: x, depends_on: [a]}}",
     ] {
         assert!(
-            faults(text).contains("wait for each other") || faults(text).contains("waits for itself"),
+            error_text(text).contains("wait for each other") || error_text(text).contains("waits for itself"),
             "{}",
-            faults(text)
+            error_text(text)
         );
     }
-    assert!(faults("services: {a: {image: x, depends_on: [c]}}").contains("`depends_on` names `c`"));
+    assert!(error_text("services: {a: {image: x, depends_on: [c]}}").contains("`depends_on` names `c`"));
 }
 
 #[test]
-fn the_first_format_is_read_too() {
+fn version_1_format_is_supported() {
     let converted = converted("web:\n  image: x\n  links: [db]\ndb:\n  image: y\n");
     assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
-    assert!(converted.notes[0].text.contains("first format"), "{:?}", converted.notes);
+    assert!(converted.notes[0].text.contains("format version 1"), "{:?}", converted.notes);
 }
 
 #[test]
-fn what_is_reserved_and_what_is_the_most_are_told_apart() {
-    let of = |written: &str| task(&format!("services: {{web: {{image: x, {written}}}}}")).1;
-    let both = of(
+fn limits_and_reservations_are_converted_separately() {
+    let task_with = |written: &str| task(&format!("services: {{web: {{image: x, {written}}}}}")).1;
+    let both = task_with(
         "deploy: {resources: {limits: {cpus: '2', memory: 1g, pids: 50}, reservations: {cpus: 0.25, memory: 256M}}}",
     );
     assert_eq!((both.resources.cpu_millis, both.resources.memory_bytes), (250, 256 << 20));
@@ -525,20 +544,20 @@ fn what_is_reserved_and_what_is_the_most_are_told_apart() {
         (both.limits.cpu_millis, both.limits.memory_bytes, both.limits.pids),
         (Some(2000), Some(1 << 30), Some(50))
     );
-    let older = of("cpu_quota: 50000, mem_limit: 20m, mem_reservation: 0");
+    let older = task_with("cpu_quota: 50000, mem_limit: 20m, mem_reservation: 0");
     assert_eq!(
         (older.limits.cpu_millis, older.resources.memory_bytes),
         (Some(500), 20 << 20),
         "never more than the limit"
     );
-    let said = faults(
+    let message = error_text(
         "services: {web: {image: x, deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}}}",
     );
-    assert!(said.contains("GPUs are not given"), "{said}");
+    assert!(message.contains("cannot use GPUs"), "{message}");
 }
 
 #[test]
-fn what_is_different_about_networks_is_said() {
+fn ignored_network_settings_produce_notes() {
     let text = "services:
   web: {image: x, networks: [front]}
   db: {image: x, networks: [back]}
@@ -547,29 +566,30 @@ networks:
   back: {internal: true}
 ";
     let notes = texts(&converted(text).notes);
-    assert!(notes[0].contains("`db` are on one network, which the file keeps apart"), "{notes:?}");
+    assert!(notes[0].contains("`db` are on separate networks in this file"), "{notes:?}");
     assert!(
-        notes[1].contains("the network `front` is left out") && notes[2].contains("`internal` of `back`"),
+        notes[1].contains("the external network `front` is ignored")
+            && notes[2].contains("`internal` of `back`"),
         "{notes:?}"
     );
-    assert!(faults("services: {a: {image: x, networks: [b]}}").contains("there is no network `b`"));
+    assert!(error_text("services: {a: {image: x, networks: [b]}}").contains("network `b` is not declared"));
 }
 
 #[test]
-fn settings_that_no_engine_would_take_are_wrong_where_they_stand() {
-    for (written, said) in [
-        ("devices: [kvm]", "`devices` is not what it can be: expected"),
-        ("cap_add: [FLY]", "`FLY`, which is no capability"),
-        ("ulimits: {files: 5}", "`files` is no limit of the kernel"),
+fn invalid_settings_are_reported_at_their_line() {
+    for (written, expected) in [
+        ("devices: [kvm]", "invalid `devices`: expected"),
+        ("cap_add: [FLY]", "unknown capability `FLY`"),
+        ("ulimits: {files: 5}", "unknown ulimit `files`"),
         ("stop_signal: SIGNONE", "expected a signal"),
-        ("command: 'a \"b'", "a quote that is never closed"),
+        ("command: 'a \"b'", "an unclosed quote"),
         ("pull_policy: often", "expected `missing`, `always` or `never`"),
         ("network_mode: 'container:x'", "`host`, `none`, `bridge` or `service:NAME`"),
-        ("healthcheck: {test: [curl]}", "`healthcheck` is not what it can be"),
+        ("healthcheck: {test: [curl]}", "invalid `healthcheck`"),
     ] {
-        let told = faults(&format!("services:\n  web:\n    image: x\n    {written}\n"));
-        assert!(told.starts_with("compose.yml:4:") && told.contains(said), "{written}: {told}");
+        let message = error_text(&format!("services:\n  web:\n    image: x\n    {written}\n"));
+        assert!(message.starts_with("compose.yml:4:") && message.contains(expected), "{written}: {message}");
     }
-    let told = faults("services: {web: {image: 'x:'}}");
-    assert!(told.starts_with("compose.yml:1:") && told.contains("`image` is `x:`"), "{told}");
+    let message = error_text("services: {web: {image: 'x:'}}");
+    assert!(message.starts_with("compose.yml:1:") && message.contains("`image` is `x:`"), "{message}");
 }

@@ -1,39 +1,40 @@
-//! `volumes` of a service: what of it outlives the container, where that is, and which files travel with the job.
+//! Converts the `volumes` of a service to Docker volumes, host paths, tmpfs mounts or files embedded in the
+//! job.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use jobspec::validate::{FILES_PER_TASK, JOB_STORED_BYTES, TRAVELLING_FILE_BYTES, docker};
-use jobspec::yaml::{Found, did_you_mean, nearest, quote};
+use jobspec::validate::{EMBEDDED_FILE_BYTES, FILES_PER_TASK, JOB_STORED_BYTES, docker};
+use jobspec::yaml::{PathKind, did_you_mean, nearest, quote};
 use proto::model::TaskFile;
 
 use super::project::Project;
 use super::value::{Node, Span, Value};
 
-/// What a container finds at a path.
+/// A resolved entry of `volumes`.
 #[derive(Clone, Debug)]
-pub(super) struct Mounted {
+pub(super) struct ResolvedMount {
     pub at: Span,
     pub to: String,
     pub read_only: bool,
     pub source: Source,
 }
 
-/// Where it comes from.
+/// The source of a mount.
 #[derive(Clone, Debug)]
 pub(super) enum Source {
-    /// A volume that the engine keeps, by its name there, and as the file calls it.
-    Engine(String, String),
-    /// A path of the node; of data, which is on one node and not on another, also as the file has it.
-    Node(PathBuf, Option<String>),
-    /// Files that travel with the job.
+    /// A Docker volume: its name in Docker and its name in the Compose file.
+    DockerVolume(String, String),
+    /// A path on the node. For host-specific data, the second field is the path as written in the file.
+    HostPath(PathBuf, Option<String>),
+    /// Files that are embedded in the job.
     Files(Vec<TaskFile>),
-    /// Memory, with its options.
-    Memory(String),
+    /// A tmpfs, with its mount options.
+    Tmpfs(String),
 }
 
-/// What every machine has: it is not data of one of them.
-const SYSTEM: [&str; 16] = [
+/// Paths that exist on every host, so mounting them does not pin the group to a node.
+const SYSTEM_PATHS: [&str; 16] = [
     "/dev",
     "/etc/group",
     "/etc/hostname",
@@ -52,36 +53,36 @@ const SYSTEM: [&str; 16] = [
     "/var/run",
 ];
 
-/// Files that say the same on every machine, or should: they travel, so that no agent need give them away.
-const CLOCKS: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+/// Time zone files, which should be the same on every host. They are embedded in the job, so that they need
+/// no `allow_paths` entry.
+const TIMEZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
-/// The volumes that a project declares.
-pub(super) struct Declared<'n> {
-    /// The name before its own volumes, `shop_`.
+/// The top-level `volumes` section.
+pub(super) struct DeclaredVolumes<'n> {
+    /// The prefix of the project's volume names, such as `shop_`.
     pub prefix: String,
     pub section: Option<&'n Node>,
 }
 
-/// Reads `volumes` of a service. What is mounted at a path twice is there once, as the later entry has it.
+/// Reads the `volumes` of a service. If two entries have the same target, the later one wins.
 pub(super) fn volumes(
     project: &mut Project<'_>,
     node: &Node,
     service: &str,
-    declared: &Declared<'_>,
-) -> Vec<Mounted> {
+    declared: &DeclaredVolumes<'_>,
+) -> Vec<ResolvedMount> {
     let Value::List(items) = &node.value else {
         return project
             .expected(node, "volumes", "a list", "write `volumes: [\"data:/var/lib/data\"]`")
             .unwrap_or_default();
     };
-    let mut mounted: Vec<Mounted> = Vec::new();
+    let mut mounted: Vec<ResolvedMount> = Vec::new();
     for item in items {
-        let written = match &item.value {
-            Value::Map(_) => long(project, item),
-            _ => short(project, item),
+        let entry = match &item.value {
+            Value::Map(_) => parse_long(project, item),
+            _ => parse_short(project, item),
         };
-        let Some(one) = written.and_then(|written| resolved(project, item, written, service, declared))
-        else {
+        let Some(one) = entry.and_then(|entry| resolve(project, item, entry, service, declared)) else {
             continue;
         };
         mounted.retain(|other| other.to.trim_end_matches('/') != one.to.trim_end_matches('/'));
@@ -90,14 +91,14 @@ pub(super) fn volumes(
     mounted
 }
 
-/// An entry as it is written.
-struct Written {
+/// An entry of `volumes` before its source is resolved.
+struct VolumeEntry {
     source: String,
     to: String,
     read_only: bool,
-    /// Whether its kind was said: a volume may have the name of a path otherwise.
+    /// The `type` from the long syntax. If it is missing, the form of the source determines it.
     kind: Option<Kind>,
-    /// Options of memory.
+    /// Mount options for a tmpfs.
     options: String,
 }
 
@@ -105,36 +106,43 @@ struct Written {
 enum Kind {
     Volume,
     Bind,
-    Memory,
+    Tmpfs,
 }
 
-fn short(project: &mut Project<'_>, node: &Node) -> Option<Written> {
-    const WHAT: &str = "`SOURCE:PATH`, as in `data:/var/lib/data`";
+fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
+    const EXPECTED: &str = "`SOURCE:PATH`, as in `data:/var/lib/data`";
     let text = project.text(node, "volumes")?;
     let parts: Vec<&str> = if is_windows(text) { vec![text] } else { text.split(':').collect() };
     let (source, to, mode) = match parts.as_slice() {
         [to] => ("", *to, ""),
         [source, to] => (*source, *to, ""),
         [source, to, mode] => (*source, *to, *mode),
-        _ => return project.expected(node, "volumes", WHAT, ""),
+        _ => return project.expected(node, "volumes", EXPECTED, ""),
     };
     let mut read_only = false;
     for option in mode.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => read_only = true,
-            // What they ask for is so, or is about other systems.
+            // These options are defaults or apply only to other platforms.
             "rw" | "cached" | "delegated" | "consistent" | "nocopy" | "private" | "rprivate" => {}
             "z" | "Z" => {
-                project.note(node.at, format!("`{option}` is left out: nothing is labelled for SELinux"))
+                project.note(node.at, format!("`{option}` is ignored: SELinux relabeling is not supported"))
             }
             "shared" | "rshared" | "slave" | "rslave" => {
-                let text = format!("`{option}` is left out: what is mounted below it later is not seen");
+                let text = format!("`{option}` is ignored: mount propagation is not supported");
                 project.note(node.at, text);
             }
-            _ => return project.expected(node, "volumes", WHAT, "after the path `ro` or `rw` can follow"),
+            _ => {
+                return project.expected(
+                    node,
+                    "volumes",
+                    EXPECTED,
+                    "the mode after the path must be `ro` or `rw`",
+                );
+            }
         }
     }
-    Some(Written {
+    Some(VolumeEntry {
         source: source.to_owned(),
         to: to.to_owned(),
         read_only,
@@ -143,29 +151,29 @@ fn short(project: &mut Project<'_>, node: &Node) -> Option<Written> {
     })
 }
 
-/// Returns whether a path begins with a drive.
+/// Returns whether a path begins with a Windows drive letter.
 fn is_windows(text: &str) -> bool {
     matches!(text.as_bytes(), [drive, b':', b'\\' | b'/', ..] if drive.is_ascii_alphabetic())
 }
 
-fn long(project: &mut Project<'_>, node: &Node) -> Option<Written> {
+fn parse_long(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
     const KEYS: [&str; 9] =
         ["type", "source", "target", "read_only", "bind", "volume", "tmpfs", "consistency", "image"];
-    project.known_keys(node, "a volume", &KEYS);
-    let kind = match project.text_of(node, "type") {
+    project.check_keys(node, "a volume", &KEYS);
+    let kind = match project.optional_text(node, "type") {
         Some("volume") => Kind::Volume,
         Some("bind") => Kind::Bind,
-        Some("tmpfs") => Kind::Memory,
+        Some("tmpfs") => Kind::Tmpfs,
         Some(_) => {
             return project.expected(
                 node.get("type")?,
                 "type",
                 "`volume`, `bind` or `tmpfs`",
-                "others have no counterpart",
+                "other types are not supported",
             );
         }
         None => {
-            project.fault(
+            project.error(
                 node.at,
                 "the volume has no `type`",
                 "write `type: volume`, `type: bind` or `type: tmpfs`",
@@ -173,41 +181,42 @@ fn long(project: &mut Project<'_>, node: &Node) -> Option<Written> {
             return None;
         }
     };
-    let Some(to) = project.text_of(node, "target").map(str::to_owned) else {
-        project.fault(
+    let Some(to) = project.optional_text(node, "target").map(str::to_owned) else {
+        project.error(
             node.at,
             "the volume has no `target`",
-            "name the path in the container: `target: /data`",
+            "set the path in the container: `target: /data`",
         );
         return None;
     };
-    let source = project.text_of(node, "source").unwrap_or_default().to_owned();
+    let source = project.optional_text(node, "source").unwrap_or_default().to_owned();
     let read_only = node.get("read_only").and_then(|node| project.flag(node, "read_only")).unwrap_or(false);
     if let Some(part) = node.get("volume").and_then(|volume| volume.get("subpath")) {
-        project.fault(
+        project.error(
             part.at,
-            "a part of a volume cannot be mounted alone",
-            "mount the volume, and use the path below it",
+            "`subpath` is not supported",
+            "mount the whole volume and use the path inside it",
         );
     }
     let memory = node.get("tmpfs");
     let size = memory.and_then(|memory| memory.get("size")).and_then(|node| project.size(node, "size"));
-    let mode = memory.and_then(|memory| project.text_of(memory, "mode")).map(|mode| format!("mode={mode}"));
+    let mode =
+        memory.and_then(|memory| project.optional_text(memory, "mode")).map(|mode| format!("mode={mode}"));
     let options: Vec<String> = size.map(|size| format!("size={size}")).into_iter().chain(mode).collect();
-    Some(Written { source, to, read_only, kind: Some(kind), options: options.join(",") })
+    Some(VolumeEntry { source, to, read_only, kind: Some(kind), options: options.join(",") })
 }
 
-fn resolved(
+fn resolve(
     project: &mut Project<'_>,
     node: &Node,
-    written: Written,
+    entry: VolumeEntry,
     service: &str,
-    declared: &Declared<'_>,
-) -> Option<Mounted> {
-    let Written { source, to, read_only, kind, options } = written;
+    declared: &DeclaredVolumes<'_>,
+) -> Option<ResolvedMount> {
+    let VolumeEntry { source, to, read_only, kind, options } = entry;
     if is_windows(&source) || is_windows(&to) {
         let path = if is_windows(&source) { &source } else { &to };
-        project.fault(node.at, format!("{} is a path of Windows", quote(path)), "tasks run on Linux");
+        project.error(node.at, format!("{} is a Windows path", quote(path)), "tasks run on Linux");
         return None;
     }
     if !to.starts_with('/') {
@@ -216,51 +225,59 @@ fn resolved(
     let is_path = source.starts_with(['.', '/', '~']);
     let kind = kind.unwrap_or(if is_path { Kind::Bind } else { Kind::Volume });
     let source = match kind {
-        Kind::Memory => Source::Memory(options),
+        Kind::Tmpfs => Source::Tmpfs(options),
         Kind::Volume if source.is_empty() => {
-            let name = unnamed(project, node, service, &to, declared);
-            Source::Engine(name.clone(), name)
+            let name = name_anonymous_volume(project, node, service, &to, declared);
+            Source::DockerVolume(name.clone(), name)
         }
-        Kind::Volume => named(project, node, &source, declared)?,
+        Kind::Volume => resolve_named(project, node, &source, declared)?,
         Kind::Bind => {
-            let is_beside = !source.starts_with(['/', '~']);
+            let is_relative = !source.starts_with(['/', '~']);
             let path = project.path(node.at, "volumes", &source)?;
-            bound(project, node.at, (&path, &source), &to, read_only, is_beside)?
+            resolve_bind(project, node.at, (&path, &source), &to, read_only, is_relative)?
         }
     };
-    Some(Mounted { at: node.at, to, read_only, source })
+    Some(ResolvedMount { at: node.at, to, read_only, source })
 }
 
-/// A volume without a name gets one, since its data would be lost with the container.
-fn unnamed(
+/// Generates a name for an anonymous volume, whose data would otherwise be lost with the container.
+fn name_anonymous_volume(
     project: &mut Project<'_>,
     node: &Node,
     service: &str,
     to: &str,
-    declared: &Declared<'_>,
+    declared: &DeclaredVolumes<'_>,
 ) -> String {
     let part = |text: &str| text.trim_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let name = format!("{}{}_{}", declared.prefix, part(service), part(to));
-    project.note(node.at, format!("the volume at {} has no name, and gets one: `{name}`", quote(to)));
+    project.note(node.at, format!("the anonymous volume at {} is named `{name}`", quote(to)));
     name
 }
 
-/// Returns the volume that a name of the file means.
-fn named(project: &mut Project<'_>, node: &Node, name: &str, declared: &Declared<'_>) -> Option<Source> {
+/// Resolves a named volume through its top-level declaration.
+fn resolve_named(
+    project: &mut Project<'_>,
+    node: &Node,
+    name: &str,
+    declared: &DeclaredVolumes<'_>,
+) -> Option<Source> {
     let known = declared.section.map(Node::entries).unwrap_or_default();
     let Some((key, volume)) = known.iter().find(|(key, _)| key.text == name) else {
         let hint = match nearest(name, known.iter().map(|(key, _)| key.text.as_str())) {
             Some(near) => did_you_mean(near),
-            None => format!("declare it at the top: `volumes: {{{name}: }}`; a path begins with `./` or `/`"),
+            None => format!(
+                "declare it at the top level: `volumes: {{{name}: }}`; a path must begin with `./` or `/`"
+            ),
         };
-        project.fault(node.at, format!("there is no volume {}", quote(name)), hint);
+        project.error(node.at, format!("volume {} is not declared", quote(name)), hint);
         return None;
     };
-    project.known_keys(volume, "a volume", &["name", "driver", "driver_opts", "external", "labels"]);
+    project.check_keys(volume, "a volume", &["name", "driver", "driver_opts", "external", "labels"]);
     let external = volume.get("external");
     let is_external = external.is_some_and(|node| node.text().is_none_or(|text| text != "false"));
-    let own = project.text_of(volume, "name").or_else(|| external?.get("name")?.text()).map(str::to_owned);
-    let full = own
+    let explicit_name =
+        project.optional_text(volume, "name").or_else(|| external?.get("name")?.text()).map(str::to_owned);
+    let full = explicit_name
         .unwrap_or_else(|| if is_external { name.to_owned() } else { format!("{}{name}", declared.prefix) });
     let options = volume.get("driver_opts");
     let option = |key: &str| options.and_then(|options| options.get(key)).and_then(Node::text);
@@ -271,102 +288,105 @@ fn named(project: &mut Project<'_>, node: &Node, name: &str, declared: &Declared
     {
         let device = option("device").unwrap_or_default().to_owned();
         let at = options.map_or(key.at, |options| options.at);
-        return Some(Source::Node(project.path(at, "device", &device)?, Some(device)));
+        return Some(Source::HostPath(project.path(at, "device", &device)?, Some(device)));
     }
-    let is_made = is_external || (is_local && options.is_none_or(|options| options.entries().is_empty()));
-    if !is_made {
+    let is_supported =
+        is_external || (is_local && options.is_none_or(|options| options.entries().is_empty()));
+    if !is_supported {
         let hint = format!(
-            "make it on the node (`docker volume create ... {full}`) and write `{name}: {{external: true, name: {full}}}`"
+            "create it on the node (`docker volume create ... {full}`) and declare it as `{name}: {{external: true, name: {full}}}`"
         );
-        project.fault(
+        project.error(
             key.at,
-            format!("volumes are made without options, and {} has some", quote(name)),
+            format!("volume {} uses a driver or driver options, which are not supported", quote(name)),
             hint,
         );
         return None;
     }
-    if !docker::is_volume(&full) {
-        project.fault(
+    if !docker::is_volume_name(&full) {
+        project.error(
             key.at,
-            format!("{} is no name of a volume", quote(&full)),
-            "letters, digits, `_`, `-` and `.`",
+            format!("{} is not a valid volume name", quote(&full)),
+            "use only letters, digits, `_`, `-` and `.`",
         );
         return None;
     }
-    Some(Source::Engine(full, name.to_owned()))
+    Some(Source::DockerVolume(full, name.to_owned()))
 }
 
-/// Decides what becomes of a path of this machine: files beside the compose file travel with the job, all else is on a node.
-fn bound(
+/// Resolves a bind mount. Small files and read-only directories with a relative path are embedded in the job.
+/// Everything else stays a path on the node.
+fn resolve_bind(
     project: &mut Project<'_>,
     at: Span,
-    (path, written): (&Path, &str),
+    (path, quoted): (&Path, &str),
     to: &str,
     read_only: bool,
-    is_beside: bool,
+    is_relative: bool,
 ) -> Option<Source> {
-    let on_node = |is_data: bool| Some(Source::Node(path.to_owned(), is_data.then(|| written.to_owned())));
-    let look = |path: &Path| project.given.files.map_or(Found::Nothing, |files| files.look(path));
-    let is_clock =
-        CLOCKS.iter().any(|clock| path == Path::new(clock)) && matches!(look(path), Found::File { .. });
+    let on_node = |is_data: bool| Some(Source::HostPath(path.to_owned(), is_data.then(|| quoted.to_owned())));
+    let stat = |path: &Path| project.given.files.map_or(PathKind::Missing, |files| files.stat(path));
+    let is_timezone = TIMEZONE_FILES.iter().any(|clock| path == Path::new(clock))
+        && matches!(stat(path), PathKind::File { .. });
     if path == Path::new("/") {
-        let hint = "mount what the service reads of it, such as `/proc` and `/sys`";
-        project.fault(at, "the whole file system of a node cannot be mounted", hint);
+        let hint = "mount only the paths that the service needs, such as `/proc` and `/sys`";
+        project.error(at, "the whole file system of a node cannot be mounted", hint);
         return None;
     }
-    if !is_beside && !is_clock {
-        let is_system = SYSTEM.iter().any(|known| path.starts_with(known));
+    if !is_relative && !is_timezone {
+        let is_system = SYSTEM_PATHS.iter().any(|known| path.starts_with(known));
         return on_node(!is_system);
     }
-    let paths = match look(path) {
-        Found::File { .. } => vec![(path.to_owned(), to.to_owned())],
-        // What a container may write to is data.
-        Found::Directory(_) if read_only => match below(path, to, &look) {
+    let paths = match stat(path) {
+        PathKind::File { .. } => vec![(path.to_owned(), to.to_owned())],
+        // A writable directory holds data, so only read-only directories are embedded.
+        PathKind::Directory(_) if read_only => match list_files(path, to, &stat) {
             Some(paths) => paths,
             None => return on_node(true),
         },
-        Found::Nothing if project.given.files.is_some() && !project.asked.has_node => {
-            let written = quote(written);
-            let text = format!(
-                "there is no {written}: make it before the job starts, a file or a directory as it is meant"
-            );
-            project.needs(at, format!("{written}, which is not there"), text);
+        PathKind::Missing if project.given.files.is_some() && !project.options.has_node => {
+            let quoted = quote(quoted);
+            let text = format!("{quoted} does not exist: create the file or directory before the job starts");
+            project.needs(at, format!("{quoted}, which does not exist"), text);
             return on_node(true);
         }
         _ => return on_node(true),
     };
     let mut files = Vec::new();
     for (path, to) in paths {
-        let Found::File { mode } = look(&path) else { return on_node(true) };
-        let Ok(Some(content)) = project.read(&path, TRAVELLING_FILE_BYTES) else {
+        let PathKind::File { mode } = stat(&path) else { return on_node(true) };
+        let Ok(Some(content)) = project.read(&path, EMBEDDED_FILE_BYTES) else {
             return on_node(true);
         };
         files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o777 });
     }
     let size: usize = files.iter().map(|file| file.content.len()).sum();
-    // A directory of more than travels is data, whoever reads it.
+    // A directory that is too large to embed is treated as data, even if it is read-only.
     if files.len() != 1 && size > JOB_STORED_BYTES / 2 {
         return on_node(true);
     }
-    if !read_only && !is_clock && files.len() == 1 {
-        let text =
-            format!("{} travels with the job: what the container writes into it is not kept", quote(written));
+    if !read_only && !is_timezone && files.len() == 1 {
+        let text = format!(
+            "{} is embedded in the job: changes that the container makes to it are not kept",
+            quote(quoted)
+        );
         project.note(at, text);
     }
-    project.carry(at, size).then_some(Source::Files(files))
+    project.count_embedded(at, size).then_some(Source::Files(files))
 }
 
-/// Returns the files below a directory with the paths that they have in the container; none: there are too many, or something else.
-fn below(path: &Path, to: &str, look: &impl Fn(&Path) -> Found) -> Option<Vec<(PathBuf, String)>> {
+/// Lists the files below a directory together with their paths in the container. Returns `None` if there are
+/// too many, or if one is not a regular file or directory.
+fn list_files(path: &Path, to: &str, stat: &impl Fn(&Path) -> PathKind) -> Option<Vec<(PathBuf, String)>> {
     let mut open = vec![(path.to_owned(), to.trim_end_matches('/').to_owned())];
     let mut files = Vec::new();
     while let Some((path, to)) = open.pop() {
-        match look(&path) {
-            Found::File { .. } => files.push((path, to)),
-            Found::Directory(names) => {
+        match stat(&path) {
+            PathKind::File { .. } => files.push((path, to)),
+            PathKind::Directory(names) => {
                 open.extend(names.iter().rev().map(|name| (path.join(name), format!("{to}/{name}"))));
             }
-            Found::Nothing | Found::Other => return None,
+            PathKind::Missing | PathKind::Other => return None,
         }
         if files.len() + open.len() > FILES_PER_TASK {
             return None;
@@ -375,7 +395,7 @@ fn below(path: &Path, to: &str, look: &impl Fn(&Path) -> Found) -> Option<Vec<(P
     Some(files)
 }
 
-/// Returns the last part of a path, by which a person knows it.
-pub(super) fn shown(path: &Path) -> String {
+/// Returns the last component of a path.
+pub(super) fn base_name(path: &Path) -> String {
     path.file_name().map_or_else(|| path.display().to_string(), |name| name.to_string_lossy().into_owned())
 }

@@ -8,59 +8,60 @@ use std::path::Path;
 
 use bollard::Docker;
 use bollard::query_parameters::TagImageOptions;
-use client::drivers::docker::engine::Engine;
-use client::drivers::docker::images::{Config, Images, Wanted, of_registry};
+use client::drivers::docker::daemon::Daemon;
+use client::drivers::docker::images::{Config, Images, PullRequest, registry_digest};
 use proto::error::{Error, Kind};
 use proto::model::{Container, ImageName, Pull};
 
 use crate::image_build::Build;
 
-/// The engine of this machine.
+/// A client for the Docker daemon on this host.
 #[derive(Debug)]
-pub struct Local {
-    engine: Engine,
+pub struct LocalDocker {
+    engine: Daemon,
     images: Images,
 }
 
-impl Local {
-    /// Knows where it listens. `scratch` is a directory that lasts as long as this: nothing in it is needed afterwards. Images that come this way
-    /// belong to whoever has them pulled: no agent removes them.
+impl LocalDocker {
+    /// Creates a client for the daemon at `socket`. `scratch` is a temporary directory that must outlive the
+    /// client. Images pulled through this client belong to the user, and no agent removes them.
     #[must_use]
-    pub fn at(socket: &Path, scratch: &Path) -> Self {
-        Self { engine: Engine::at(socket), images: Images::new(Config::new(scratch)) }
+    pub fn new(socket: &Path, scratch: &Path) -> Self {
+        Self { engine: Daemon::new(socket), images: Images::new(Config::new(scratch)) }
     }
 
-    /// Makes sure that the engine has the image of a container, as its pull policy wants it. `on_progress` hears how far that is.
+    /// Pulls a container's image if its pull policy requires it. `on_progress` receives progress messages.
     ///
     /// # Errors
-    /// [`Kind::Refused`] in the words of who refuses.
+    /// [`Kind::Refused`] if the pull fails, or if the image is missing and the policy is `never`.
     pub async fn pull(
         &self,
         container: &Container,
         mut on_progress: impl FnMut(String),
     ) -> Result<(), Error> {
         let client = self.client().await?;
-        let there = client.inspect_image(&container.image).await.is_ok();
+        let is_present = client.inspect_image(&container.image).await.is_ok();
         match container.pull {
-            Pull::Missing | Pull::Never if there => return Ok(()),
+            Pull::Missing | Pull::Never if is_present => return Ok(()),
             Pull::Never => {
-                let message = format!("{} is not on this machine, and `pull` is `never`", container.image);
+                let message = format!("{} is not on this host, and `pull` is `never`", container.image);
                 return Err(Error::new(Kind::Refused, message));
             }
             Pull::Missing | Pull::Always => {}
         }
-        let name = named(&container.image)?;
-        let wanted = Wanted { name, platform: container.platform.clone(), auth: container.auth.clone() };
-        let pull = self.images.pull(&client, wanted);
+        let name = parse_image(&container.image)?;
+        let request =
+            PullRequest { name, platform: container.platform.clone(), auth: container.auth.clone() };
+        let pull = self.images.pull(&client, request);
         let mut progress = pull.progress();
         let outcome = pull.outcome();
         tokio::pin!(outcome);
         loop {
             tokio::select! {
                 outcome = &mut outcome => {
-                    return outcome.map(drop).map_err(|refusal| Error::new(Kind::Refused, refusal.to_string()));
+                    return outcome.map(drop).map_err(|error| Error::new(Kind::Refused, error.to_string()));
                 }
-                // Its sender lives as long as the pull, which is then over.
+                // The progress channel closes only when the pull has finished.
                 Ok(()) = progress.changed() => {
                     let now = progress.borrow_and_update().to_string();
                     on_progress(now);
@@ -69,55 +70,57 @@ impl Local {
         }
     }
 
-    /// Returns what the registry of a container's image calls exactly the one that is here; none: it was made here.
+    /// Returns the registry digest of a container's local image, or `None` if the image was built locally.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not have it.
+    /// [`Kind::Refused`] if Docker does not have the image.
     pub async fn digest(&self, container: &Container) -> Result<Option<String>, Error> {
         let found = self.client().await?.inspect_image(&container.image).await;
-        let found = found.map_err(|error| self.refusal(error))?;
-        Ok(of_registry(&found, &named(&container.image)?))
+        let found = found.map_err(|error| self.to_error(error))?;
+        Ok(registry_digest(&found, &parse_image(&container.image)?))
     }
 
-    /// Builds an image and returns the engine's id of it, `sha256:..`. `on_progress` hears every line that the engine says of it.
+    /// Builds an image and returns its ID (`sha256:..`). `on_progress` receives each line of output.
     ///
     /// # Errors
-    /// [`Kind::Refused`]: what cannot be read, or the step that failed; with the last lines that were said.
+    /// [`Kind::Refused`] if the build context is unreadable or a step fails. For a failed step, the details
+    /// contain the last lines of output.
     pub async fn build(&self, build: &Build, on_progress: impl FnMut(&str)) -> Result<String, Error> {
         build::build(&self.client().await?, build, on_progress).await
     }
 
-    /// Gives an image a further name.
+    /// Adds a tag to an image.
     ///
     /// # Errors
-    /// [`Kind::Refused`] in the engine's words.
+    /// [`Kind::Refused`] with Docker's error message.
     pub async fn tag(&self, id: &str, name: &ImageName) -> Result<(), Error> {
         let options = TagImageOptions { repo: Some(name.familiar()), tag: name.tag.clone() };
         let tagged = self.client().await?.tag_image(id, Some(options)).await;
-        tagged.map_err(|error| self.refusal(error))
+        tagged.map_err(|error| self.to_error(error))
     }
 
-    /// Pushes an image to the registry that is part of its name, as whoever Docker knows for that. `on_progress` hears how far that is.
+    /// Pushes an image to the registry in its name, using Docker's stored credentials. `on_progress` receives
+    /// progress messages.
     ///
     /// # Errors
-    /// [`Kind::Refused`] in the registry's words.
+    /// [`Kind::Refused`] with the registry's error message.
     pub async fn push(&self, name: &ImageName, on_progress: impl FnMut(String)) -> Result<(), Error> {
         push::push(&self.client().await?, name, on_progress).await
     }
 
     async fn client(&self) -> Result<Docker, Error> {
-        let hint = "`--docker-socket FILE` says where else it listens";
-        self.engine.client().await.map_err(|away| Error::new(Kind::Refused, away.to_string()).hint(hint))
+        let hint = "if Docker listens on another socket, pass it with `--docker-socket FILE`";
+        self.engine.client().await.map_err(|error| Error::new(Kind::Refused, error.to_string()).hint(hint))
     }
 
-    /// Says what the engine refused, or that it is away.
-    fn refusal(&self, error: bollard::errors::Error) -> Error {
-        let words =
-            self.engine.answer(error).map_or_else(|away| away.to_string(), |refusal| refusal.to_string());
-        Error::new(Kind::Refused, words)
+    /// Converts an API error or a connection failure into an error.
+    fn to_error(&self, error: bollard::errors::Error) -> Error {
+        let message =
+            self.engine.classify(error).map_or_else(|error| error.to_string(), |error| error.to_string());
+        Error::new(Kind::Refused, message)
     }
 }
 
-fn named(image: &str) -> Result<ImageName, Error> {
-    ImageName::parse(image).map_err(|why| Error::new(Kind::Invalid, format!("`{image}` is {why}")))
+fn parse_image(image: &str) -> Result<ImageName, Error> {
+    ImageName::parse(image).map_err(|reason| Error::new(Kind::Invalid, format!("`{image}` is {reason}")))
 }

@@ -10,182 +10,192 @@ use bollard::models::{
     ContainerInspectResponse, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum, VolumeCreateRequest,
 };
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
-use client::drivers::docker::PROJECT;
-use client::drivers::docker::engine::{ENGINE_POLL, ENGINE_RETURN, ENGINE_TIMEOUT};
+use client::drivers::docker::COMPOSE_PROJECT_LABEL;
+use client::drivers::docker::daemon::{DOCKER_POLL_INTERVAL, DOCKER_RESTART_TIMEOUT, DOCKER_TIMEOUT};
 use proto::error::{Error, Kind};
 use proto::time::now;
 use tokio::time::{Instant, sleep};
 
-use super::Local;
-use crate::take_over::{Before, Old, Was, before, to_note};
+use super::LocalDocker;
+use crate::take_over::{ContainerState, OldContainer, SavedStates, merge_states, states_to_save};
 
-const SERVICE: &str = "com.docker.compose.service";
-const OWN_COMMAND: &str = "com.docker.compose.oneoff";
+const SERVICE_LABEL: &str = "com.docker.compose.service";
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
-/// The project whose containers a note is about.
-const NOTE: &str = "minijob.take-over";
-/// When it was written, in ms.
-const NOTED_AT: &str = "minijob.take-over.at";
-/// [`Before`] as JSON.
-const NOTED: &str = "minijob.take-over.before";
+/// The volume label that names the project whose state is saved.
+const STATE_PROJECT_LABEL: &str = "minijob.take-over";
+/// The volume label that holds the time of saving, in milliseconds since the Unix epoch.
+const STATE_TIME_LABEL: &str = "minijob.take-over.at";
+/// The volume label that holds the [`SavedStates`] as JSON.
+const STATE_LABEL: &str = "minijob.take-over.before";
 
-impl Local {
-    /// Returns the containers of a project, running or not, by their names.
+impl LocalDocker {
+    /// Returns all containers of a project, including stopped ones, sorted by name.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not answer.
-    pub async fn containers(&self, project: &str) -> Result<Vec<Old>, Error> {
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn containers(&self, project: &str) -> Result<Vec<OldContainer>, Error> {
         let client = self.client().await?;
         let mut all = Vec::new();
-        for id in self.labelled(&format!("{PROJECT}={project}")).await?.into_keys() {
+        for id in self.containers_with_label(&format!("{COMPOSE_PROJECT_LABEL}={project}")).await?.into_keys()
+        {
             match client.inspect_container(&id, None).await {
-                Ok(found) => all.push(old(id, found)),
-                // It was removed meanwhile.
+                Ok(found) => all.push(to_old_container(id, found)),
+                // The container was removed after it was listed.
                 Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {}
-                Err(error) => return Err(self.refusal(error)),
+                Err(error) => return Err(self.to_error(error)),
             }
         }
         all.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }
 
-    /// Returns the names of the projects that have containers here.
+    /// Returns the names of the Compose projects that have containers on this host.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not answer.
+    /// [`Kind::Refused`] if a Docker request fails.
     pub async fn projects(&self) -> Result<BTreeSet<String>, Error> {
-        let labels = self.labelled(PROJECT).await?.into_values();
-        Ok(labels.filter_map(|mut labels| labels.remove(PROJECT)).collect())
+        let labels = self.containers_with_label(COMPOSE_PROJECT_LABEL).await?.into_values();
+        Ok(labels.filter_map(|mut labels| labels.remove(COMPOSE_PROJECT_LABEL)).collect())
     }
 
-    /// Returns the labels of containers that have one, by their ids.
-    async fn labelled(&self, label: &str) -> Result<BTreeMap<String, HashMap<String, String>>, Error> {
+    /// Returns the labels of all containers that match a label filter, keyed by container ID.
+    async fn containers_with_label(
+        &self,
+        label: &str,
+    ) -> Result<BTreeMap<String, HashMap<String, String>>, Error> {
         let filters = HashMap::from([("label".to_owned(), vec![label.to_owned()])]);
         let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
         let found = self.client().await?.list_containers(Some(options)).await;
-        let found = found.map_err(|error| self.refusal(error))?;
+        let found = found.map_err(|error| self.to_error(error))?;
         Ok(found.into_iter().filter_map(|one| Some((one.id?, one.labels.unwrap_or_default()))).collect())
     }
 
-    /// Returns how the containers of a project were before anybody began to take them over; nothing: nobody has.
+    /// Returns the saved original states of a project's containers. The result is empty if no takeover is in
+    /// progress.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not answer.
-    pub async fn noted(&self, project: &str) -> Result<Before, Error> {
-        let mut notes: Vec<(u64, Before)> = Vec::new();
-        for (_, labels) in self.notes(project).await? {
-            let at = labels.get(NOTED_AT).and_then(|at| at.parse().ok()).unwrap_or(0);
-            notes.extend(labels.get(NOTED).and_then(|text| Some((at, serde_json::from_str(text).ok()?))));
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn saved_states(&self, project: &str) -> Result<SavedStates, Error> {
+        let mut records: Vec<(u64, SavedStates)> = Vec::new();
+        for (_, labels) in self.state_volumes(project).await? {
+            let at = labels.get(STATE_TIME_LABEL).and_then(|at| at.parse().ok()).unwrap_or(0);
+            records.extend(
+                labels.get(STATE_LABEL).and_then(|text| Some((at, serde_json::from_str(text).ok()?))),
+            );
         }
-        notes.sort_by_key(|(at, _)| *at);
-        Ok(before(notes.into_iter().map(|(_, note)| note).collect()))
+        records.sort_by_key(|(at, _)| *at);
+        Ok(merge_states(records.into_iter().map(|(_, note)| note).collect()))
     }
 
-    async fn notes(&self, project: &str) -> Result<Vec<(String, HashMap<String, String>)>, Error> {
-        let filters = HashMap::from([("label".to_owned(), vec![format!("{NOTE}={project}")])]);
+    async fn state_volumes(&self, project: &str) -> Result<Vec<(String, HashMap<String, String>)>, Error> {
+        let filters = HashMap::from([("label".to_owned(), vec![format!("{STATE_PROJECT_LABEL}={project}")])]);
         let found =
             self.client().await?.list_volumes(Some(ListVolumesOptions { filters: Some(filters) })).await;
-        let volumes = found.map_err(|error| self.refusal(error))?.volumes.unwrap_or_default();
+        let volumes = found.map_err(|error| self.to_error(error))?.volumes.unwrap_or_default();
         Ok(volumes.into_iter().map(|volume| (volume.name, volume.labels)).collect())
     }
 
-    /// Notes how containers are, where that is not noted yet, and returns how all were at first. Only then may anything be done to them.
+    /// Saves the states of the containers that have not been saved yet, and returns all original states. Must
+    /// be called before any container is modified.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not answer.
-    pub async fn note(&self, project: &str, all: &[Old]) -> Result<Before, Error> {
-        let news = to_note(&self.noted(project).await?, all);
-        if !news.is_empty() {
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn save_states(&self, project: &str, all: &[OldContainer]) -> Result<SavedStates, Error> {
+        let unsaved = states_to_save(&self.saved_states(project).await?, all);
+        if !unsaved.is_empty() {
             let labels = [
-                (NOTE, project.to_owned()),
-                (NOTED_AT, now().0.to_string()),
-                (NOTED, serde_json::to_string(&news).unwrap_or_default()),
+                (STATE_PROJECT_LABEL, project.to_owned()),
+                (STATE_TIME_LABEL, now().0.to_string()),
+                (STATE_LABEL, serde_json::to_string(&unsaved).unwrap_or_default()),
             ];
             let request = VolumeCreateRequest {
                 name: Some(format!("minijob-take-over_{project}_{}", now().0)),
                 labels: Some(labels.map(|(key, value)| (key.to_owned(), value)).into()),
                 ..VolumeCreateRequest::default()
             };
-            self.client().await?.create_volume(request).await.map_err(|error| self.refusal(error))?;
+            self.client().await?.create_volume(request).await.map_err(|error| self.to_error(error))?;
         }
-        self.noted(project).await
+        self.saved_states(project).await
     }
 
-    /// Forgets how they were: it is done, or all is as before.
+    /// Deletes the saved states after a completed takeover or rollback.
     ///
     /// # Errors
-    /// [`Kind::Refused`] when the engine does not answer.
-    pub async fn forget(&self, project: &str) -> Result<(), Error> {
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn delete_saved_states(&self, project: &str) -> Result<(), Error> {
         let client = self.client().await?;
-        for (name, _) in self.notes(project).await? {
+        for (name, _) in self.state_volumes(project).await? {
             let removed = client.remove_volume(&name, None::<RemoveVolumeOptions>).await;
-            removed.map_err(|error| self.refusal(error))?;
+            removed.map_err(|error| self.to_error(error))?;
         }
         Ok(())
     }
 
-    /// Stops a container, as it wants to be stopped, and waits for that. An engine that starts anew, with its machine or without, leaves it stopped.
+    /// Stops a container gracefully and waits for it to exit. The restart policy is changed first, so that
+    /// the container stays stopped if the Docker daemon or the host restarts.
     ///
     /// # Errors
-    /// [`Kind::Refused`] in the engine's words.
-    pub async fn stop(&self, old: &Old) -> Result<(), Error> {
-        if !matches!(old.now.restart.as_str(), "" | "no" | "unless-stopped") {
-            self.restart_policy(&old.id, "unless-stopped", 0).await?;
+    /// [`Kind::Refused`] with Docker's error message.
+    pub async fn stop(&self, old: &OldContainer) -> Result<(), Error> {
+        if !matches!(old.state.restart.as_str(), "" | "no" | "unless-stopped") {
+            self.set_restart_policy(&old.id, "unless-stopped", 0).await?;
         }
-        // It answers when the container has ended.
-        let patience = ENGINE_TIMEOUT * 12 + Duration::from_secs(old.grace_secs);
-        let client = self.client().await?.with_timeout(patience);
-        client.stop_container(&old.id, None).await.map_err(|error| self.refusal(error))
+        // Docker responds only after the container has exited.
+        let timeout = DOCKER_TIMEOUT * 12 + Duration::from_secs(old.grace_secs);
+        let client = self.client().await?.with_timeout(timeout);
+        client.stop_container(&old.id, None).await.map_err(|error| self.to_error(error))
     }
 
-    /// Makes a container again what it was. An engine that is just away, or a port that is not free yet, gets some time.
+    /// Restores a container's original state. Retries for a while, because Docker may be restarting or a port
+    /// may still be in use.
     ///
     /// # Errors
-    /// [`Kind::Refused`] in the engine's words.
-    pub async fn restore(&self, old: &Old, was: &Was) -> Result<(), Error> {
-        let until = Instant::now() + ENGINE_RETURN;
+    /// [`Kind::Refused`] with Docker's error message.
+    pub async fn restore(&self, old: &OldContainer, state: &ContainerState) -> Result<(), Error> {
+        let deadline = Instant::now() + DOCKER_RESTART_TIMEOUT;
         loop {
-            match self.restored(old, was).await {
-                Err(_) if Instant::now() < until => sleep(ENGINE_POLL / 4).await,
+            match self.try_restore(old, state).await {
+                Err(_) if Instant::now() < deadline => sleep(DOCKER_POLL_INTERVAL / 4).await,
                 outcome => return outcome,
             }
         }
     }
 
-    async fn restored(&self, old: &Old, was: &Was) -> Result<(), Error> {
-        if was.runs {
+    async fn try_restore(&self, old: &OldContainer, state: &ContainerState) -> Result<(), Error> {
+        if state.running {
             let started = self.client().await?.start_container(&old.id, None).await;
-            started.map_err(|error| self.refusal(error))?;
+            started.map_err(|error| self.to_error(error))?;
         }
-        self.restart_policy(&old.id, &was.restart, was.retries).await
+        self.set_restart_policy(&old.id, &state.restart, state.retries).await
     }
 
-    async fn restart_policy(&self, id: &str, name: &str, retries: i64) -> Result<(), Error> {
+    async fn set_restart_policy(&self, id: &str, name: &str, retries: i64) -> Result<(), Error> {
         let name = if name.is_empty() { "no" } else { name };
         let name: RestartPolicyNameEnum =
-            name.parse().map_err(|why: String| Error::new(Kind::Internal, why))?;
+            name.parse().map_err(|reason: String| Error::new(Kind::Internal, reason))?;
         let policy = RestartPolicy { name: Some(name), maximum_retry_count: Some(retries) };
         let body = ContainerUpdateBody { restart_policy: Some(policy), ..ContainerUpdateBody::default() };
-        self.client().await?.update_container(id, body).await.map_err(|error| self.refusal(error))
+        self.client().await?.update_container(id, body).await.map_err(|error| self.to_error(error))
     }
 }
 
-fn old(id: String, found: ContainerInspectResponse) -> Old {
+fn to_old_container(id: String, found: ContainerInspectResponse) -> OldContainer {
     let (state, config) = (found.state.unwrap_or_default(), found.config.unwrap_or_default());
     let policy = found.host_config.and_then(|host| host.restart_policy).unwrap_or_default();
     let labels = config.labels.unwrap_or_default();
     let mounts = found.mounts.unwrap_or_default().into_iter();
-    Old {
+    OldContainer {
         id,
         name: found.name.unwrap_or_default().trim_start_matches('/').to_owned(),
-        service: labels.get(SERVICE).cloned().unwrap_or_default(),
-        is_own_command: labels.get(OWN_COMMAND).is_some_and(|is| is.eq_ignore_ascii_case("true")),
-        now: Was {
-            runs: state.running == Some(true) || state.restarting == Some(true),
+        service: labels.get(SERVICE_LABEL).cloned().unwrap_or_default(),
+        is_one_off: labels.get(ONE_OFF_LABEL).is_some_and(|is| is.eq_ignore_ascii_case("true")),
+        state: ContainerState {
+            running: state.running == Some(true) || state.restarting == Some(true),
             restart: policy.name.map(|name| name.to_string()).unwrap_or_default(),
             retries: policy.maximum_retry_count.unwrap_or(0),
         },
-        // Only volumes have a name.
+        // Among mounts, only volumes have a name.
         volumes: mounts
             .filter_map(|mount| Some((mount.destination?, mount.name.filter(|name| !name.is_empty())?)))
             .collect(),

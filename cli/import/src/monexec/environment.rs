@@ -1,34 +1,35 @@
-//! The variables of a service: its own, and over them those of its files, a later one over an earlier.
+//! Converts the environment of a service. Environment files override inline variables, and later files
+//! override earlier ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use jobspec::validate::{ENV_FILES_PER_TASK, ENV_PER_TASK, JOB_STORED_BYTES, TRAVELLING_FILE_BYTES, rules};
+use jobspec::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, ENV_PER_TASK, JOB_STORED_BYTES, rules};
 use jobspec::yaml::{Node, Reader, Value, pairs, quote};
 use proto::units::show_size;
 
-use super::super::literal;
-use super::{Given, Note, key_text};
+use super::super::escape_interpolation;
+use super::{Inputs, Note, key_text};
 
 /// Reads `environment` and `envFiles`.
 pub(super) fn environment(
     reader: &mut Reader<'_>,
-    own: Option<&Node>,
+    inline: Option<&Node>,
     files: Option<&Node>,
-    given: &Given<'_>,
+    given: &Inputs<'_>,
     notes: &mut Vec<Note>,
 ) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
-    let own = own.map(|node| pairs(reader, node, "environment", "write `environment: {KEY: value}`"));
-    for (key, value) in own.into_iter().flatten() {
+    let inline = inline.map(|node| pairs(reader, node, "environment", "write `environment: {KEY: value}`"));
+    for (key, value) in inline.into_iter().flatten() {
         let name = key_text(key);
-        if let Err(why) = fits(name) {
-            let text = format!("{} {why}, and is left out", quote(name));
+        if let Err(reason) = check_name(name) {
+            let text = format!("{} {reason} and is ignored", quote(name));
             notes.push(Note::new(key.at.line, text));
         } else if matches!(value.value, Value::Null) {
             env.insert(name.to_owned(), String::new());
         } else if let Some(text) = reader.text(value, name) {
-            env.insert(name.to_owned(), literal(text));
+            env.insert(name.to_owned(), escape_interpolation(text));
         }
     }
     let Some(files) = files else { return env };
@@ -37,110 +38,110 @@ pub(super) fn environment(
     };
     if items.len() > ENV_FILES_PER_TASK {
         let message = format!("{} entries of `envFiles`, at most {}", items.len(), ENV_FILES_PER_TASK);
-        reader.fault(files.at, message, "");
+        reader.error(files.at, message, "");
         return env;
     }
     for item in items {
         let Some(path) = reader.text(item, "envFiles") else { continue };
-        let Some(text) = content(reader, item, path, given, notes) else { continue };
-        let (variables, others) = variables(&text);
+        let Some(text) = read_env_file(reader, item, path, given, notes) else { continue };
+        let (variables, rejected) = parse_env_file(&text);
         env.extend(variables);
-        if let Some((first, why)) = others.first() {
-            let others = match others.len() - 1 {
+        if let Some((first, reason)) = rejected.first() {
+            let rejected = match rejected.len() - 1 {
                 0 => String::new(),
-                more => format!("; so are {more} more lines of it"),
+                more => format!("; {more} more lines are also ignored"),
             };
-            let text = format!("{}: {} {why}, and is left out{others}", quote(path), quote(first));
+            let text = format!("{}: {} {reason} and is ignored{rejected}", quote(path), quote(first));
             notes.push(Note::new(item.at.line, text));
         }
     }
     if env.len() > ENV_PER_TASK {
         let message = format!("{} variables, at most {}", env.len(), ENV_PER_TASK);
-        reader.fault(files.at, message, "");
+        reader.error(files.at, message, "");
     }
     env
 }
 
-/// Reads a file. That there is none is no fault to monexec, and none here; one that it would read and nobody here can is one.
-fn content(
+/// Reads an environment file. As in monexec, a missing or unreadable file is skipped. An oversized or
+/// non-UTF-8 file is an error.
+fn read_env_file(
     reader: &mut Reader<'_>,
     node: &Node,
     path: &str,
-    given: &Given<'_>,
+    given: &Inputs<'_>,
     notes: &mut Vec<Note>,
 ) -> Option<String> {
     let full = match given.base {
         Some(base) => base.join(path),
         None if path.starts_with('/') => PathBuf::from(path),
         None => {
-            let hint = "it is relative to the file, and this one has no place: write an absolute path";
-            reader.fault(node.at, format!("`envFiles` has {}, a relative path", quote(path)), hint);
+            let hint = "relative paths cannot be resolved when the file is read from standard input: use an absolute path";
+            reader.error(node.at, format!("`envFiles` has {}, a relative path", quote(path)), hint);
             return None;
         }
     };
-    // What is too much together is refused; reading all of it first would take any amount of memory.
+    // The total size has already been reported as an error. Stop reading to bound the memory use.
     if reader.file_bytes > JOB_STORED_BYTES {
         return None;
     }
     let bytes = match read(&full, given) {
         Ok(Some(bytes)) => bytes,
         Ok(None) => {
-            notes.push(Note::new(
-                node.at.line,
-                format!("there is no file {}, and it is left out", quote(path)),
-            ));
+            notes
+                .push(Note::new(node.at.line, format!("file {} does not exist and is ignored", quote(path))));
             return None;
         }
-        Err(why) => {
-            notes.push(Note::new(node.at.line, format!("{}: {why}; it is left out", quote(path))));
+        Err(reason) => {
+            notes.push(Note::new(node.at.line, format!("{}: {reason}; the file is ignored", quote(path))));
             return None;
         }
     };
-    let most = TRAVELLING_FILE_BYTES;
+    let max = EMBEDDED_FILE_BYTES;
     reader.file_bytes += bytes.len();
-    if bytes.len() > most {
-        reader.fault(node.at, format!("{} is larger than {}", quote(path), show_size(most as u64)), "");
+    if bytes.len() > max {
+        reader.error(node.at, format!("{} is larger than {}", quote(path), show_size(max as u64)), "");
     } else if reader.file_bytes > JOB_STORED_BYTES {
-        let most = show_size(JOB_STORED_BYTES as u64);
-        let message = format!("with {} the environment files have more than {most} together", quote(path));
-        reader.fault(node.at, message, "split the file");
+        let max = show_size(JOB_STORED_BYTES as u64);
+        let message = format!("with {}, the environment files exceed {max} in total", quote(path));
+        reader.error(node.at, message, "split the file");
     } else {
         match String::from_utf8(bytes) {
             Ok(text) => return Some(text),
-            Err(_) => reader.fault(node.at, format!("{} is not UTF-8", quote(path)), ""),
+            Err(_) => reader.error(node.at, format!("{} is not UTF-8", quote(path)), ""),
         }
     }
     None
 }
 
-fn read(path: &Path, given: &Given<'_>) -> Result<Option<Vec<u8>>, String> {
+fn read(path: &Path, given: &Inputs<'_>) -> Result<Option<Vec<u8>>, String> {
     match given.files {
-        Some(files) => files.read(path, TRAVELLING_FILE_BYTES),
-        None => Err("it cannot be read here".to_owned()),
+        Some(files) => files.read(path, EMBEDDED_FILE_BYTES),
+        None => Err("referenced files cannot be read in this context".to_owned()),
     }
 }
 
 type Variables = Vec<(String, String)>;
 
-/// Takes an environment file apart as monexec does: everything behind the first `=`, quotes included; what has none is nothing.
-/// Returns the variables, and the names of what can be none here, with why.
-fn variables(text: &str) -> (Variables, Vec<(&str, &'static str)>) {
+/// Parses an environment file as monexec does: the value is everything after the first `=`, including quotes,
+/// and lines without `=` are skipped. Returns the valid variables, and the rejected names with a reason for
+/// each.
+fn parse_env_file(text: &str) -> (Variables, Vec<(&str, &'static str)>) {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    let (mut variables, mut others) = (Variables::new(), Vec::new());
+    let (mut variables, mut rejected) = (Variables::new(), Vec::new());
     for (name, value) in lines.filter_map(|line| line.split_once('=')) {
-        match fits(name) {
-            Ok(()) if value.contains('\0') => others.push((name, "has a NUL character in its value")),
-            Ok(()) => variables.push((name.to_owned(), literal(value))),
-            Err(why) => others.push((name, why)),
+        match check_name(name) {
+            Ok(()) if value.contains('\0') => rejected.push((name, "has a NUL character in its value")),
+            Ok(()) => variables.push((name.to_owned(), escape_interpolation(value))),
+            Err(reason) => rejected.push((name, reason)),
         }
     }
-    (variables, others)
+    (variables, rejected)
 }
 
-fn fits(name: &str) -> Result<(), &'static str> {
+fn check_name(name: &str) -> Result<(), &'static str> {
     match name {
-        _ if !rules::is_key(name) => Err("is no name of a variable"),
-        _ if rules::is_fact(name) => Err("is set by minijob itself"),
+        _ if !rules::is_key(name) => Err("is not a valid variable name"),
+        _ if rules::is_reserved_env(name) => Err("is set by minijob itself"),
         _ => Ok(()),
     }
 }
@@ -150,14 +151,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_taken_apart_as_monexec_does() {
+    fn env_file_is_parsed_like_monexec_does() {
         let text = "# note\nbroken\nA=1\n B=\"two\" = 2 \r\nA=3\nexport C=4\nMINIJOB_JOB=x\nD=\n";
-        let (variables, others) = variables(text);
+        let (variables, rejected) = parse_env_file(text);
         let expected = [("A", "1"), ("B", "\"two\" = 2"), ("A", "3"), ("D", "")];
         assert_eq!(variables, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
         assert_eq!(
-            others,
-            [("export C", "is no name of a variable"), ("MINIJOB_JOB", "is set by minijob itself")]
+            rejected,
+            [("export C", "is not a valid variable name"), ("MINIJOB_JOB", "is set by minijob itself")]
         );
     }
 }

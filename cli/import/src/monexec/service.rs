@@ -1,4 +1,4 @@
-//! One service: a program and how it is kept running.
+//! Converts a monexec service to a task and a restart policy.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use jobspec::interpolate;
 use jobspec::validate::rules;
-use jobspec::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote, shown};
-use proto::model::policy::LEAST_DELAY;
+use jobspec::yaml::{Mark, Node, Reader, Value, describe_node, did_you_mean, nearest, pairs, quote};
+use proto::model::policy::MIN_DELAY;
 use proto::model::{Backoff, Group, Interval, JobType, OnExhausted, Restart, RestartOn, Task};
 use proto::units::{parse_duration, show_duration};
 
-use super::super::{duration, literal};
-use super::{Given, Note, environment, key_text};
+use super::super::{duration, escape_interpolation};
+use super::{Inputs, Note, environment, key_text};
 
-/// What monexec waits before a restart when the file says nothing.
+/// monexec's default restart delay.
 const DEFAULT_DELAY: Duration = Duration::from_secs(6);
-/// How long it waits before it kills.
-const DEFAULT_STOP: Duration = Duration::from_secs(3);
-/// What it stops programs with.
+/// monexec's default stop timeout.
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The signal with which monexec stops programs.
 const SIGINT: i32 = 2;
 
 const KEYS: [&str; 11] = [
@@ -35,33 +35,33 @@ const KEYS: [&str; 11] = [
     "raw",
 ];
 
-/// A service as a task, and the policy of the group that it becomes.
+/// A converted service: its task and the restart policy of its group.
 pub(super) struct Service {
     pub at: Mark,
-    /// What it is called; after its program where it has no label.
+    /// The service's label, or the file name of its program if it has none.
     pub label: String,
-    pub is_labelled: bool,
+    pub has_label: bool,
     pub task: Task,
     restart: Restart,
 }
 
 impl Service {
-    /// Whether it is started again without end.
-    pub const fn is_for_life(&self) -> bool {
+    /// Returns whether the number of restarts is unlimited.
+    pub const fn restarts_forever(&self) -> bool {
         self.restart.attempts.is_none()
     }
 
-    /// Makes it the only task of a group, both of this name.
+    /// Wraps the task in a group. `name` becomes the name of the task.
     pub fn into_group(self, name: String) -> Group {
         Group { restart: self.restart, ..Group::new(JobType::Service, BTreeMap::from([(name, self.task)])) }
     }
 }
 
-/// The entries of a service that say something.
+/// The non-null entries of a service.
 struct Entries<'n> {
     at: Mark,
     by_key: BTreeMap<&'n str, &'n Node>,
-    /// Keys that mean nothing, each with the one that may have been meant.
+    /// Unknown keys, each with the most similar valid key.
     unknown: Vec<(&'n Node, Option<&'static str>)>,
 }
 
@@ -70,7 +70,7 @@ impl<'n> Entries<'n> {
         self.by_key.get(key).copied()
     }
 
-    /// Reads a text that is not empty.
+    /// Reads a string. An empty string counts as missing.
     fn text(&self, reader: &mut Reader<'_>, key: &str) -> Option<&'n str> {
         self.get(key).and_then(|node| reader.text(node, key)).filter(|text| !text.is_empty())
     }
@@ -80,11 +80,11 @@ impl<'n> Entries<'n> {
     }
 }
 
-/// Reads a service; it makes sense only if no fault was noted.
+/// Converts a service. The result is meaningful only if no error was recorded.
 pub(super) fn service(
     reader: &mut Reader<'_>,
     node: &Node,
-    given: &Given<'_>,
+    given: &Inputs<'_>,
     notes: &mut Vec<Note>,
 ) -> Service {
     let entries = entries(reader, node, notes);
@@ -95,18 +95,19 @@ pub(super) fn service(
         || Path::new(command).file_name().map_or_else(String::new, |name| name.to_string_lossy().into());
     let mut task = Task::new(program(reader, &entries, command, workdir.as_deref()));
     task.args = entries.get("args").map(|node| args(reader, node)).unwrap_or_default();
-    task.workdir = workdir.as_deref().map(literal);
-    let (own, files) = (entries.get("environment"), entries.get("envFiles"));
-    task.env = environment::environment(reader, own, files, given, notes);
+    task.workdir = workdir.as_deref().map(escape_interpolation);
+    let (inline, files) = (entries.get("environment"), entries.get("envFiles"));
+    task.env = environment::environment(reader, inline, files, given, notes);
     task.stop_signal = SIGINT;
-    task.stop_timeout = time(reader, &entries, "stop_timeout", Duration::ZERO, notes).unwrap_or(DEFAULT_STOP);
+    task.stop_timeout = read_duration(reader, &entries, "stop_timeout", Duration::ZERO, notes)
+        .unwrap_or(DEFAULT_STOP_TIMEOUT);
     task.logs.file = log_file(reader, &entries, workdir.as_deref());
-    raw(reader, &entries, notes);
+    check_raw(reader, &entries, notes);
     let restart = restart(reader, &entries, notes);
     Service {
         at: node.at,
         label: label.map_or_else(name, str::to_owned),
-        is_labelled: label.is_some(),
+        has_label: label.is_some(),
         task,
         restart,
     }
@@ -120,11 +121,11 @@ fn entries<'n>(reader: &mut Reader<'_>, node: &'n Node, notes: &mut Vec<Note>) -
     for (key, value) in pairs(reader, node, "a service", "write `- command: ...`") {
         let name = key_text(key);
         if !KEYS.contains(&name) {
-            let meant = nearest_key(name);
-            let hint = meant.map_or_else(String::new, |word| format!("; {}", did_you_mean(word)));
-            let text = format!("{} is no key of a service, and is left out{hint}", quote(name));
+            let suggestion = nearest_key(name);
+            let hint = suggestion.map_or_else(String::new, |word| format!("; {}", did_you_mean(word)));
+            let text = format!("unknown service key {} is ignored{hint}", quote(name));
             notes.push(Note::new(key.at.line, text));
-            unknown.push((key, meant));
+            unknown.push((key, suggestion));
         } else if !matches!(value.value, Value::Null) {
             by_key.insert(name, value);
         }
@@ -132,52 +133,53 @@ fn entries<'n>(reader: &mut Reader<'_>, node: &'n Node, notes: &mut Vec<Note>) -
     Entries { at: node.at, by_key, unknown }
 }
 
-/// `nearest` compares words of one case.
+/// Finds the most similar valid key, ignoring case. `nearest` itself expects lower-case candidates.
 fn nearest_key(name: &str) -> Option<&'static str> {
     let lower = KEYS.map(str::to_ascii_lowercase);
     let near = nearest(name, lower.iter().map(String::as_str))?;
     KEYS.into_iter().find(|key| key.eq_ignore_ascii_case(near))
 }
 
-/// Where the service starts: beside its file unless it says so.
-fn workdir(reader: &mut Reader<'_>, entries: &Entries<'_>, given: &Given<'_>) -> Option<String> {
+/// Returns the working directory, which defaults to the directory of the file.
+fn workdir(reader: &mut Reader<'_>, entries: &Entries<'_>, given: &Inputs<'_>) -> Option<String> {
     let base = match given.base.map(Path::to_str) {
         Some(None) => {
-            let hint = "move the file to a folder whose path is UTF-8";
-            reader.fault(entries.at, "the path of this file is not valid UTF-8", hint);
+            let hint = "move the file to a directory whose path is valid UTF-8";
+            reader.error(entries.at, "the path of this file is not valid UTF-8", hint);
             return None;
         }
         Some(Some(base)) => Some(base),
         None => None,
     };
     let Some(text) = entries.text(reader, "workdir") else { return base.map(str::to_owned) };
-    placed(reader, entries.at("workdir"), "workdir", text, base)
+    resolve_path(reader, entries.at("workdir"), "workdir", text, base)
 }
 
-/// The program: one with a `/` is looked for where the service starts, any other in PATH.
+/// Returns the program. A command that contains `/` is resolved against the working directory. Any other
+/// command is looked up in `PATH` at run time.
 fn program(reader: &mut Reader<'_>, entries: &Entries<'_>, command: &str, workdir: Option<&str>) -> String {
     let at = entries.at("command");
     if command.trim().is_empty() {
         no_command(reader, entries);
     } else if command.contains("${") {
-        let hint = "`command: /usr/bin/env` runs what its `args` say";
-        reader.fault(
+        let hint = "use `command: /usr/bin/env` and put the program in `args`";
+        reader.error(
             at,
-            format!("`command` is {}: no program can have `${{` in its name", quote(command)),
+            format!("`command` is {}: a program name cannot contain `${{`", quote(command)),
             hint,
         );
     } else if command.contains('/') {
-        return placed(reader, at, "command", command, workdir).unwrap_or_default();
+        return resolve_path(reader, at, "command", command, workdir).unwrap_or_default();
     }
     command.to_owned()
 }
 
 fn no_command(reader: &mut Reader<'_>, entries: &Entries<'_>) {
     let message = "the service has no `command`";
-    match entries.unknown.iter().find(|(_, meant)| *meant == Some("command")) {
+    match entries.unknown.iter().find(|(_, suggestion)| *suggestion == Some("command")) {
         Some((typo, _)) => {
-            let message = format!("{message}, and {} is no key of a service", quote(key_text(typo)));
-            reader.fault(typo.at, message, did_you_mean("command"));
+            let message = format!("{message}, and {} is not a valid key", quote(key_text(typo)));
+            reader.error(typo.at, message, did_you_mean("command"));
         }
         None => {
             reader.missing(entries.at, message, "name the program: `command: /usr/bin/my-program`");
@@ -188,30 +190,36 @@ fn no_command(reader: &mut Reader<'_>, entries: &Entries<'_>) {
 fn log_file(reader: &mut Reader<'_>, entries: &Entries<'_>, workdir: Option<&str>) -> Option<String> {
     let text = entries.text(reader, "logFile")?;
     let at = entries.at("logFile");
-    let file = placed(reader, at, "logFile", text, workdir)?;
+    let file = resolve_path(reader, at, "logFile", text, workdir)?;
     let is_plain = interpolate::is_plain(&file);
-    let fault = match rules::absolute(&file) {
-        Err(fault) => fault,
-        Ok(()) if !is_plain => "no path of a log file: it holds `${`",
+    let error = match rules::absolute(&file) {
+        Err(error) => error,
+        Ok(()) if !is_plain => "not allowed because it contains `${`",
         Ok(()) => return Some(file),
     };
-    reader.fault(at, format!("`logFile` is {}, a path that is {fault}", quote(text)), "name another file");
+    reader.error(at, format!("`logFile` is {}, a path that is {error}", quote(text)), "choose another file");
     None
 }
 
-/// Returns an absolute path without detours. Of a file without a place, such as standard input, relative ones mean nothing.
-fn placed(reader: &mut Reader<'_>, at: Mark, key: &str, text: &str, base: Option<&str>) -> Option<String> {
+/// Resolves a path to a normalized absolute path. A relative path is an error if there is no base directory,
+/// as with standard input.
+fn resolve_path(
+    reader: &mut Reader<'_>,
+    at: Mark,
+    key: &str,
+    text: &str,
+    base: Option<&str>,
+) -> Option<String> {
     if base.is_none() && !text.starts_with('/') {
-        let hint =
-            "a relative path is relative to the file, and this one has no place: write an absolute path";
-        reader.fault(at, format!("`{key}` is {}, a relative path", quote(text)), hint);
+        let hint = "relative paths cannot be resolved when the file is read from standard input: use an absolute path";
+        reader.error(at, format!("`{key}` is {}, a relative path", quote(text)), hint);
         return None;
     }
     let mut path = PathBuf::from("/");
     for part in Path::new(base.unwrap_or("/")).join(text).components() {
         match part {
             Component::Normal(part) => path.push(part),
-            // As monexec has it: the path is made plain before anybody looks for it.
+            // Like monexec, resolve `..` lexically without consulting the file system.
             Component::ParentDir => _ = path.pop(),
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
@@ -219,11 +227,11 @@ fn placed(reader: &mut Reader<'_>, at: Mark, key: &str, text: &str, base: Option
     Some(path.to_string_lossy().into_owned())
 }
 
-fn raw(reader: &mut Reader<'_>, entries: &Entries<'_>, notes: &mut Vec<Note>) {
+fn check_raw(reader: &mut Reader<'_>, entries: &Entries<'_>, notes: &mut Vec<Note>) {
     let Some(node) = entries.get("raw") else { return };
     match reader.text(node, "raw").map(str::to_ascii_lowercase).as_deref() {
         Some("true" | "yes" | "on" | "y") => {
-            let text = "`raw` is left out: `minijob supervise --raw` prints all output as it is";
+            let text = "`raw` is ignored: use `minijob supervise --raw` to print output unchanged";
             notes.push(Note::new(node.at.line, text));
         }
         Some("false" | "no" | "off" | "n") | None => {}
@@ -232,11 +240,11 @@ fn raw(reader: &mut Reader<'_>, entries: &Entries<'_>, notes: &mut Vec<Note>) {
 }
 
 fn restart(reader: &mut Reader<'_>, entries: &Entries<'_>, notes: &mut Vec<Note>) -> Restart {
-    let delay = time(reader, entries, "restart_delay", LEAST_DELAY, notes).unwrap_or(DEFAULT_DELAY);
+    let delay = read_duration(reader, entries, "restart_delay", MIN_DELAY, notes).unwrap_or(DEFAULT_DELAY);
     let attempts =
-        entries.get("restart").and_then(|node| reader.whole(node, "restart", -1..=rules::ATTEMPTS_MOST));
+        entries.get("restart").and_then(|node| reader.integer(node, "restart", -1..=rules::MAX_ATTEMPTS));
     Restart {
-        // 0 is what Go has where nothing is written.
+        // Go's zero value is indistinguishable from an unset key, so 0 means unlimited.
         attempts: attempts.filter(|attempts| *attempts > 0).and_then(|attempts| u32::try_from(attempts).ok()),
         interval: Interval::Forever,
         delay,
@@ -248,31 +256,32 @@ fn restart(reader: &mut Reader<'_>, entries: &Entries<'_>, notes: &mut Vec<Note>
     }
 }
 
-/// Reads a duration in whole milliseconds, at least `least`; none where monexec takes its default.
-fn time(
+/// Reads a duration, rounded to whole milliseconds and raised to at least `min`. Returns `None` if monexec
+/// would use its default.
+fn read_duration(
     reader: &mut Reader<'_>,
     entries: &Entries<'_>,
     key: &str,
-    least: Duration,
+    min: Duration,
     notes: &mut Vec<Note>,
 ) -> Option<Duration> {
-    const WHAT: &str = "a duration such as `5s` or `1m30s`";
+    const EXPECTED: &str = "a duration such as `5s` or `1m30s`";
     let node = entries.get(key)?;
-    let Value::Text { text, .. } = &node.value else { return reader.expected(node, key, WHAT, "") };
-    let Some(exact) = duration::of_monexec(text) else { return reader.expected(node, key, WHAT, "") };
-    // 0 is what Go has where nothing is written.
+    let Value::Text { text, .. } = &node.value else { return reader.expected(node, key, EXPECTED, "") };
+    let Some(exact) = duration::parse_monexec(text) else { return reader.expected(node, key, EXPECTED, "") };
+    // Go's zero value is indistinguishable from an unset key.
     if exact.is_zero() {
         return None;
     }
-    let rounded = Duration::from_millis(proto::time::millis(exact)).max(least);
+    let rounded = Duration::from_millis(proto::time::millis(exact)).max(min);
     let written = show_duration(rounded);
     if parse_duration(&written).is_err() {
         return reader.expected(node, key, "at most `3650d`, ten years", "");
     }
     if rounded != exact {
-        let nanos = if text.parse::<u64>().is_ok() { " (nanoseconds to monexec)" } else { "" };
-        let least = if rounded == least { ", the least that there is" } else { "" };
-        let text = format!("`{key}` is {}{nanos} and becomes {written}{least}", shown(node));
+        let nanos = if text.parse::<u64>().is_ok() { " (nanoseconds in monexec)" } else { "" };
+        let min = if rounded == min { ", the minimum" } else { "" };
+        let text = format!("`{key}` is {}{nanos} and becomes {written}{min}", describe_node(node));
         notes.push(Note::new(node.at.line, text));
     }
     Some(rounded)
@@ -281,11 +290,11 @@ fn time(
 fn args(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     let Value::List(items) = &node.value else {
         let hint = "a string with spaces is not split: write `args: [first, second]`";
-        return reader.expected(node, "args", "a list of texts", hint).unwrap_or_default();
+        return reader.expected(node, "args", "a list of strings", hint).unwrap_or_default();
     };
     let arg = |item: &Node| match item.value {
         Value::Null => Some(String::new()),
-        _ => reader.text(item, "args").map(literal),
+        _ => reader.text(item, "args").map(escape_interpolation),
     };
     items.iter().map(|item| &**item).filter_map(arg).collect()
 }

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use jobspec::jobfile;
-use jobspec::yaml::{ERRORS_PER_FILE, Files};
+use jobspec::yaml::{ERRORS_PER_FILE, FileSource};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::{option, sample};
@@ -10,18 +10,19 @@ use serde_json::json;
 
 use super::*;
 
-/// Texts that YAML readers like to take for something else.
-const HOSTILE: [&str; 34] = [
+/// Strings that YAML parsers tend to misinterpret.
+const TRICKY_STRINGS: [&str; 34] = [
     "", " ", "~", "null", "Null", "true", "yes", "no", "0x1", "1e3", "1.10", "-1", "0o7", ".inf", ".nan",
     "a: b", "a #b", "#", "- a", "-", "? a", "*a", "&a", "!a", "{}", "[]", "%a", "@a", "`", "|", ">", "'",
     "\"", "---",
 ];
 
-/// Any text without NUL and `$`: the whole of Unicode, control characters, what YAML treats specially, several lines.
+/// Generates strings without NUL and `$`, covering Unicode, control characters, YAML syntax and multiple
+/// lines.
 fn text() -> impl Strategy<Value = String> {
     let clean = |text: String| text.replace(['\0', '$'], "x");
     prop_oneof![
-        sample::select(&HOSTILE[..]).prop_map(str::to_owned),
+        sample::select(&TRICKY_STRINGS[..]).prop_map(str::to_owned),
         "[a-z/ :#,.-]{0,20}",
         ".{0,20}",
         any::<String>(),
@@ -53,35 +54,35 @@ consul:
 telegrm: {}
 "#;
 
-/// The environment files that there are.
-struct Folder;
+/// Provides the environment files of the tests.
+struct FakeDir;
 
-impl Files for Folder {
+impl FileSource for FakeDir {
     fn read(&self, path: &Path, most: usize) -> Result<Option<Vec<u8>>, String> {
         match path.to_str() {
             Some("/srv/dev.env") => Ok(Some(b"# note\nbroken\nMAIL=a\n MAIL=b = c\nexport X=1\n".to_vec())),
             Some("/srv/large.env") => Ok(Some(vec![b'#'; most + 1])),
             Some("/srv/latin.env") => Ok(Some(b"A=\xe9\n".to_vec())),
-            Some("/srv/dir") => Err("it is no regular file".to_owned()),
+            Some("/srv/dir") => Err("not a regular file".to_owned()),
             _ => Ok(None),
         }
     }
 }
 
 fn convert_in(base: Option<&str>, text: &str) -> Converted {
-    let given = Given { base: base.map(Path::new), files: Some(&Folder), ..Given::default() };
+    let given = Inputs { base: base.map(Path::new), files: Some(&FakeDir), ..Inputs::default() };
     convert("shop.yaml", text, &given)
 }
 
 fn converted(text: &str) -> (Vec<Job>, Vec<Note>) {
     let converted = convert_in(Some("/srv"), text);
-    (converted.jobs.expect("it is a file of monexec"), converted.notes)
+    (converted.jobs.expect("a valid monexec file"), converted.notes)
 }
 
-/// The faults of a file without a place, each with its line.
-fn faults(text: &str) -> Vec<(u32, String)> {
-    let faults = convert_in(None, text).jobs.expect_err("something is wrong").0;
-    faults.into_iter().map(|fault| (fault.line, format!("{}; {}", fault.message, fault.hint))).collect()
+/// Converts an invalid file without a base directory, and returns each error with its line.
+fn errors_of(text: &str) -> Vec<(u32, String)> {
+    let errors = convert_in(None, text).jobs.expect_err("the file is invalid").0;
+    errors.into_iter().map(|error| (error.line, format!("{}; {}", error.message, error.hint))).collect()
 }
 
 fn notes(text: &str) -> Vec<String> {
@@ -94,18 +95,18 @@ fn only_task(text: &str) -> Task {
 }
 
 #[test]
-fn a_service_becomes_a_group_that_is_run_as_monexec_would() {
+fn service_becomes_a_group_with_monexec_behavior() {
     let job = &converted(SHOP).0[0];
     assert_eq!((job.key.name.as_str(), job.kind), ("shop", JobType::Service));
     assert_eq!(job.groups.keys().collect::<Vec<_>>(), ["shop-api", "worker"]);
     let group = &job.groups["shop-api"];
     let task = &group.tasks["shop-api"];
-    assert_eq!(task.command(), Some("/srv/run/api"), "as Go looks for it: where it starts");
-    assert_eq!(task.args, ["-p", "9001", "$${HOME}"], "nothing is filled in");
+    assert_eq!(task.command(), Some("/srv/run/api"), "resolved against the working directory, as in Go");
+    assert_eq!(task.args, ["-p", "9001", "$${HOME}"], "arguments are not interpolated");
     assert_eq!(task.workdir.as_deref(), Some("/srv/run"));
     assert_eq!(task.logs.file.as_deref(), Some("/srv/run/api.log"));
     assert_eq!((task.stop_signal, task.stop_timeout), (2, Duration::from_secs(5)));
-    assert_eq!(task.env["MAIL"], "b = c", "files win over the file");
+    assert_eq!(task.env["MAIL"], "b = c", "environment files override inline variables");
     assert_eq!(task.env["KEPT"], "1");
     assert!(task.critical);
     let restart = group.restart;
@@ -117,10 +118,10 @@ fn a_service_becomes_a_group_that_is_run_as_monexec_would() {
 }
 
 #[test]
-fn what_is_not_written_is_monexecs_default() {
+fn unset_keys_use_monexec_defaults() {
     let job = &converted("services: [{label: w, command: worker}]").0[0];
     let group = &job.groups["w"];
-    assert_eq!(job.key.name, "w", "a service alone gives the job its name");
+    assert_eq!(job.key.name, "w", "a single service gives the job its name");
     assert_eq!((group.restart.attempts, group.restart.delay), (None, Duration::from_secs(6)));
     assert_eq!(group.tasks["w"].stop_timeout, Duration::from_secs(3));
     assert_eq!(group.tasks["w"].command(), Some("worker"), "looked up in PATH");
@@ -128,39 +129,39 @@ fn what_is_not_written_is_monexecs_default() {
 }
 
 #[test]
-fn what_has_no_counterpart_is_named_with_its_line() {
+fn ignored_settings_are_noted_with_their_line() {
     assert_eq!(
         notes(SHOP),
         [
             "line 3: the label `shop api` becomes the name `shop-api`",
-            "line 7: `dev.env`: `export X` is no name of a variable, and is left out",
-            "line 7: there is no file `gone.env`, and it is left out",
-            "line 14: when `shop api` has ended for good it is the end of all under `minijob supervise`; in a cluster the other services go on",
-            "line 14: no service of this file has the label `nobody`, so that it is not critical",
-            "line 15: `consul` is not acted on: job files announce by `services`, and agent.yml says where",
-            "line 18: `telegrm` is no section that is known, and is left out; did you mean `telegram`?",
+            "line 7: `dev.env`: `export X` is not a valid variable name and is ignored",
+            "line 7: file `gone.env` does not exist and is ignored",
+            "line 14: when `shop api` exhausts its restart attempts, `minijob supervise` stops all services; in a cluster, the other services keep running",
+            "line 14: `critical` entry `nobody` is ignored: no service in this file has that label",
+            "line 15: `consul` is ignored: register services with `services` in a job file and `registries` in agent.yml",
+            "line 18: unknown section `telegrm` is ignored; did you mean `telegram`?",
         ]
     );
 }
 
-/// What never ends is the end of nothing, wherever it runs.
+/// A service with unlimited restarts never stops the others, so it needs no note.
 #[test]
-fn only_of_a_critical_service_that_can_end_the_end_is_spoken_of() {
+fn critical_note_requires_limited_restarts() {
     let text =
         |restart: &str| format!("services: [{{command: x{restart}}}, {{command: y}}]\ncritical: [x]\n");
     assert_eq!(notes(&text("")), [""; 0]);
-    let noted = &converted(&text(", restart: 1")).1;
-    assert!(noted.len() == 1 && noted[0].in_cluster_only && noted[0].line == 2, "{noted:?}");
+    let notes = &converted(&text(", restart: 1")).1;
+    assert!(notes.len() == 1 && notes[0].in_cluster_only && notes[0].line == 2, "{notes:?}");
 }
 
 #[test]
-fn labels_that_become_the_same_name_are_told_apart() {
+fn colliding_labels_get_unique_names() {
     let job = &converted("services: [{label: A b, command: x}, {label: a-b, command: y}]").0[0];
     assert_eq!(job.groups.keys().collect::<Vec<_>>(), ["a-b", "a-b-2"]);
 }
 
 #[test]
-fn of_a_very_long_label_many_services_still_have_names() {
+fn long_duplicate_labels_stay_within_the_name_limit() {
     let label = "a".repeat(80);
     let job =
         converted(&format!("services: [{}]", vec![format!("{{label: {label}, command: x}}"); 12].join(", ")));
@@ -169,9 +170,9 @@ fn of_a_very_long_label_many_services_still_have_names() {
 }
 
 #[test]
-fn what_monexec_would_stumble_over_is_a_fault_with_its_place() {
+fn invalid_monexec_settings_are_reported_with_their_line() {
     let text = "services:\n  - label: a\n  - command: x\n    stop_timeout: soon\n    args: none\n";
-    let found = faults(text);
+    let found = errors_of(text);
     assert_eq!(found.len(), 3, "{found:?}");
     assert_eq!((found[0].0, found[0].1.starts_with("the service has no `command`")), (2, true));
     assert!(found[1].0 == 4 && found[1].1.contains("`soon`") && found[1].1.contains("`1m30s`"), "{found:?}");
@@ -179,9 +180,9 @@ fn what_monexec_would_stumble_over_is_a_fault_with_its_place() {
 }
 
 #[test]
-fn what_no_job_can_be_is_a_fault_with_its_value() {
+fn values_that_jobs_cannot_express_are_errors() {
     let one = |line: &str| {
-        let found = faults(&format!("services:\n  - label: a\n    {line}\n"));
+        let found = errors_of(&format!("services:\n  - label: a\n    {line}\n"));
         assert_eq!(found.len(), 1, "{found:?}");
         found[0].clone()
     };
@@ -193,7 +194,7 @@ fn what_no_job_can_be_is_a_fault_with_its_value() {
         (with("workdir: run"), 4, "`workdir` is `run`, a relative path"),
         (with("logFile: api.log"), 4, "`logFile` is `api.log`, a relative path"),
         (with("logFile: /var/log/${X}"), 4, "`logFile` is `/var/log/${X}`"),
-        (with("logFile: /"), 4, "the root itself"),
+        (with("logFile: /"), 4, "the root directory"),
         (with("envFiles: [a.env]"), 4, "`a.env`, a relative path"),
         (with("restart: 1000001"), 4, "`restart` is `1000001`, expected a whole number from -1 to 1000000"),
         (with("restart: -2"), 4, "`restart` is `-2`"),
@@ -207,17 +208,17 @@ fn what_no_job_can_be_is_a_fault_with_its_value() {
 }
 
 #[test]
-fn an_environment_file_that_is_not_there_is_left_out_and_one_that_cannot_be_taken_is_a_fault() {
+fn unreadable_env_file_is_skipped_and_invalid_one_fails() {
     let text = |file: &str| format!("services: [{{command: x, envFiles: [{file}]}}]");
-    assert_eq!(notes(&text("dir")), ["line 1: `dir`: it is no regular file; it is left out"]);
+    assert_eq!(notes(&text("dir")), ["line 1: `dir`: not a regular file; the file is ignored"]);
     for (file, part) in [("large.env", "larger than 256KiB"), ("latin.env", "is not UTF-8")] {
-        let faults = convert_in(Some("/srv"), &text(file)).jobs.expect_err("it cannot be taken").0;
-        assert!(faults[0].message.contains(part), "{faults:?}");
+        let errors = convert_in(Some("/srv"), &text(file)).jobs.expect_err("the file is rejected").0;
+        assert!(errors[0].message.contains(part), "{errors:?}");
     }
 }
 
 #[test]
-fn paths_are_made_plain_and_relative_to_where_the_service_starts() {
+fn paths_are_normalized_relative_to_the_workdir() {
     let task = only_task("services: [{command: ../bin/./api, workdir: a/b, logFile: ../../log/api.log}]");
     assert_eq!(task.command(), Some("/srv/a/bin/api"));
     assert_eq!(task.logs.file.as_deref(), Some("/srv/log/api.log"));
@@ -227,29 +228,28 @@ fn paths_are_made_plain_and_relative_to_where_the_service_starts() {
 }
 
 #[test]
-fn a_duration_that_is_changed_is_named() {
+fn adjusted_durations_produce_notes() {
     let text = "services: [{command: x, stop_timeout: 5, restart_delay: 1500us}]";
     assert_eq!(
         notes(text),
         [
-            "line 1: `stop_timeout` is `5` (nanoseconds to monexec) and becomes 0ms, the least that there is",
-            "line 1: `restart_delay` is `1500us` and becomes 100ms, the least that there is",
+            "line 1: `stop_timeout` is `5` (nanoseconds in monexec) and becomes 0ms, the minimum",
+            "line 1: `restart_delay` is `1500us` and becomes 100ms, the minimum",
         ]
     );
     assert_eq!(notes("services: [{command: x, stop_timeout: 0s, restart_delay: 1.1s}]"), [""; 0]);
 }
 
 #[test]
-fn a_command_that_is_mistyped_is_named_where_it_stands_and_the_notes_are_told_all_the_same() {
+fn mistyped_command_key_is_an_error_and_keeps_notes() {
     let text = "services:\n  - label: web\n    comand: x\n    wrkdir: y\n";
-    let message =
-        "the service has no `command`, and `comand` is no key of a service; did you mean `command`?";
-    assert_eq!(faults(text), [(3, message.to_owned())]);
+    let message = "the service has no `command`, and `comand` is not a valid key; did you mean `command`?";
+    assert_eq!(errors_of(text), [(3, message.to_owned())]);
     assert_eq!(convert_in(None, text).notes.iter().map(|note| note.line).collect::<Vec<_>>(), [3, 4]);
 }
 
 #[test]
-fn what_says_nothing_is_as_if_it_were_not_written() {
+fn null_values_count_as_unset() {
     let text = "services:\n  - command: x\n    label:\n    args:\n    environment: {A: }\n    envFiles:\n    workdir:\n    \
                 restart:\n    stop_timeout:\n    logFile:\n    raw:\ncritical:\nconsul:\n";
     let task = only_task(text);
@@ -258,49 +258,49 @@ fn what_says_nothing_is_as_if_it_were_not_written() {
 }
 
 #[test]
-fn a_mistyped_key_is_left_out_by_name() {
+fn unknown_key_is_ignored_with_a_note() {
     let text = "services:\n  - command: x\n    envfile: [a]\n    frobnicate: 1\n";
     assert_eq!(
         notes(text),
         [
-            "line 3: `envfile` is no key of a service, and is left out; did you mean `envFiles`?",
-            "line 4: `frobnicate` is no key of a service, and is left out",
+            "line 3: unknown service key `envfile` is ignored; did you mean `envFiles`?",
+            "line 4: unknown service key `frobnicate` is ignored",
         ]
     );
 }
 
 #[test]
-fn sections_may_have_a_file_of_their_own_which_holds_no_job() {
+fn file_with_only_sections_yields_no_job() {
     let sections = converted("telegram: {token: x}\ncritical: [web]\n");
     assert_eq!((sections.0.len(), sections.1.len()), (0, 2));
     for empty in ["", "services: []", "critical: [web]", "services:"] {
-        let faults = convert_in(Some("/srv"), empty).jobs.expect_err("nothing to run").0;
-        assert_eq!(faults[0].message, "the file has no `services`", "{empty}");
+        let errors = convert_in(Some("/srv"), empty).jobs.expect_err("nothing to run").0;
+        assert_eq!(errors[0].message, "the file has no `services`", "{empty}");
     }
 }
 
 #[test]
-fn more_notes_than_anybody_reads_are_counted() {
+fn excess_notes_are_truncated_and_counted() {
     let keys: String = (0..250).map(|number| format!("    key{number}: 1\n")).collect();
     let notes = converted(&format!("services:\n  - command: x\n{keys}")).1;
     assert_eq!(notes.len(), ERRORS_PER_FILE);
-    assert_eq!(notes[99].text, "from here on there are 151 more such notes");
+    assert_eq!(notes[99].text, "151 more notes omitted");
 }
 
 #[test]
 fn too_many_services_are_refused() {
     let text = format!("services: [{}]", vec!["{command: /x}"; 101].join(", "));
-    assert_eq!(faults(&text)[0].1, "101 services, at most 100 in a file; split the file");
+    assert_eq!(errors_of(&text)[0].1, "101 services, but a file may have at most 100; split the file");
 }
 
 #[test]
-fn what_was_converted_is_a_valid_job_file() {
+fn converted_job_is_a_valid_job_file() {
     let job = converted(SHOP).0.remove(0);
     let text = jobfile::explain(&job);
     assert_eq!(jobfile::parse("shop.yml", &text), Ok(vec![job]), "{text}");
 }
 
-/// Any file: each value is what monexec would take there, or any text at all.
+/// Generates files in which each value is either valid for monexec or an arbitrary string.
 fn any_file() -> impl Strategy<Value = String> {
     let duration =
         prop_oneof!["[0-9]{1,12}(ns|us|ms|s|m|h)", "[0-9]{1,3}\\.[0-9]{1,4}s", "[0-9]{1,20}", text()];
@@ -312,10 +312,10 @@ fn any_file() -> impl Strategy<Value = String> {
         (vec(value.clone(), 0..3), btree_map(names, value, 0..3), vec(path.clone(), 0..2)),
         (option::of(duration.clone()), option::of(duration), option::of(-3i64..3_000_000), option::of(path)),
     );
-    let service = service.prop_map(|(program, given, kept)| {
+    let service = service.prop_map(|(program, given, supervision)| {
         let (label, command, workdir) = program;
         let (args, environment, env_files) = given;
-        let (stop_timeout, restart_delay, restart, log_file) = kept;
+        let (stop_timeout, restart_delay, restart, log_file) = supervision;
         json!({
             "label": label, "command": command, "workdir": workdir, "args": args, "environment": environment,
             "envFiles": env_files, "stop_timeout": stop_timeout, "restart_delay": restart_delay,
@@ -327,25 +327,25 @@ fn any_file() -> impl Strategy<Value = String> {
     })
 }
 
-/// Has every file, with the same content.
-struct Everywhere(Vec<u8>);
+/// Returns the same contents for every path.
+struct ConstantFiles(Vec<u8>);
 
-impl Files for Everywhere {
+impl FileSource for ConstantFiles {
     fn read(&self, _: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         Ok(Some(self.0.clone()))
     }
 }
 
 proptest! {
-    /// Whatever a file holds, its job is written as a job file that is read as an equal job; or it is refused.
+    /// Every file is either rejected or converted to a job that round-trips through a job file.
     #[test]
-    fn whatever_is_converted_is_written_as_a_job_file_of_the_same_job(
+    fn converted_jobs_round_trip_through_a_job_file(
         file in any_file(),
         base in option::of("/[a-z -]{0,8}"),
         env in any::<String>(),
     ) {
-        let files = Everywhere(env.into_bytes());
-        let given = Given { base: base.as_deref().map(Path::new), files: Some(&files), ..Given::default() };
+        let files = ConstantFiles(env.into_bytes());
+        let given = Inputs { base: base.as_deref().map(Path::new), files: Some(&files), ..Inputs::default() };
         if let Ok(jobs) = convert("x.yml", &file, &given).jobs {
             for job in jobs {
                 let text = jobfile::explain(&job);
@@ -354,9 +354,9 @@ proptest! {
         }
     }
 
-    /// What monexec would run without a word is never refused, nor is anything to be said of it.
+    /// An ordinary valid monexec file converts without errors or notes.
     #[test]
-    fn a_plain_file_is_converted_without_a_word(
+    fn plain_file_converts_without_notes(
         label in "[a-z][a-z0-9-]{0,20}[a-z]",
         command in "(/[a-z]{1,8}){1,3}|[a-z]{1,8}|\\./[a-z]{1,8}",
         args in vec("\\PC{0,20}", 0..4),
@@ -373,7 +373,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in "(services:|critical:|- |command: |label: |  |\n|[a-z{}\\[\\]:,/$]){0,40}") {
+    fn arbitrary_input_does_not_panic(text in "(services:|critical:|- |command: |label: |  |\n|[a-z{}\\[\\]:,/$]){0,40}") {
         let _ = convert_in(Some("/srv"), &text);
     }
 }

@@ -1,4 +1,4 @@
-//! A channel from a few words, with its first message.
+//! `minijob alert add`: adds a channel from command-line flags and sends a test notification.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,148 +9,147 @@ use proto::view::ChatList;
 use proto::wire::v1;
 use serde_json::{Value, json};
 
-use super::file::{present, put, secret_of, wrong};
-use crate::api_client::read::understood;
+use super::file::{fetch_alerts, invalid_file, put, read_secret};
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Tone};
 use crate::runtime;
 
-/// What `alert add` is asked.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What the channel is called; one of that name is replaced [default: its kind]
+    /// Channel name; replaces an existing channel of that name [default: the channel type]
     #[arg(long, global = true, value_name = "CHANNEL")]
     pub name: Option<String>,
-    /// What it is
     #[command(subcommand)]
-    pub what: What,
+    pub channel: ChannelArgs,
 }
 
-/// The kinds of channels.
+/// The supported channel types.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// A bot of Telegram; write it a message first, so that it knows you
+pub enum ChannelArgs {
+    /// Notify through a Telegram bot (message the bot first)
     Telegram {
-        /// What @BotFather has said
+        /// File with the bot token from @BotFather
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
-        /// Where to write: the number of a chat, or @channel [default: the only one that wrote to the bot]
+        /// Chat ID or @channel to notify [default: the only chat that has messaged the bot]
         #[arg(long = "chat", value_name = "ID", allow_hyphen_values = true)]
         chats: Vec<String>,
-        /// Who may press buttons: the number of a person
+        /// ID of a Telegram user who may press the message buttons
         #[arg(long = "user", value_name = "ID")]
         users: Vec<i64>,
-        /// A server of the bot API of your own
+        /// URL of a self-hosted Bot API server
         #[arg(long, value_name = "URL")]
         api_url: Option<String>,
-        /// What to go through, such as socks5h://10.0.0.9:1080
+        /// Proxy URL, such as socks5h://10.0.0.9:1080
         #[arg(long, value_name = "URL")]
         proxy: Option<String>,
     },
-    /// Mail
+    /// Notify by email
     Email {
-        /// The mail server; with port 465 TLS comes first, else STARTTLS
+        /// SMTP server; port 465 uses implicit TLS, other ports use STARTTLS
         #[arg(long, value_name = "HOST:PORT")]
         smtp: String,
-        /// Who logs in
+        /// SMTP user name
         #[arg(long, requires = "password_file")]
         user: Option<String>,
-        /// With what
+        /// File with the SMTP password
         #[arg(long, value_name = "FILE", requires = "user")]
         password_file: Option<PathBuf>,
-        /// A CA to believe beside the machine's
+        /// CA certificate to trust in addition to the system's CAs
         #[arg(long, value_name = "FILE")]
         smtp_ca: Option<PathBuf>,
-        /// `starttls`, `always` or `never` [default: by the port]
-        #[arg(long, value_name = "HOW")]
+        /// TLS mode: `starttls`, `always` or `never` [default: based on the port]
+        #[arg(long, value_name = "MODE")]
         tls: Option<String>,
-        /// From whom
+        /// Sender address
         #[arg(long)]
         from: String,
-        /// To whom
+        /// Recipient address (repeatable)
         #[arg(long, required = true)]
         to: Vec<String>,
     },
-    /// Any program that takes JSON by HTTP
+    /// Post JSON to an HTTP endpoint
     Webhook {
-        /// Where
+        /// Endpoint URL
         url: String,
-        /// What messages are signed with
+        /// File with the secret for signing requests
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
     },
-    /// Slack, Mattermost and what speaks like them
+    /// Notify through a Slack-compatible incoming webhook
     Slack {
-        /// Holds the address that the service has given; who knows it may write there
+        /// File with the secret webhook URL from Slack, Mattermost or similar
         #[arg(long, value_name = "FILE")]
         url_file: PathBuf,
     },
-    /// An Alertmanager of Prometheus
+    /// Send alerts to a Prometheus Alertmanager
     Alertmanager {
-        /// Where, such as http://10.0.0.9:9093
+        /// Alertmanager URL, such as http://10.0.0.9:9093
         url: String,
     },
-    /// A program on the servers, run on the one that leads
+    /// Run a program on the leader server
     Command {
-        /// The program with its whole path, and what it is given
+        /// Absolute path of the program, and its arguments
         #[arg(trailing_var_arg = true, required = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
 }
 
-/// A channel as the file has it.
-struct Made {
+/// A channel definition to add to the alert configuration.
+struct NewChannel {
     kind: &'static str,
-    what: Value,
-    /// By key.
+    config: Value,
+    /// Secret values by configuration key.
     secrets: Vec<(&'static str, String)>,
-    /// What else is to be said of it.
-    said: String,
+    /// Text to append to the success message.
+    detail: String,
 }
 
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let (name, said) = runtime::small(async {
+    let (name, detail) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let made = made(&servers, &args.what).await?;
-        let name = args.name.clone().unwrap_or_else(|| made.kind.to_owned());
-        let before = present(&servers).await?.view;
-        let channel = json!({ made.kind: made.what });
+        let definition = build_channel(&servers, &args.channel).await?;
+        let name = args.name.clone().unwrap_or_else(|| definition.kind.to_owned());
+        let before = fetch_alerts(&servers).await?.view;
+        let channel = json!({ definition.kind: definition.config });
         let text = alertfile::with_channel(&before.file, &name, channel)
-            .map_err(|faults| wrong("alerts.yml", &faults))?;
-        // What is wrong with it is said in the words of the file.
-        alertfile::read("alerts.yml", &text).map_err(|faults| wrong("alerts.yml", &faults))?;
+            .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
+        // Validate locally so that errors refer to the keys of the configuration file.
+        alertfile::read("alerts.yml", &text)
+            .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
         let secrets: BTreeMap<String, String> =
-            made.secrets.into_iter().map(|(key, text)| (format!("{name}.{key}"), text)).collect();
+            definition.secrets.into_iter().map(|(key, text)| (format!("{name}.{key}"), text)).collect();
         put(&servers, text, secrets, Some(before.version)).await?;
         if let Err(error) = send_test(&servers, &name).await {
             let hint =
-                format!("the channel is kept; `minijob alert test {name}` tries again. {}", error.hint);
+                format!("the channel was saved; run `minijob alert test {name}` to retry. {}", error.hint);
             return Err(error.hint(hint.trim_end()).into());
         }
-        Ok((name, made.said))
+        Ok((name, definition.detail))
     })?;
     if out.json {
-        out.document(&json!({"channel": name}))?;
+        out.write_json(&json!({"channel": name}))?;
     } else {
-        out.toned(Tone::Good, &format!("{name}: a first message was taken{said}"))?;
+        out.toned(Tone::Good, &format!("{name}: test notification delivered{detail}"))?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-async fn made(servers: &Servers, what: &What) -> Result<Made, Error> {
-    let plain = |kind, what, secrets| Made { kind, what, secrets, said: String::new() };
-    Ok(match what {
-        What::Telegram { token_file, chats, users, api_url, proxy } => {
-            let token = secret_of(token_file)?;
+async fn build_channel(servers: &Servers, args: &ChannelArgs) -> Result<NewChannel, Error> {
+    let plain = |kind, config, secrets| NewChannel { kind, config, secrets, detail: String::new() };
+    Ok(match args {
+        ChannelArgs::Telegram { token_file, chats, users, api_url, proxy } => {
+            let token = read_secret(token_file)?;
             let (api_url, proxy) = (api_url.clone().unwrap_or_default(), proxy.clone().unwrap_or_default());
-            let (chats, said) = match chats.is_empty() {
-                true => chat_of(servers, &token, &api_url, &proxy).await?,
+            let (chats, detail) = match chats.is_empty() {
+                true => discover_chat(servers, &token, &api_url, &proxy).await?,
                 false => (chats.clone(), String::new()),
             };
-            let mut bot = json!({"token_file": whole(token_file), "chats": chats});
+            let mut bot = json!({"token_file": absolute_path(token_file), "chats": chats});
             for (key, text) in [("api_url", api_url), ("proxy", proxy)] {
                 if !text.is_empty() {
                     bot[key] = json!(text);
@@ -159,9 +158,9 @@ async fn made(servers: &Servers, what: &What) -> Result<Made, Error> {
             if !users.is_empty() {
                 bot["users"] = json!(users);
             }
-            Made { kind: "telegram", what: bot, secrets: vec![("token", token)], said }
+            NewChannel { kind: "telegram", config: bot, secrets: vec![("token", token)], detail }
         }
-        What::Email { smtp, user, password_file, smtp_ca, tls, from, to } => {
+        ChannelArgs::Email { smtp, user, password_file, smtp_ca, tls, from, to } => {
             let (mut mail, mut secrets) = (json!({"smtp": smtp, "from": from, "to": to}), Vec::new());
             for (key, text) in [("user", user), ("tls", tls)] {
                 if let Some(text) = text {
@@ -170,49 +169,54 @@ async fn made(servers: &Servers, what: &What) -> Result<Made, Error> {
             }
             for (key, file) in [("password", password_file), ("ca", smtp_ca)] {
                 if let Some(file) = file {
-                    secrets.push((key, secret_of(file)?));
-                    mail[format!("{key}_file")] = json!(whole(file));
+                    secrets.push((key, read_secret(file)?));
+                    mail[format!("{key}_file")] = json!(absolute_path(file));
                 }
             }
             plain("email", mail, secrets)
         }
-        What::Webhook { url, secret_file } => {
+        ChannelArgs::Webhook { url, secret_file } => {
             let (mut hook, mut secrets) = (json!({"url": url}), Vec::new());
             if let Some(file) = secret_file {
-                secrets.push(("secret", secret_of(file)?));
-                hook["secret_file"] = json!(whole(file));
+                secrets.push(("secret", read_secret(file)?));
+                hook["secret_file"] = json!(absolute_path(file));
             }
             plain("webhook", hook, secrets)
         }
-        What::Slack { url_file } => {
-            plain("slack", json!({"url_file": whole(url_file)}), vec![("url", secret_of(url_file)?)])
-        }
-        What::Alertmanager { url } => plain("alertmanager", json!({ "url": url }), Vec::new()),
-        What::Command { command } => {
-            let mut words = command.clone();
-            if let Some(program) = words.first_mut() {
-                let whole = Path::new(program).canonicalize();
-                *program = whole.map_or_else(|_| program.clone(), |whole| whole.display().to_string());
+        ChannelArgs::Slack { url_file } => plain(
+            "slack",
+            json!({"url_file": absolute_path(url_file)}),
+            vec![("url", read_secret(url_file)?)],
+        ),
+        ChannelArgs::Alertmanager { url } => plain("alertmanager", json!({ "url": url }), Vec::new()),
+        ChannelArgs::Command { command } => {
+            let mut argv = command.clone();
+            if let Some(program) = argv.first_mut() {
+                let absolute = Path::new(program).canonicalize();
+                *program =
+                    absolute.map_or_else(|_| program.clone(), |absolute| absolute.display().to_string());
                 if !program.starts_with('/') {
-                    let error =
-                        Error::new(Kind::Invalid, format!("`{program}` is not the whole path of a program"));
+                    let error = Error::new(
+                        Kind::Invalid,
+                        format!("`{program}` is not an absolute path to a program"),
+                    );
                     return Err(
-                        error.hint("it has to be there on every server: for example /usr/local/bin/notify")
+                        error.hint("use a path that exists on every server, such as /usr/local/bin/notify")
                     );
                 }
             }
-            plain("command", json!(words), Vec::new())
+            plain("command", json!(argv), Vec::new())
         }
     })
 }
 
-/// The whole path of a file, so that it is found again from anywhere.
-fn whole(path: &Path) -> String {
+/// Returns a file's absolute path, or the path as given if it cannot be resolved.
+fn absolute_path(path: &Path) -> String {
     path.canonicalize().unwrap_or_else(|_| path.to_owned()).display().to_string()
 }
 
-/// Finds the chat that somebody has written to the bot in.
-async fn chat_of(
+/// Finds the only chat that has recently messaged the bot. Returns its ID and text for the success message.
+async fn discover_chat(
     servers: &Servers,
     token: &str,
     api_url: &str,
@@ -227,18 +231,18 @@ async fn chat_of(
         let request = request.clone();
         async move { client.list_chats(request).await }
     };
-    let list = understood::<ChatList>(servers.ask(call).await?)?.view;
+    let list = parse_document::<ChatList>(servers.call(call).await?)?.view;
     let bot = list.warnings.first().cloned().unwrap_or_default();
     match &list.items[..] {
-        [] => Err(Error::new(Kind::NotFound, format!("nobody has written to the bot @{bot} lately")).hint(
-            "write it any message in Telegram, or add it to a group and write there; then run this again",
+        [] => Err(Error::new(Kind::NotFound, format!("the bot @{bot} has not received any messages recently")).hint(
+            "send it a message in Telegram, directly or in a group that it belongs to, then run this command again",
         )),
-        [chat] => Ok((vec![chat.id.to_string()], format!(" in the chat with {} ({})", chat.name, chat.id))),
+        [chat] => Ok((vec![chat.id.to_string()], format!(" to the chat with {} ({})", chat.name, chat.id))),
         several => {
             let details = several.iter().map(|chat| format!("--chat {}   {}", chat.id, chat.name)).collect();
-            Err(Error::new(Kind::Invalid, format!("several chats have written to the bot @{bot}"))
+            Err(Error::new(Kind::Invalid, format!("the bot @{bot} has received messages from several chats"))
                 .details(details)
-                .hint("name those that are to be told"))
+                .hint("choose the chats to notify with --chat"))
         }
     }
 }
@@ -253,5 +257,5 @@ pub(super) async fn send_test(
         let request = request.clone();
         async move { client.test_channel(request).await }
     };
-    servers.ask(call).await
+    servers.call(call).await
 }

@@ -1,56 +1,62 @@
-//! The file that says who is told what.
+//! Applies, edits and exports the alert configuration file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use jobspec::alertfile::ALERT_SECRET_BYTES;
-use jobspec::alertfile::{self, SecretFrom};
+use jobspec::alertfile::{self, SecretSource};
 use jobspec::yaml::JOB_FILE_BYTES;
 use proto::error::{Error, Kind};
-use proto::view::{AlertList, Written};
+use proto::view::{AlertList, WriteResult};
 use proto::wire::v1;
 
-use crate::api_client::read::{Document, understood};
+use crate::api_client::read::{Document, parse_document};
 use crate::api_client::{Client, Servers};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, count};
 use crate::runtime;
 
 pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, Failure> {
-    let shown = path.display().to_string();
-    let text = text_of(path, JOB_FILE_BYTES)?;
-    let file = alertfile::read(&shown, &text).map_err(|faults| wrong(&shown, &faults))?;
+    let display_path = path.display().to_string();
+    let text = read_limited(path, JOB_FILE_BYTES)?;
+    let file = alertfile::read(&display_path, &text)
+        .map_err(|diagnostics| invalid_file(&display_path, &diagnostics))?;
     if !text.contains("channels") {
-        let error = Error::new(Kind::Invalid, format!("{shown} names no `channels`"));
-        return Err(error.hint("`channels: {}` says that nobody is to be told").into());
+        let error = Error::new(Kind::Invalid, format!("{display_path} has no `channels` key"));
+        return Err(error.hint("use `channels: {}` to disable all notifications").into());
     }
     if check {
-        let said = format!("{shown}: ok, {}", count(file.channels.len(), "channel"));
-        return Out::new(global).line(&said).map(|()| Exit::DONE);
+        let summary = format!("{display_path}: ok, {}", count(file.channels.len(), "channel"));
+        return Out::new(global).line(&summary).map(|()| Exit::SUCCESS);
     }
     let mut secrets = BTreeMap::new();
     for secret in file.secrets() {
-        secrets.insert(secret.name.clone(), read(&secret.from, path.parent())?);
+        secrets.insert(secret.name.clone(), resolve_secret(&secret.from, path.parent())?);
     }
     let mut out = Out::new(global);
-    let answer = runtime::small(async { Ok(put(&Servers::new(global)?, text, secrets, None).await?) })?;
-    let said = match (answer.changed, file.channels.len()) {
-        (false, _) => "nothing changed: this is who is told already".to_owned(),
-        (true, 0) => "no channels: NOBODY WILL BE TOLD WHEN SOMETHING FAILS".to_owned(),
+    let result =
+        runtime::single_threaded(async { Ok(put(&Servers::new(global)?, text, secrets, None).await?) })?;
+    let summary = match (result.changed, file.channels.len()) {
+        (false, _) => "nothing changed: the alert configuration is up to date".to_owned(),
+        (true, 0) => "warning: no alert channel is configured; add one with `minijob alert add`".to_owned(),
         (true, channels) => {
             let name = file.channels.keys().next().map_or("", String::as_str);
-            format!("{} from now on; `minijob alert test {name}` tries one out", count(channels, "channel"))
+            format!(
+                "{} configured; run `minijob alert test {name}` to send a test notification",
+                count(channels, "channel")
+            )
         }
     };
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }
 
-/// Says what is wrong with the text of a file.
-pub(super) fn wrong(shown: &str, faults: &jobspec::yaml::Diagnostics) -> Error {
-    let details = faults.0.iter().map(ToString::to_string).collect();
-    Error::new(Kind::Invalid, format!("{shown}: {}", count(faults.0.len(), "error"))).details(details)
+/// Converts a file's diagnostics into an error.
+pub(super) fn invalid_file(display_path: &str, diagnostics: &jobspec::yaml::Diagnostics) -> Error {
+    let details = diagnostics.0.iter().map(ToString::to_string).collect();
+    Error::new(Kind::Invalid, format!("{display_path}: {}", count(diagnostics.0.len(), "error")))
+        .details(details)
 }
 
 pub(super) async fn put(
@@ -58,31 +64,32 @@ pub(super) async fn put(
     file: String,
     secrets: BTreeMap<String, String>,
     expected_version: Option<u64>,
-) -> Result<Written, Error> {
-    let request = v1::PutAlertsRequest { request_id: written::request_id(), file, secrets, expected_version };
+) -> Result<WriteResult, Error> {
+    let request =
+        v1::PutAlertsRequest { request_id: write_result::request_id(), file, secrets, expected_version };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.put_alerts(request).await }
     };
-    written::understood(&servers.ask(call).await?)
+    write_result::parse_reply(&servers.call(call).await?)
 }
 
-/// Reads what is secret. Files are relative to the one that names them.
-fn read(from: &SecretFrom, base: Option<&Path>) -> Result<String, Error> {
+/// Reads a secret from a file or an environment variable. Relative paths are resolved against `base`.
+fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Result<String, Error> {
     match from {
-        SecretFrom::File(path) => {
-            secret_of(&base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path)))
+        SecretSource::File(path) => {
+            read_secret(&base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path)))
         }
-        SecretFrom::Variable(name) => std::env::var(name).map_err(|_| {
-            Error::new(Kind::Invalid, format!("the variable {name} is not set, or no text"))
-                .hint("it is read here, where the file is applied, and kept sealed by the servers")
+        SecretSource::Variable(name) => std::env::var(name).map_err(|_| {
+            Error::new(Kind::Invalid, format!("environment variable {name} is not set or is not valid UTF-8"))
+                .hint("set it in this shell; the value is read now and stored encrypted on the servers")
         }),
     }
 }
 
-/// Reads a secret from a file, without the line end behind it.
-pub(super) fn secret_of(path: &Path) -> Result<String, Error> {
-    let text = text_of(path, ALERT_SECRET_BYTES)?;
+/// Reads a secret from a file and strips trailing newlines. Fails if the result is empty.
+pub(super) fn read_secret(path: &Path) -> Result<String, Error> {
+    let text = read_limited(path, ALERT_SECRET_BYTES)?;
     let secret = text.trim_end_matches(['\n', '\r']);
     match secret.is_empty() {
         true => Err(Error::new(Kind::Invalid, format!("{} is empty", path.display()))),
@@ -90,49 +97,54 @@ pub(super) fn secret_of(path: &Path) -> Result<String, Error> {
     }
 }
 
-fn text_of(path: &Path, most: usize) -> Result<String, Error> {
-    let shown = path.display();
+fn read_limited(path: &Path, max_bytes: usize) -> Result<String, Error> {
+    let display_path = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| {
-        let why = error.to_string();
-        let why = why.split(" (os error").next().unwrap_or(&why).to_lowercase();
-        Error::new(Kind::Invalid, format!("cannot read {shown}: {why}"))
+        let reason = error.to_string();
+        let reason = reason.split(" (os error").next().unwrap_or(&reason).to_lowercase();
+        Error::new(Kind::Invalid, format!("cannot read {display_path}: {reason}"))
     })?;
-    match text.len() > most {
-        true => Err(Error::new(Kind::Invalid, format!("{shown} has {} bytes, at most {most}", text.len()))),
+    match text.len() > max_bytes {
+        true => Err(Error::new(
+            Kind::Invalid,
+            format!("{display_path} is too large: {} bytes, the limit is {max_bytes}", text.len()),
+        )),
         false => Ok(text),
     }
 }
 
 pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let answer = runtime::small(async {
+    let result = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let before = present(&servers).await?.view;
+        let before = fetch_alerts(&servers).await?.view;
         let text = alertfile::without_channel(&before.file, channel)
-            .map_err(|faults| wrong("alerts.yml", &faults))?;
+            .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
         let text = text.ok_or_else(|| {
-            let error = Error::new(Kind::NotFound, format!("there is no channel `{channel}`"));
-            error.hint("`minijob alert status` lists them")
+            let error = Error::new(Kind::NotFound, format!("channel `{channel}` not found"));
+            error.hint("run `minijob alert status` to list the channels")
         })?;
         Ok(put(&servers, text, BTreeMap::new(), Some(before.version)).await?)
     })?;
-    written::show(&mut out, &answer, None, &format!("{channel}: removed"))
+    write_result::show(&mut out, &result, None, &format!("{channel}: removed"))
 }
 
-pub(super) async fn present(servers: &Servers) -> Result<Document<AlertList>, Error> {
+pub(super) async fn fetch_alerts(servers: &Servers) -> Result<Document<AlertList>, Error> {
     let call = |mut client: Client| async move { client.list_alerts(v1::ListAlertsRequest::default()).await };
-    understood::<AlertList>(servers.ask(call).await?)
+    parse_document::<AlertList>(servers.call(call).await?)
 }
 
 pub(super) fn export(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::small(async { Ok(present(&Servers::new(global)?).await?) })?;
+    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
     if out.json {
-        out.document(&serde_json::json!({"file": list.view.file, "version": list.view.version}))?;
+        out.write_json(&serde_json::json!({"file": list.view.file, "version": list.view.version}))?;
     } else if list.view.file.trim().is_empty() {
-        out.line("# Nobody has said who is told: `minijob alert add` names a channel, docs/alerts.md says the rest.")?;
+        out.line(
+            "# Alerting is not configured. Add a channel with `minijob alert add`, or see docs/alerts.md.",
+        )?;
     } else {
         out.line(list.view.file.trim_end())?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }

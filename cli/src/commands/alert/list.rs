@@ -1,81 +1,90 @@
-//! What lasts, what is over, and the channels.
+//! Lists firing alerts, resolved alerts and channels.
 
 use proto::model::Alert;
 use proto::time::{Timestamp, now};
 use proto::view::{AlertList, ChannelView};
 
-use super::file::present;
+use super::file::fetch_alerts;
 use crate::api_client::Servers;
 use crate::commands::events::tone;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, ago, span};
+use crate::output::{Cell, Out, Table, Tone, ago, format_duration};
 use crate::runtime;
 
-pub(super) fn open(global: &Global) -> Result<Exit, Failure> {
+pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::small(async { Ok(present(&Servers::new(global)?).await?) })?;
+    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
     if out.json {
-        return document(&mut out, list.view, |alert| alert.ended.is_none());
+        return write_filtered_json(&mut out, list.view, |alert| alert.ended.is_none());
     }
     let now = now();
-    let lasting: Vec<&Alert> = list.view.items.iter().filter(|alert| alert.ended.is_none()).collect();
-    if lasting.is_empty() {
-        let is_known = !list.view.channels.is_empty();
-        out.line(if is_known {
-            "nothing is wrong"
+    let active: Vec<&Alert> = list.view.items.iter().filter(|alert| alert.ended.is_none()).collect();
+    if active.is_empty() {
+        let has_channels = !list.view.channels.is_empty();
+        out.line(if has_channels {
+            "no alerts are firing"
         } else {
-            "nobody is told, so nothing is noted; `minijob status` shows what fails"
+            "alerts are not recorded without a channel; run `minijob status` to see failing jobs"
         })?;
     } else {
-        let mut table = Table::new(&out, &["ID", "FOR", "WHAT IS WRONG", "WHO KNOWS"]);
-        for alert in lasting {
-            let who = who_knows(&list.view, alert, now);
-            let age = span(now.since(alert.since));
+        let mut table = Table::new(&out, &["ID", "FOR", "ALERT", "NOTIFIED"]);
+        for alert in active {
+            let notified = notification_status(&list.view, alert, now);
+            let age = format_duration(now.since(alert.since));
             table.row(vec![
                 id(alert),
                 age.into(),
                 Cell::toned(tone(alert.severity), &alert.summary),
-                who.into(),
+                notified.into(),
             ]);
         }
         out.line(&table.render())?;
     }
     for mute in &list.view.mutes {
-        out.line(&format!("{} is muted for {} by {}", mute.subject, span(mute.until.since(now)), mute.by))?;
+        out.line(&format!(
+            "{} is muted for {} by {}",
+            mute.subject,
+            format_duration(mute.until.since(now)),
+            mute.by
+        ))?;
     }
     list.view.warnings.iter().try_for_each(|warning| out.toned(Tone::Bad, warning))?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-fn document(out: &mut Out, mut list: AlertList, shown: impl Fn(&Alert) -> bool) -> Result<Exit, Failure> {
-    list.items.retain(shown);
-    out.document(&list).map(|()| Exit::DONE)
+fn write_filtered_json(
+    out: &mut Out,
+    mut list: AlertList,
+    include: impl Fn(&Alert) -> bool,
+) -> Result<Exit, Failure> {
+    list.items.retain(include);
+    out.write_json(&list).map(|()| Exit::SUCCESS)
 }
 
 fn id(alert: &Alert) -> Cell {
     format!("#{}", alert.id).into()
 }
 
-fn who_knows(list: &AlertList, alert: &Alert, now: Timestamp) -> String {
-    if let Some(known) = &alert.acknowledged {
-        return format!("{}, {}", known.by, ago(now, known.at));
+fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> String {
+    if let Some(ack) = &alert.acknowledged {
+        return format!("acknowledged by {}, {}", ack.by, ago(now, ack.at));
     }
     let is_muted = list.mutes.iter().any(|mute| mute.subject == alert.subject || mute.subject == "*");
-    match (alert.told, is_muted) {
-        (0, true) => "nobody: muted".to_owned(),
-        (0, false) => "nobody yet".to_owned(),
-        (told, _) => {
-            let names = |is_taken: bool| {
-                let some = alert.channels.iter().filter(|(_, name)| name.is_empty() != is_taken);
+    match (alert.notification_count, is_muted) {
+        (0, true) => "muted".to_owned(),
+        (0, false) => "not yet".to_owned(),
+        (count, _) => {
+            let names = |is_delivered: bool| {
+                let some = alert.channels.iter().filter(|(_, name)| name.is_empty() != is_delivered);
                 some.map(|(channel, _)| channel.clone()).collect::<Vec<_>>().join(", ")
             };
-            let (taken, waiting) = (names(true), names(false));
-            let again = if told > 1 { format!(", {told} times") } else { String::new() };
-            match (taken.is_empty(), waiting.is_empty()) {
-                (true, _) => format!("nobody yet: {waiting} did not take it"),
-                (false, true) => format!("told by {taken}{again}"),
-                (false, false) => format!("told by {taken}{again}; not yet by {waiting}"),
+            let (delivered, waiting) = (names(true), names(false));
+            let again = if count > 1 { format!(", {count} times") } else { String::new() };
+            match (delivered.is_empty(), waiting.is_empty()) {
+                (true, _) => format!("not yet: delivery to {waiting} is pending"),
+                (false, true) => format!("via {delivered}{again}"),
+                (false, false) => format!("via {delivered}{again}; pending for {waiting}"),
             }
         }
     }
@@ -83,48 +92,48 @@ fn who_knows(list: &AlertList, alert: &Alert, now: Timestamp) -> String {
 
 pub(super) fn history(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::small(async { Ok(present(&Servers::new(global)?).await?) })?;
+    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
     if out.json {
-        return document(&mut out, list.view, |alert| alert.ended.is_some());
+        return write_filtered_json(&mut out, list.view, |alert| alert.ended.is_some());
     }
-    let mut table = Table::new(&out, &["ID", "BEGAN", "LASTED", "WHAT WAS WRONG", "TOLD"]);
+    let mut table = Table::new(&out, &["ID", "STARTED", "DURATION", "ALERT", "NOTIFIED"]);
     for alert in &list.view.items {
         let Some(ended) = alert.ended else { continue };
         table.row(vec![
             id(alert),
             alert.since.to_string().into(),
-            span(ended.since(alert.since)).into(),
+            format_duration(ended.since(alert.since)).into(),
             Cell::toned(tone(alert.severity), &alert.summary),
             alert.channels.keys().cloned().collect::<Vec<_>>().join(", ").into(),
         ]);
     }
     out.line(&table.render())?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 pub(super) fn channels(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::small(async { Ok(present(&Servers::new(global)?).await?) })?;
+    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
     if out.json {
-        out.passed_on(&list.raw)?;
-        return Ok(Exit::DONE);
+        out.write_raw_json(&list.raw)?;
+        return Ok(Exit::SUCCESS);
     }
     let now = now();
     if !list.view.channels.is_empty() {
-        let mut table = Table::new(&out, &["CHANNEL", "KIND", "STATE", "WAITING", "LAST MESSAGE"]);
+        let mut table = Table::new(&out, &["CHANNEL", "KIND", "STATE", "QUEUED", "LAST MESSAGE"]);
         for channel in &list.view.channels {
             table.row(vec![
                 Cell::toned(Tone::Strong, &channel.name),
                 channel.kind.as_str().into(),
                 state(channel, now),
                 channel.waiting.to_string().into(),
-                channel.taken_at.map_or_else(|| "none yet".to_owned(), |at| ago(now, at)).into(),
+                channel.delivered_at.map_or_else(|| "none yet".to_owned(), |at| ago(now, at)).into(),
             ]);
         }
         out.line(&table.render())?;
     }
     list.view.warnings.iter().try_for_each(|warning| out.toned(Tone::Bad, warning))?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn state(channel: &ChannelView, now: Timestamp) -> Cell {
@@ -132,9 +141,9 @@ fn state(channel: &ChannelView, now: Timestamp) -> Cell {
         Some(since) => {
             let dropped =
                 if channel.dropped == 0 { String::new() } else { format!(", {} dropped", channel.dropped) };
-            Cell::toned(Tone::Bad, format!("takes none since {}{dropped}: {}", ago(now, since), channel.why))
+            Cell::toned(Tone::Bad, format!("failing since {}{dropped}: {}", ago(now, since), channel.message))
         }
-        None if channel.taken_at.is_none() => Cell::from("not tried yet"),
-        None => Cell::toned(Tone::Good, "works"),
+        None if channel.delivered_at.is_none() => Cell::from("untested"),
+        None => Cell::toned(Tone::Good, "ok"),
     }
 }

@@ -1,4 +1,4 @@
-//! `convert --check`: one line for each file, before anybody moves.
+//! `minijob convert --check`: reports whether each file can run on minijob, before a migration.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,99 +9,104 @@ use proto::error::{Error, Kind};
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
-use crate::files::{self, Checked, Reading, Wrong};
+use crate::files::{self, CheckedFile, FileError, ReadOptions};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, count};
 
-/// What becomes of a file.
+/// Whether a file can run on minijob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
-    /// It runs as it is.
+enum Compatibility {
+    /// The file runs unchanged.
     Runs,
-    /// It runs when what is named has been given or done.
+    /// The file runs once the listed prerequisites are met.
     Needs,
-    /// It does not.
+    /// The file cannot run.
     Refused,
 }
 
-/// The document of `--json`.
+/// The `--json` output.
 #[derive(Serialize)]
-struct Document<'a> {
-    files: Vec<FileDocument<'a>>,
+struct JsonOutput<'a> {
+    files: Vec<FileReport<'a>>,
 }
 
 #[derive(Serialize)]
-struct FileDocument<'a> {
+struct FileReport<'a> {
     file: &'a str,
-    verdict: Verdict,
-    /// What must be given or done.
+    verdict: Compatibility,
+    /// Prerequisites that the user must provide.
     needs: Vec<&'a str>,
-    /// Why it does not run.
-    faults: Vec<String>,
+    /// The errors that prevent the file from running.
+    errors: Vec<String>,
     notes: &'a [Note],
 }
 
-/// Prints what becomes of each file.
+/// Prints the compatibility of each file. Exits with code 1 if any file is rejected.
 ///
 /// # Errors
-/// That nothing can be printed. What is wrong with a file is part of the table.
-pub(super) fn main(paths: &[PathBuf], reading: &Reading, global: &Global) -> Result<Exit, Failure> {
-    // Who builds nothing would be refused what `run --build` takes.
+/// Fails if no matching file is found or the output cannot be written. Errors in the files are part of the
+/// report.
+pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) -> Result<Exit, Failure> {
+    // Allow image builds, so that files which `run --build` accepts are not rejected.
     let mut building = reading.clone();
     building.compose.builds = true;
-    // Whose a file is shows in what is in it: a folder holds more than projects.
-    let opened: Vec<PathBuf> = paths.iter().flat_map(|path| opened(path)).collect();
-    let mut checked = files::check_apart(&opened, &building, None, global.namespace());
+    // Detect each file's format from its content, because a directory may also hold unrelated files.
+    let expanded: Vec<PathBuf> = paths.iter().flat_map(|path| expand_directory(path)).collect();
+    let mut checked = files::check_separately(&expanded, &building, None, global.namespace());
     let all = checked.len();
-    checked.retain(|file| is_meant(file, reading.format));
+    checked.retain(|file| matches_format(file, reading.format));
     let others = all - checked.len();
     if checked.is_empty() {
         let named: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
         let error = Error::new(Kind::Invalid, format!("nothing to convert in {}", named.join(", ")));
-        return Err(error.hint("name the files, or the folders that they are in").into());
+        return Err(error.hint("pass the files, or the directories that contain them").into());
     }
-    let found: Vec<FileDocument<'_>> = checked.iter().map(document).collect();
-    let refused = found.iter().filter(|file| file.verdict == Verdict::Refused).count();
+    let found: Vec<FileReport<'_>> = checked.iter().map(file_report).collect();
+    let refused = found.iter().filter(|file| file.verdict == Compatibility::Refused).count();
     let mut out = Out::new(global);
     if out.json {
-        out.document(&Document { files: found })?;
+        out.write_json(&JsonOutput { files: found })?;
         return Ok(exit(refused));
     }
-    let mut table = Table::new(&out, &["FILE", "VERDICT", "WHY"]);
+    let mut table = Table::new(&out, &["FILE", "VERDICT", "DETAILS"]);
     for file in &found {
-        let (verdict, why) = told(file);
-        table.row(vec![file.file.into(), verdict, why.into()]);
+        let (outcome, reason) = table_cells(file);
+        table.row(vec![file.file.into(), outcome, reason.into()]);
     }
     out.line(&table.render())?;
-    let needs = found.iter().filter(|file| file.verdict == Verdict::Needs).count();
+    let needs = found.iter().filter(|file| file.verdict == Compatibility::Needs).count();
     let runs = found.len() - needs - refused;
-    let besides = if others == 0 { String::new() } else { format!("; {others} of another kind left out") };
+    let skipped = if others == 0 { String::new() } else { format!("; skipped {others} in other formats") };
     let all = count(found.len(), "file");
-    out.line(&format!("{all}: {runs} run as they are, {needs} need something, {refused} refused{besides}"))?;
+    out.line(&format!(
+        "{all}: {runs} run unchanged, {needs} have prerequisites, {refused} refused{skipped}"
+    ))?;
     Ok(exit(refused))
 }
 
-/// Returns the folders of a directory that has no file of its own: projects lie side by side, each in its folder.
-fn opened(path: &Path) -> Vec<PathBuf> {
+/// Expands a directory without YAML files into its non-hidden subdirectories, one per project. Returns any
+/// other path unchanged.
+fn expand_directory(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let (folders, others): (Vec<PathBuf>, Vec<PathBuf>) = entries.partition(|entry| entry.is_dir());
-    if folders.is_empty() || others.iter().any(|file| is_yaml(file)) {
+    let (dirs, others): (Vec<PathBuf>, Vec<PathBuf>) = entries.partition(|entry| entry.is_dir());
+    if dirs.is_empty() || others.iter().any(|file| is_yaml(file)) {
         return vec![path.to_owned()];
     }
     let hidden =
-        |folder: &PathBuf| folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    let mut folders: Vec<PathBuf> = folders.into_iter().filter(|folder| !hidden(folder)).collect();
-    folders.sort();
-    folders
+        |dir: &PathBuf| dir.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let mut dirs: Vec<PathBuf> = dirs.into_iter().filter(|dir| !hidden(dir)).collect();
+    dirs.sort();
+    dirs
 }
 
-/// Returns whether a file is one that was asked about; of what cannot be read it is not known.
-fn is_meant(file: &Checked, format: Option<files::Format>) -> bool {
+/// Returns whether a file is in the requested format. Unreadable YAML files and missing files are included so
+/// that they are reported.
+fn matches_format(file: &CheckedFile, format: Option<files::Format>) -> bool {
     let path = Path::new(&file.name);
     match &file.result {
-        Err(Wrong::Unreadable(_)) if path.is_dir() => false,
-        Err(Wrong::Unreadable(_)) => !path.exists() || is_yaml(path),
+        Err(FileError::Unreadable(_)) if path.is_dir() => false,
+        Err(FileError::Unreadable(_)) => !path.exists() || is_yaml(path),
         _ => format.map_or(file.format != Format::Job, |format| file.format == format.into()),
     }
 }
@@ -111,17 +116,17 @@ fn is_yaml(path: &Path) -> bool {
 }
 
 const fn exit(refused: usize) -> Exit {
-    if refused == 0 { Exit::DONE } else { Exit::FAILED }
+    if refused == 0 { Exit::SUCCESS } else { Exit::FAILED }
 }
 
-fn told(file: &FileDocument<'_>) -> (Cell, String) {
+fn table_cells(file: &FileReport<'_>) -> (Cell, String) {
     match file.verdict {
-        Verdict::Runs if file.notes.is_empty() => (Cell::toned(Tone::Good, "runs"), String::new()),
-        Verdict::Runs => (Cell::toned(Tone::Good, "runs"), count(file.notes.len(), "note")),
-        Verdict::Needs => (Cell::toned(Tone::Warn, "needs"), file.needs.join("; ")),
-        Verdict::Refused => {
-            let first = file.faults.first().cloned().unwrap_or_default();
-            let more = match file.faults.len().saturating_sub(1) {
+        Compatibility::Runs if file.notes.is_empty() => (Cell::toned(Tone::Good, "runs"), String::new()),
+        Compatibility::Runs => (Cell::toned(Tone::Good, "runs"), count(file.notes.len(), "note")),
+        Compatibility::Needs => (Cell::toned(Tone::Warn, "needs"), file.needs.join("; ")),
+        Compatibility::Refused => {
+            let first = file.errors.first().cloned().unwrap_or_default();
+            let more = match file.errors.len().saturating_sub(1) {
                 0 => String::new(),
                 more => format!(" (and {more} more)"),
             };
@@ -130,25 +135,25 @@ fn told(file: &FileDocument<'_>) -> (Cell, String) {
     }
 }
 
-fn document(checked: &Checked) -> FileDocument<'_> {
+fn file_report(checked: &CheckedFile) -> FileReport<'_> {
     let needs: BTreeSet<&str> = checked.notes.iter().filter_map(|note| note.needs.as_deref()).collect();
-    let faults = match &checked.result {
+    let errors = match &checked.result {
         Ok(_) => Vec::new(),
-        Err(Wrong::Unreadable(why)) => vec![why.clone()],
-        Err(Wrong::Diagnostics(faults)) => {
-            faults.iter().map(|fault| format!("line {}: {}", fault.line, fault.message)).collect()
+        Err(FileError::Unreadable(reason)) => vec![reason.clone()],
+        Err(FileError::Diagnostics(diagnostics)) => {
+            diagnostics.iter().map(|fault| format!("line {}: {}", fault.line, fault.message)).collect()
         }
     };
     let verdict = match (checked.result.is_err(), needs.is_empty()) {
-        (true, _) => Verdict::Refused,
-        (false, false) => Verdict::Needs,
-        (false, true) => Verdict::Runs,
+        (true, _) => Compatibility::Refused,
+        (false, false) => Compatibility::Needs,
+        (false, true) => Compatibility::Runs,
     };
-    FileDocument {
+    FileReport {
         file: &checked.name,
         verdict,
         needs: needs.into_iter().collect(),
-        faults,
+        errors,
         notes: &checked.notes,
     }
 }

@@ -1,6 +1,6 @@
-//! `minijob convert`: other tools' files as job files.
+//! `minijob convert`: converts other tools' files to job files.
 
-mod check; // which of them run, and what the others need
+mod check;
 
 use std::path::PathBuf;
 
@@ -11,100 +11,103 @@ use serde::Serialize;
 
 use super::validate;
 use crate::exit::{Exit, Failure};
-use crate::files::{self, Checked, Reading, Wrong};
+use crate::files::{self, CheckedFile, FileError, ReadOptions};
 use crate::global::Global;
 use crate::output::{Out, Stderr};
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob convert compose docker-compose.yml > shop.yml    what has no counterpart is named on standard error
-  minijob convert shop.yaml                       whose file it is shows in what is in it
-  minijob convert compose --check stacks/*        which projects run as they are, and what the others need
-  minijob convert monexec a.yaml b.yaml           jobs of several files, parted by `---`
-  minijob convert --alerts a.yaml > alerts.yml    who is told by a file of monexec, for `minijob alert apply`
+  minijob convert compose docker-compose.yml > shop.yml
+  minijob convert shop.yaml                     Detect the format
+  minijob convert compose --check stacks/*      Check which projects can run
+  minijob convert monexec a.yaml b.yaml         Print jobs separated by `---`
+  minijob convert --alerts a.yaml > alerts.yml  Convert monexec notifications
 
-`minijob run` and `supervise` take such files as they are.";
+Unsupported features are listed on standard error. `minijob run` and
+`minijob supervise` also accept these formats without conversion.";
 
-/// The next step for files that nobody recognises.
-const FORMATS: &str = "nothing was converted; `minijob convert compose FILE` reads it as a file of docker-compose, `convert monexec` as one of monexec";
+/// The hint for files whose format is not recognized.
+const UNKNOWN_FORMAT_HINT: &str = "nothing was converted; specify the format with `minijob convert compose FILE` or `minijob convert monexec FILE`";
 
-/// What `convert` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, override_usage = "minijob convert [OPTIONS] [FORMAT] <FILE>...")]
 pub struct Args {
-    /// The files; a directory means its *.yml and *.yaml, for `compose` the project in it, `-` is standard input. Before them may stand whose they
-    /// are: `compose` or `monexec`
-    #[arg(required_unless_present = "over", value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Prints a table instead: which files run as they are, what the others need, and why some do not run; 1 when there are such
+    /// Files or directories to convert, or `-` for standard input, optionally preceded by the format:
+    /// `compose` or `monexec`. A directory means its *.yml and *.yaml files, or its project for `compose`
+    #[arg(required_unless_present = "files", value_name = "FILE")]
+    pub paths: Vec<PathBuf>,
+    /// Only report whether each file can run; exit with code 1 if any is rejected
     #[arg(long)]
     pub check: bool,
-    /// Prints who is told by a file of monexec instead, as a file for `minijob alert apply`
+    /// Convert a monexec file's notifications to a file for `minijob alert apply`
     #[arg(long, conflicts_with = "check")]
     pub alerts: bool,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: Reading,
+    pub reading: ReadOptions,
 }
 
-/// A tool whose files are known.
+/// A source format that can be named on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Tool {
-    /// The supervisor monexec.
+    /// The monexec process supervisor.
     Monexec,
-    /// docker-compose.
     Compose,
-    /// Not yet: refused by name.
+    /// Recognized only to report that it is not supported yet.
     #[value(hide = true)]
     Nomad,
 }
 
-/// The document of `--json`.
+/// The `--json` output.
 #[derive(Serialize)]
-struct Document<'a> {
-    files: Vec<FileDocument<'a>>,
+struct JsonOutput<'a> {
+    files: Vec<FileReport<'a>>,
 }
 
 #[derive(Serialize)]
-struct FileDocument<'a> {
+struct FileReport<'a> {
     file: &'a str,
-    /// Its jobs as a job file; empty where it holds none.
+    /// The converted jobs. Empty if the file has none.
     job_file: String,
-    /// What has no counterpart.
+    /// Features that could not be converted.
     notes: &'a [Note],
 }
 
-/// Runs the command: prints the job files of all files once all are right, and on standard error what they leave out.
+/// Runs the command. Prints the job files only if all inputs are valid, and lists unsupported features on
+/// standard error.
 ///
 /// # Errors
-/// [`Kind::Invalid`]: a format that is not converted yet; every fault of every file.
+/// [`Kind::Invalid`] for an unsupported format, or with all errors of all files.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (tool, paths) = told(&args.files)?;
+    let (tool, paths) = split_format(&args.paths)?;
     let format = match tool {
         None => args.reading.format,
         Some(Tool::Monexec) => Some(files::Format::Monexec),
         Some(Tool::Compose) => Some(files::Format::Compose),
-        Some(Tool::Nomad) => return Err(later("Nomad", "that comes with a later version").into()),
+        Some(Tool::Nomad) => {
+            return Err(unsupported_format("Nomad", "support is planned for a later version").into());
+        }
     };
-    if paths.is_empty() && args.reading.compose.over.is_empty() {
-        let error = Error::new(Kind::Invalid, "the files are missing");
-        return Err(error.hint("`minijob convert compose docker-compose.yml` converts one").into());
+    if paths.is_empty() && args.reading.compose.files.is_empty() {
+        let error = Error::new(Kind::Invalid, "no files to convert");
+        return Err(error.hint("for example, run `minijob convert compose docker-compose.yml`").into());
     }
-    let reading = Reading { format, ..args.reading.clone() };
+    let reading = ReadOptions { format, ..args.reading.clone() };
     if args.check {
         return check::main(paths, &reading, global);
     }
     let checked = files::check(paths, &reading, global.namespace());
-    let is_ours = |file: &&Checked| file.format == Format::Job && format.is_none();
-    if let Some(error) = files::refusal(&checked) {
-        let is_foreign = |file: &Checked| is_ours(&file) && matches!(file.result, Err(Wrong::Diagnostics(_)));
-        let hint = if checked.iter().any(is_foreign) { FORMATS } else { "nothing was converted" };
+    let is_job_file = |file: &&CheckedFile| file.format == Format::Job && format.is_none();
+    if let Some(error) = files::combined_error(&checked) {
+        let is_unrecognized =
+            |file: &CheckedFile| is_job_file(&file) && matches!(file.result, Err(FileError::Diagnostics(_)));
+        let hint =
+            if checked.iter().any(is_unrecognized) { UNKNOWN_FORMAT_HINT } else { "nothing was converted" };
         return Err(error.hint(hint).into());
     }
-    if let Some(file) = checked.iter().find(is_ours) {
-        let message = format!("{} is a job file already: there is nothing to convert", file.name);
+    if let Some(file) = checked.iter().find(is_job_file) {
+        let message = format!("{} is already a job file: there is nothing to convert", file.name);
         let hint =
-            format!("`minijob validate --explain {}` shows it with every default filled in", file.name);
+            format!("run `minijob validate --explain {}` to see it with all defaults filled in", file.name);
         return Err(Error::new(Kind::Invalid, message).hint(hint).into());
     }
     if args.alerts {
@@ -112,31 +115,31 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let mut out = Out::new(global);
     if out.json {
-        out.document(&Document { files: checked.iter().map(document).collect() })?;
+        out.write_json(&JsonOutput { files: checked.iter().map(file_report).collect() })?;
     } else {
-        out.bytes(validate::as_file(&checked, jobspec::jobfile::brief).as_bytes())?;
+        out.bytes(validate::to_job_file(&checked, jobspec::jobfile::brief).as_bytes())?;
     }
-    files::tell_notes(&checked, Stderr::new(global));
-    Ok(Exit::DONE)
+    files::print_notes(&checked, Stderr::new(global));
+    Ok(Exit::SUCCESS)
 }
 
-/// Prints who is told by files of monexec.
-fn alerts(paths: &[PathBuf], checked: &[Checked], global: &Global) -> Result<Exit, Failure> {
+/// Converts a monexec file's notification settings to an alert configuration file and prints it.
+fn alerts(paths: &[PathBuf], checked: &[CheckedFile], global: &Global) -> Result<Exit, Failure> {
     let ([path], [file]) = (paths, checked) else {
-        let error = Error::new(Kind::Invalid, "--alerts is about one file");
-        return Err(error.hint("`minijob alert apply` takes one, for the whole cluster").into());
+        let error = Error::new(Kind::Invalid, "--alerts takes exactly one file");
+        return Err(error.hint("`minijob alert apply` uses a single file for the whole cluster").into());
     };
     let job = file.result.as_ref().ok().and_then(|jobs| jobs.first()).map_or("", |job| job.key.name.as_str());
-    let messages = files::messages_of(path, job)?;
+    let messages = files::load_notifications(path, job)?;
     if messages.file.is_empty() {
-        let error = Error::new(Kind::NotFound, format!("{} tells nobody", file.name));
+        let error = Error::new(Kind::NotFound, format!("{} has no notification settings", file.name));
         return Err(error
-            .hint("it has no `telegram`, `email` or `http`; `minijob alert add` names a channel")
+            .hint("it has no `telegram`, `email` or `http` key; add a channel with `minijob alert add`")
             .into());
     }
     let mut out = Out::new(global);
     if out.json {
-        out.document(&serde_json::json!({"file": messages.file, "notes": messages.notes}))?;
+        out.write_json(&serde_json::json!({"file": messages.file, "notes": messages.notes}))?;
     } else {
         out.bytes(messages.file.as_bytes())?;
     }
@@ -145,33 +148,35 @@ fn alerts(paths: &[PathBuf], checked: &[Checked], global: &Global) -> Result<Exi
         .notes
         .iter()
         .for_each(|note| stderr.notice(&format!("{}:{}: {}", file.name, note.line, note.text)));
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
-/// Returns the tool that is named before the files, if one is, and the files. A file of such a name is `./monexec`.
+/// Splits the optional leading format name from the file arguments. A file named like a format must be
+/// written as `./monexec`.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for a word that can only be meant as a tool and is none.
-fn told(given: &[PathBuf]) -> Result<(Option<Tool>, &[PathBuf]), Error> {
-    let Some((first, files)) = given.split_first() else { return Ok((None, given)) };
+/// [`Kind::Invalid`] if the first argument looks like a format name but is neither a known format nor a file.
+fn split_format(args: &[PathBuf]) -> Result<(Option<Tool>, &[PathBuf]), Error> {
+    let Some((first, files)) = args.split_first() else { return Ok((None, args)) };
     let word = first.to_str().unwrap_or_default();
     if let Ok(tool) = Tool::from_str(word, false) {
         return Ok((Some(tool), files));
     }
     if files.is_empty() || word.contains(['.', '/']) || word == "-" || first.exists() {
-        return Ok((None, given));
+        return Ok((None, args));
     }
-    let error = Error::new(Kind::Invalid, format!("`{word}` is no format that is converted, and no file"));
-    Err(error.hint("`compose` and `monexec` are: `minijob convert compose FILE`, or the files alone"))
+    let error = Error::new(Kind::Invalid, format!("`{word}` is neither a supported format nor a file"));
+    Err(error.hint("use `compose` or `monexec`, as in `minijob convert compose FILE`, or omit the format"))
 }
 
-fn later(tool: &str, when: &str) -> Error {
-    let message = format!("files of {tool} are not converted yet: {when}");
-    Error::new(Kind::Invalid, message)
-        .hint("docs/job-file.md says how a job file looks; `compose` and `monexec` are converted")
+fn unsupported_format(tool: &str, when: &str) -> Error {
+    let message = format!("{tool} files cannot be converted yet: {when}");
+    Error::new(Kind::Invalid, message).hint(
+        "the supported formats are `compose` and `monexec`; see docs/job-file.md to write a job file by hand",
+    )
 }
 
-fn document(checked: &Checked) -> FileDocument<'_> {
-    let job_file = validate::as_file(std::slice::from_ref(checked), jobspec::jobfile::brief);
-    FileDocument { file: &checked.name, job_file, notes: &checked.notes }
+fn file_report(checked: &CheckedFile) -> FileReport<'_> {
+    let job_file = validate::to_job_file(std::slice::from_ref(checked), jobspec::jobfile::brief);
+    FileReport { file: &checked.name, job_file, notes: &checked.notes }
 }

@@ -1,7 +1,7 @@
-//! `minijob dev`: server and agent in one process; Ctrl-C stops everything it started.
+//! `minijob dev`: runs a server and an agent in one process. Ctrl-C stops everything it started.
 
-mod data; // where it keeps its data, and that nothing is left of it
-mod show; // what it tells while it runs
+mod data;
+mod show;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -15,15 +15,15 @@ use proto::model::Job;
 
 use super::server::listen;
 use crate::api_client::dev_server;
-use crate::config::Adopt;
-use crate::config::agent::Rules;
+use crate::config::RegistratorConfig;
+use crate::config::agent::ReloadableSettings;
 use crate::config::docker_socket::DockerSocket;
 use crate::daemon::{self, Running, Signals, logging};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Progress, Stderr};
 use crate::{address, files, runtime};
-use data::Data;
+use data::DataDir;
 use show::{LISTEN, NODE};
 
 /// Time after which `dev` reports that it is waiting for tasks to stop.
@@ -31,109 +31,110 @@ const STOP_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob dev                     an empty cluster; a second terminal finds it: minijob status
-  minijob dev hello.yml           and runs a job in it
-  minijob dev --data-dir ./data   keeps its data";
+  minijob dev                    Start an empty cluster
+  minijob dev hello.yml          Start a cluster and run a job
+  minijob dev --data-dir ./data  Keep the data between runs
 
-/// What `dev` is asked.
+Commands in other terminals, such as `minijob status`, connect automatically.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Job files to run
     #[arg(value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Keeps its data here [default: a temporary directory, removed at the end]
+    pub paths: Vec<PathBuf>,
+    /// Data directory [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where it listens [default: 127.0.0.1:4650, or any free port where that is taken]
-    #[arg(long, env = "MINIJOB_LISTEN", value_name = "ADDR", value_parser = address::listen, hide_env_values = true)]
+    /// Address to listen on [default: 127.0.0.1:4650, or a free port if that is in use]
+    #[arg(long, env = "MINIJOB_LISTEN", value_name = "ADDR", value_parser = address::parse_listen, hide_env_values = true)]
     pub listen: Option<SocketAddr>,
-    /// Where the container engine listens.
     #[command(flatten)]
-    pub engine: DockerSocket,
-    /// How much it logs [default: warn]
+    pub docker: DockerSocket,
+    /// Log level [default: warn]
     #[arg(
         long,
         env = "RUST_LOG",
-        // What befalls allocations its events tell in better words.
+        // Allocation warnings are hidden because the events already report them.
         default_value = "warn,openraft=off,client::runner::allocs::alloc=error",
         value_name = "LEVEL",
         hide_env_values = true,
         hide_default_value = true
     )]
     pub log_level: String,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: files::Reading,
+    pub reading: files::ReadOptions,
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// Invalid files before anything is started; what keeps server or agent from running.
+/// Fails before starting anything if a job file is invalid. Also fails if the server or the agent does.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let loaded = files::load(&args.files, &args.reading, global.namespace())
-        .map_err(|error| files::no_harm(error, "nothing was started"))?;
-    loaded.tell(Stderr::new(global), false);
-    let data = Data::open(args.data_dir.as_deref())?;
-    let keeper = daemon::keeper::ensure(&data.agent(), Some(data.removals()))?;
+    let loaded = files::load(&args.paths, &args.reading, global.namespace())
+        .map_err(|error| files::with_default_hint(error, "nothing was started"))?;
+    loaded.print_notes(Stderr::new(global), false);
+    let data = DataDir::open(args.data_dir.as_deref())?;
+    let executor_handle = daemon::executor_process::ensure(&data.agent(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
-    let result = runtime::large(life(args, global, &loaded.jobs, &data, keeper));
-    // Also after a failure: what server and agent left is of no use to anybody.
+    let result = runtime::multi_threaded(run_cluster(args, global, &loaded.jobs, &data, executor_handle));
+    // Remove the temporary data even after a failure.
     let removed = data.close();
     let exit = result?;
     removed?;
     Ok(exit)
 }
 
-async fn life(
+async fn run_cluster(
     args: &Args,
     global: &Global,
     jobs: &[Job],
-    data: &Data,
-    keeper: Connector,
+    data: &DataDir,
+    executor_handle: Connector,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let stderr = Stderr::new(global);
     let listener = listener(args.listen, stderr)?;
-    let mut cluster = Cluster::start(listener, data, keeper, &args.engine.path()).await?;
-    // Without a note a second terminal needs the address and the token: worth a line, no reason to end.
-    let note = dev_server::write(&cluster.url, &cluster.token);
-    if let Err(cause) = &note {
-        stderr.notice(&format!("other terminals must be told the address and the token: {cause}"));
+    let mut cluster = Cluster::start(listener, data, executor_handle, &args.docker.path()).await?;
+    // Without the discovery file, other terminals need the address and token. That is not fatal.
+    let discovery_file = dev_server::write(&cluster.url, &cluster.token);
+    if let Err(cause) = &discovery_file {
+        stderr.notice(&format!(
+            "other terminals cannot find this cluster automatically and need --addr and --token: {cause}"
+        ));
     }
     let mut progress = Progress::new(global);
-    let place = show::Place { url: cluster.url.clone(), token: cluster.token.clone() };
-    let (result, asked) = tokio::select! {
-        result = show::all(&place, jobs, &mut progress, global) => (result, false),
-        error = cluster.ended() => (Err(error.into()), false),
+    let endpoint = show::Endpoint { url: cluster.url.clone(), token: cluster.token.clone() };
+    let (result, interrupted) = tokio::select! {
+        result = show::run_and_follow(&endpoint, jobs, &mut progress, global) => (result, false),
+        error = cluster.wait_for_exit() => (Err(error.into()), false),
         () = signals.next() => (Ok(()), true),
     };
-    drop(note);
+    drop(discovery_file);
     progress.clear();
-    if asked {
-        stderr.notice(&show::stopping(&place).await);
+    if interrupted {
+        stderr.notice(&show::shutdown_notice(&endpoint).await);
     }
     let forced = cluster.stop(&mut signals, stderr).await?;
     result?;
-    Ok(if forced { Exit::INTERRUPTED } else { Exit::DONE })
+    Ok(if forced { Exit::INTERRUPTED } else { Exit::SUCCESS })
 }
 
-/// Takes the port that commands look at, or any other where nobody asked for that one.
-fn listener(wish: Option<SocketAddr>, stderr: Stderr) -> Result<TcpListener, Error> {
-    if let Some(address) = wish {
+/// Binds the requested address. Without one, tries the default port and falls back to any free port.
+fn listener(requested: Option<SocketAddr>, stderr: Stderr) -> Result<TcpListener, Error> {
+    if let Some(address) = requested {
         return listen(address);
     }
     let usual: SocketAddr = LISTEN.parse().expect("a literal address");
     listen(usual).or_else(|_| {
         let listener = listen(SocketAddr::new(usual.ip(), 0))?;
         let port = listener.local_addr().map_or(0, |address| address.port());
-        stderr.notice(&format!("port {} is taken; listening on {port}", usual.port()));
+        stderr.notice(&format!("port {} is in use; listening on {port}", usual.port()));
         Ok(listener)
     })
 }
 
-/// A server and an agent.
+/// The in-process server and agent.
 struct Cluster {
     url: String,
     token: String,
@@ -144,8 +145,8 @@ struct Cluster {
 impl Cluster {
     async fn start(
         listener: TcpListener,
-        data: &Data,
-        keeper: Connector,
+        data: &DataDir,
+        executor_handle: Connector,
         docker_socket: &Path,
     ) -> Result<Self, Error> {
         let address = listener.local_addr().map_or_else(|_| LISTEN.to_owned(), |address| address.to_string());
@@ -159,14 +160,14 @@ impl Cluster {
             key: None,
             old_key: None,
             join: Vec::new(),
-            expect: 0,
+            bootstrap_expect: 0,
             snapshots: None,
         })
         .await?;
         let agent = daemon::agent::start(daemon::agent::Options {
             name: NODE.to_owned(),
             data_dir: data.agent(),
-            keeper,
+            executor: executor_handle,
             servers: vec![address.clone()],
             token: Some(serving.token.clone()),
             key: None,
@@ -174,13 +175,17 @@ impl Cluster {
             networks: BTreeMap::new(),
             docker: docker::Config::at(docker_socket),
             registries: Vec::new(),
-            adopt: Adopt::default(),
+            registrator: RegistratorConfig::default(),
             watch: Vec::new(),
-            // Tasks run as who started it, and could reach all that these would keep from them; containers have no more than who may
-            // use the engine's socket could give them without us.
-            rules: Rules { allow_paths: vec![PathBuf::from("/")], allow_root: true, ..Default::default() },
+            // These restrictions would protect nothing here. Tasks run as the invoking user, and containers
+            // get no more access than that user already has through the Docker socket.
+            settings: ReloadableSettings {
+                allow_paths: vec![PathBuf::from("/")],
+                allow_root: true,
+                ..Default::default()
+            },
             http: None,
-            personal: true,
+            dev_mode: true,
         })
         .await;
         match agent {
@@ -191,25 +196,26 @@ impl Cluster {
                 agent: agent.running,
             }),
             Err(error) => {
-                // The reason that the agent gave is the one to tell.
+                // Report the agent's error, not any error from stopping the server.
                 let _ = serving.running.stop().await;
                 Err(error)
             }
         }
     }
 
-    /// Waits for an end that nobody asked for.
-    async fn ended(&mut self) -> Error {
+    /// Waits until the server or the agent exits unexpectedly.
+    async fn wait_for_exit(&mut self) -> Error {
         tokio::select! {
-            error = self.server.ended() => error,
-            error = self.agent.ended() => error,
+            error = self.server.unexpected_exit() => error,
+            error = self.agent.unexpected_exit() => error,
         }
     }
 
-    /// Ends the tasks, then the agent, then the server, and waits for each. A signal meanwhile forces: then the tasks are
-    /// ended by the keeper, which outlives this process for that. Returns whether it was forced.
+    /// Stops the tasks, the agent and the server, in that order. A further signal abandons the wait and
+    /// leaves the tasks to the executor, which outlives this process to kill them. Returns whether that
+    /// happened.
     async fn stop(self, signals: &mut Signals, stderr: Stderr) -> Result<bool, Error> {
-        let orderly = async {
+        let graceful = async {
             let agent = self.agent.stop().await;
             let server = self.server.stop().await;
             agent.and(server)
@@ -217,13 +223,13 @@ impl Cluster {
         tokio::pin!(orderly);
         let notice = tokio::time::sleep(STOP_NOTICE_DELAY);
         tokio::pin!(notice);
-        let mut told = false;
+        let mut notified = false;
         loop {
             tokio::select! {
                 result = &mut orderly => return result.map(|()| false),
-                () = &mut notice, if !told => {
-                    stderr.notice("waiting for tasks to end; Ctrl-C again leaves them to be killed");
-                    told = true;
+                () = &mut notice, if !notified => {
+                    stderr.notice("waiting for tasks to exit; press Ctrl-C again to kill them");
+                    notified = true;
                 }
                 () = signals.next() => return Ok(true),
             }
@@ -243,16 +249,16 @@ mod tests {
 
     fn cluster(agent: Running) -> Cluster {
         let stop = CancellationToken::new();
-        let asked = stop.clone();
+        let stop_requested = stop.clone();
         let server = Running::spawn("server", stop, async move {
-            asked.cancelled().await;
+            stop_requested.cancelled().await;
             Ok(())
         });
         Cluster { url: String::new(), token: String::new(), server, agent }
     }
 
     #[test]
-    fn a_port_that_was_asked_for_is_taken_or_refused() {
+    fn requested_port_in_use_is_an_error() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = taken.local_addr().expect("an address");
         let error = listener(Some(address), quiet()).expect_err("taken");
@@ -261,32 +267,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_daemon_that_breaks_ends_it_with_the_reason() {
-        let broken = async { Err(Error::new(Kind::Internal, "no keeper")) };
+    async fn daemon_failure_is_reported_with_its_cause() {
+        let broken = async { Err(Error::new(Kind::Internal, "no executor")) };
         let mut cluster = cluster(Running::spawn("agent", CancellationToken::new(), broken));
-        assert_eq!(cluster.ended().await.message, "no keeper");
+        assert_eq!(cluster.wait_for_exit().await.message, "no executor");
         let mut signals = Signals::new().expect("handlers");
         assert_eq!(cluster.stop(&mut signals, quiet()).await, Ok(false));
     }
 
     #[tokio::test]
-    async fn the_server_outlives_the_agent_whose_tasks_it_must_hear_of() {
+    async fn server_stops_after_the_agent() {
         let stop = CancellationToken::new();
-        let (asked, ended) = (stop.clone(), CancellationToken::new());
+        let (stop_requested, ended) = (stop.clone(), CancellationToken::new());
         let agent_ended = ended.clone();
         let agent = Running::spawn("agent", stop, async move {
-            asked.cancelled().await;
+            stop_requested.cancelled().await;
             agent_ended.cancel();
             Ok(())
         });
         let mut cluster = cluster(agent);
         let server_stop = CancellationToken::new();
-        let server_asked = server_stop.clone();
+        let server_stop_requested = server_stop.clone();
         cluster.server = Running::spawn("server", server_stop, async move {
-            server_asked.cancelled().await;
+            server_stop_requested.cancelled().await;
             match ended.is_cancelled() {
                 true => Ok(()),
-                false => Err(Error::new(Kind::Internal, "told to end before the agent had ended")),
+                false => Err(Error::new(Kind::Internal, "the server was stopped before the agent exited")),
             }
         });
         let mut signals = Signals::new().expect("handlers");

@@ -1,4 +1,4 @@
-//! What `dev` tells: where it is, how its jobs do, then their output and what goes wrong.
+//! The output of `minijob dev`: its address, job progress, and then task logs and warnings.
 
 use std::time::Duration;
 
@@ -13,43 +13,44 @@ use crate::commands::{events, logs, run};
 use crate::exit::Failure;
 use crate::global::Global;
 use crate::output::merge::Merger;
-use crate::output::{Line, Out, Progress, Stderr, Tone, relative};
+use crate::output::{Line, Out, Progress, Stderr, Tone, relative_times};
 
 /// How long `dev` waits for its node to register before it submits its jobs anyway.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for listing the jobs at shutdown.
 const SHUTDOWN_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The only node's name.
+/// The name of the only node.
 pub(super) const NODE: &str = "dev";
 /// The default listen address, which is also the default address of the commands.
 pub(super) const LISTEN: &str = "127.0.0.1:4650";
 
-/// Where the cluster is.
-pub(super) struct Place {
+/// The address and token of the dev cluster.
+pub(super) struct Endpoint {
     pub(super) url: String,
     pub(super) token: String,
 }
 
-/// Runs the jobs, then shows output and events until it is dropped. A job that fails is told and left as it is, to be looked at.
-pub(super) async fn all(
-    place: &Place,
+/// Submits the jobs, then prints logs and events until the future is dropped. A failed job is reported and
+/// left in place for inspection.
+pub(super) async fn run_and_follow(
+    endpoint: &Endpoint,
     jobs: &[Job],
     progress: &mut Progress,
     global: &Global,
 ) -> Result<(), Failure> {
-    let Place { url, token } = place;
-    let servers = Servers::at(url, token)?;
+    let Endpoint { url, token } = endpoint;
+    let servers = Servers::with_token(url, token)?;
     let stderr = Stderr::new(global);
     progress.line(&Line::new(
         Tone::Strong,
-        format!("minijob dev is at {url}; Ctrl-C stops everything it started"),
+        format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks"),
     ));
-    let told = run_all(&servers, jobs, progress, stderr).await?;
+    let reported = run_all(&servers, jobs, progress, stderr).await?;
     next_steps(url, jobs, progress);
     let mut outputs: FuturesUnordered<_> =
-        jobs.iter().map(|job| output(&servers, job, global, stderr)).collect();
-    let events = show_events(&servers, told, global, stderr);
+        jobs.iter().map(|job| follow_logs(&servers, job, global, stderr)).collect();
+    let events = show_events(&servers, reported, global, stderr);
     tokio::pin!(events);
     loop {
         tokio::select! {
@@ -59,22 +60,22 @@ pub(super) async fn all(
     }
 }
 
-/// Returns what is said when everything is to end: which jobs still run. Nobody waits long for that.
-pub(super) async fn stopping(place: &Place) -> String {
-    let ask = async {
-        let servers = Servers::at(&place.url, &place.token)?;
+/// Returns the shutdown notice, which names the running jobs if they can be listed quickly.
+pub(super) async fn shutdown_notice(endpoint: &Endpoint) -> String {
+    let query = async {
+        let servers = Servers::with_token(&endpoint.url, &endpoint.token)?;
         read::jobs(&servers, "").await
     };
-    let listed = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, ask).await;
+    let listed = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, query).await;
     let Ok(Ok(jobs)) = listed else { return "stopping everything".to_owned() };
     let running = jobs.view.items.iter().filter(|job| job.running > 0);
     stopping_text(&running.map(|job| job.name.as_str()).collect::<Vec<_>>())
 }
 
 fn stopping_text(jobs: &[&str]) -> String {
-    const NAMED: usize = 8;
-    let more = if jobs.len() > NAMED { ", ..." } else { "" };
-    let names = jobs.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
+    const MAX_NAMES: usize = 8;
+    let more = if jobs.len() > MAX_NAMES { ", ..." } else { "" };
+    let names = jobs.iter().take(MAX_NAMES).copied().collect::<Vec<_>>().join(", ");
     match jobs.len() {
         0 => "stopping everything".to_owned(),
         1 => format!("stopping 1 job: {names}"),
@@ -82,34 +83,34 @@ fn stopping_text(jobs: &[&str]) -> String {
     }
 }
 
-/// Returns the revision up to which everything was told.
+/// Submits and follows the jobs. Returns the latest revision that has been reported.
 async fn run_all(
     servers: &Servers,
     jobs: &[Job],
     progress: &mut Progress,
     stderr: Stderr,
 ) -> Result<Revision, Failure> {
-    if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, node_is_up(servers)).await.is_err() {
-        stderr.notice("its node is not up yet; the jobs are submitted all the same");
+    if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
+        stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
-    let submitted = run::submit(servers, jobs, run::Present::Changes, "minijob dev", progress).await?;
-    let follow = run::Follow { timeout: Some(run::FOLLOW_TIMEOUT), to_the_end: false };
-    let mut told = Revision(0);
+    let submitted = run::submit(servers, jobs, run::OnExisting::Update, "minijob dev", progress).await?;
+    let follow = run::FollowOptions { timeout: Some(run::FOLLOW_TIMEOUT), wait_for_completion: false };
+    let mut reported = Revision(0);
     for report in run::watch(servers, &submitted, follow, progress, stderr).await? {
-        if let Some(line) = report.good_line() {
+        if let Some(line) = report.success_line() {
             progress.line(&line);
         }
         if let Some(error) = report.error() {
             stderr.error(&error);
         }
-        told = told.max(report.last.map_or(Revision(0), |status| status.revision));
+        reported = reported.max(report.last.map_or(Revision(0), |status| status.revision));
     }
-    Ok(told)
+    Ok(reported)
 }
 
-/// Waits until the only node takes work: a job that is submitted before is told that there are no nodes. Whoever cannot be asked
-/// is told by the submission.
-async fn node_is_up(servers: &Servers) {
+/// Waits until the node is up, so that jobs do not first report that there are no nodes. Returns early on an
+/// error, which the submission then reports.
+async fn wait_for_node(servers: &Servers) {
     let mut after = None;
     while let Ok(nodes) = read::nodes(servers, after).await {
         if nodes.view.items.iter().any(|node| node.name == NODE && node.liveness == Liveness::Up) {
@@ -119,7 +120,8 @@ async fn node_is_up(servers: &Servers) {
     }
 }
 
-/// The very commands for a second terminal. It finds this cluster by itself, unless its variables name another.
+/// Prints the commands to try in a second terminal, which finds this cluster automatically unless environment
+/// variables select another.
 fn next_steps(url: &str, jobs: &[Job], progress: &mut Progress) {
     let usual = url == format!("http://{LISTEN}");
     let addr = if usual { String::new() } else { format!(" --addr {url}") };
@@ -136,7 +138,7 @@ fn next_steps(url: &str, jobs: &[Job], progress: &mut Progress) {
     }
 }
 
-/// Shows what a person should know of; the rest is in `minijob events`.
+/// Follows events and prints the warnings and critical ones. With `--json`, prints all events.
 async fn show_events(
     servers: &Servers,
     after: Revision,
@@ -147,19 +149,19 @@ async fn show_events(
     let request = v1::EventsRequest { follow: true, after: after.0, ..v1::EventsRequest::default() };
     events::follow(servers, request, stderr, |event| {
         if out.json {
-            return out.document(event);
+            return out.write_json(event);
         }
         if event.severity < Severity::Warning {
             return Ok(());
         }
-        let (tone, word) = (events::tone(event.severity), event.severity.word());
-        let said = relative(&event.message, event.time);
-        out.toned(tone, &format!("{word}: {}: {said}", events::subject(event)))
+        let (tone, word) = (events::tone(event.severity), event.severity.as_str());
+        let message = relative_times(&event.message, event.time);
+        out.toned(tone, &format!("{word}: {}: {message}", events::subject(event)))
     })
     .await
 }
 
-async fn output(servers: &Servers, job: &Job, global: &Global, stderr: Stderr) -> Result<(), Failure> {
+async fn follow_logs(servers: &Servers, job: &Job, global: &Global, stderr: Stderr) -> Result<(), Failure> {
     let mut out = Out::new(global);
     let request = v1::LogsRequest {
         namespace: job.key.namespace.clone(),
@@ -169,9 +171,9 @@ async fn output(servers: &Servers, job: &Job, global: &Global, stderr: Stderr) -
     };
     let merger = Merger::new(&job.key.name, true, out.paint);
     match logs::stream(servers, request, merger, &mut out, stderr).await {
-        // A job that somebody purges, or whose output cannot be read, is no reason to end the cluster.
-        Err(Failure::Refused(error)) => {
-            stderr.notice(&format!("{}: no more output: {}", job.key, error.message));
+        // A purged job or unreadable logs must not stop the cluster.
+        Err(Failure::Rejected(error)) => {
+            stderr.notice(&format!("{}: stopped following logs: {}", job.key, error.message));
             Ok(())
         }
         result => result.map(|_| ()),
@@ -183,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_names_what_it_stops() {
+    fn shutdown_notice_names_running_jobs() {
         assert_eq!(stopping_text(&[]), "stopping everything");
         assert_eq!(stopping_text(&["web"]), "stopping 1 job: web");
         assert_eq!(stopping_text(&["db", "web"]), "stopping 2 jobs: db, web");

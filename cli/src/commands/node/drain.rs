@@ -1,4 +1,4 @@
-//! `minijob node drain`: a node is emptied, and this tells how far that is.
+//! `minijob node drain`: drains a node and reports the progress.
 
 use std::time::Duration;
 
@@ -10,63 +10,64 @@ use proto::units::parse_duration;
 use proto::view::{DrainView, NodeStatus, NodeView};
 use proto::wire::v1;
 
-use super::show::{self, NAMED};
+use super::show::{self, MAX_NAMES};
 use crate::api_client::{Client, Servers, read};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, relative};
+use crate::output::{Out, relative_times};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob node drain n1                     its work moves at the pace of `migrate`; what is left after 1h is ended
+  minijob node drain n1                Drain with the default deadline of 1h
   minijob node drain n1 --deadline 10m -m \"new kernel\"
-  minijob node drain n1 --no-deadline       batch jobs may take as long as they need
-  minijob node drain n1 --force             everything there ends now and is placed elsewhere
-  minijob node drain n1 --cancel            what has not moved stays; the node takes work again
-  minijob node uncordon n1                  the same after it was drained
+  minijob node drain n1 --no-deadline  Let batch jobs run to completion
+  minijob node drain n1 --force        Stop and reschedule everything now
+  minijob node drain n1 --cancel       Cancel a drain in progress
+  minijob node uncordon n1             Return a drained node to service
 
-Ctrl-C ends the report, not the drain.";
+Allocations move at the rate set by `migrate` in their job file.
+Ctrl-C stops the progress output, but the drain continues.";
 
-/// What `node drain` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A name, an id, or the beginning of one
+    /// Node name, ID or ID prefix
     pub node: String,
-    /// When what is left is ended; 1h if it is not given
-    #[arg(long, value_name = "DURATION", value_parser = deadline)]
+    /// Stop the remaining allocations after this time [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_deadline)]
     pub deadline: Option<Duration>,
-    /// What is left may take as long as it needs
+    /// Wait for the remaining allocations indefinitely
     #[arg(long, conflicts_with = "deadline")]
     pub no_deadline: bool,
-    /// Ends everything at once; the same as `--deadline 0s`
+    /// Stop all allocations immediately (same as `--deadline 0s`)
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline"])]
     pub force: bool,
-    /// Lets what has not moved stay; the node is what it was before
+    /// Cancel the drain and restore the node's previous eligibility
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline", "force", "message", "detach"])]
     pub cancel: bool,
-    /// Does not wait until nothing is left
+    /// Do not wait for the drain to finish
     #[arg(long)]
     pub detach: bool,
-    /// What is kept with it, for others
+    /// Reason for the drain, shown in the node's status
     #[arg(long, short)]
     pub message: Option<String>,
 }
 
-/// Reads a deadline; 0 needs no unit.
-fn deadline(text: &str) -> Result<Duration, String> {
+/// Parses a deadline. `0` is accepted without a unit.
+fn parse_deadline(text: &str) -> Result<Duration, String> {
     if text == "0" { Ok(Duration::ZERO) } else { parse_duration(text).map_err(|error| error.to_string()) }
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// The server's refusal; and while it follows, that the drain was cancelled.
+/// Fails if the server rejects the request, or if the drain is canceled or the node is purged during the
+/// wait.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let request = v1::DrainNodeRequest {
-        request_id: written::request_id(),
+        request_id: write_result::request_id(),
         node: args.node.clone(),
         cancel: args.cancel,
         deadline_ms: if args.force { Some(0) } else { args.deadline.map(millis) },
@@ -78,67 +79,67 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.drain_node(request).await }
     };
     let mut out = Out::new(global);
-    runtime::small(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let reply = servers.ask(call).await?;
-        let answer = written::understood(&reply)?;
+        let reply = servers.call(call).await?;
+        let result = write_result::parse_reply(&reply)?;
         let node = &args.node;
-        let said = match (answer.changed, args.cancel) {
-            (true, true) => format!("{node}: what has not moved stays"),
-            (false, true) => format!("{node}: was not drained"),
-            (true, false) => format!("{node}: its work moves to other nodes"),
+        let summary = match (result.changed, args.cancel) {
+            (true, true) => format!("{node}: drain canceled; the remaining allocations stay on the node"),
+            (false, true) => format!("{node}: was not draining"),
+            (true, false) => format!("{node}: draining; moving allocations to other nodes"),
             (false, false) => {
-                format!("{node}: is drained with that deadline already, or nothing is left there")
+                format!("{node}: already drained, or draining with the same deadline")
             }
         };
         if args.cancel || args.detach {
-            return written::show(&mut out, &answer, None, &said);
+            return write_result::show(&mut out, &result, None, &summary);
         }
         if !out.json {
-            out.line(&said)?;
+            out.line(&summary)?;
         }
         let exit = follow(&servers, node, &mut out).await?;
         if out.json {
-            out.document(&answer)?;
+            out.write_json(&result)?;
         }
         Ok(exit)
     })
 }
 
-/// Tells what is left as it changes, until nothing is.
+/// Prints the remaining allocations whenever they change, until the drain completes.
 async fn follow(servers: &Servers, node: &str, out: &mut Out) -> Result<Exit, Failure> {
     let id = status(servers, node).await?.node.id;
-    let (mut told, mut after) = (String::new(), None::<Revision>);
+    let (mut last_printed, mut after) = (String::new(), None::<Revision>);
     loop {
         let list = read::nodes(servers, after).await?.view;
         after = Some(list.revision);
-        let Some(view) = list.items.into_iter().find(|one| one.id == id) else {
-            return Err(ended(format!("node {node} was forgotten meanwhile")));
+        let Some(view) = list.items.into_iter().find(|item| item.id == id) else {
+            return Err(drain_aborted(format!("node {node} was purged during the drain")));
         };
         let Some(drain) = &view.drain else {
-            return Err(ended(format!("the drain of node {node} was cancelled")));
+            return Err(drain_aborted(format!("the drain of node {node} was canceled")));
         };
         if drain.complete_at.is_some() {
             if !out.json {
                 out.line(&format!(
-                    "{node}: nothing is left; it takes no work until `minijob node uncordon {node}`"
+                    "{node}: drain complete; run `minijob node uncordon {node}` to allow new allocations"
                 ))?;
                 if let Some(waiting) = show::waiting(&status(servers, &id.to_string()).await?) {
                     out.line(&format!("{node}: {waiting}"))?;
                 }
             }
-            return Ok(Exit::DONE);
+            return Ok(Exit::SUCCESS);
         }
-        let said = left(servers, id, &view, drain).await?;
-        if said != told && !out.json {
-            out.line(&format!("{node}: {}", relative(&said, now())))?;
+        let summary = describe_remaining(servers, id, &view, drain).await?;
+        if summary != last_printed && !out.json {
+            out.line(&format!("{node}: {}", relative_times(&summary, now())))?;
         }
-        told = said;
+        last_printed = summary;
     }
 }
 
-fn ended(why: String) -> Failure {
-    Failure::Ended(Error::new(Kind::Conflict, why), Exit::FAILED)
+fn drain_aborted(message: String) -> Failure {
+    Failure::WithExitCode(Error::new(Kind::Conflict, message), Exit::FAILED)
 }
 
 async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
@@ -147,18 +148,23 @@ async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
         let request = request.clone();
         async move { client.node_status(request).await }
     };
-    Ok(read::understood::<NodeStatus>(servers.ask(call).await?)?.view)
+    Ok(read::parse_document::<NodeStatus>(servers.call(call).await?)?.view)
 }
 
-/// Says what is left on a node.
-async fn left(servers: &Servers, id: NodeId, view: &NodeView, drain: &DrainView) -> Result<String, Failure> {
+/// Describes the allocations that remain on a draining node.
+async fn describe_remaining(
+    servers: &Servers,
+    id: NodeId,
+    view: &NodeView,
+    drain: &DrainView,
+) -> Result<String, Failure> {
     if view.liveness == Liveness::Down {
-        return Ok("it does not answer; the drain goes on when it is back".to_owned());
+        return Ok("node is down; the drain continues when it is back".to_owned());
     }
     let running = status(servers, &id.to_string()).await?.running;
-    let names: Vec<&str> = running.iter().take(NAMED).map(|alloc| alloc.name.as_str()).collect();
-    let more = running.len().saturating_sub(NAMED);
+    let names: Vec<&str> = running.iter().take(MAX_NAMES).map(|alloc| alloc.name.as_str()).collect();
+    let more = running.len().saturating_sub(MAX_NAMES);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    let overdue = if drain.overdue { "; the deadline has passed, they were told to end" } else { "" };
-    Ok(format!("{} left: {}{more}{overdue}", drain.left, names.join(", ")))
+    let overdue = if drain.overdue { "; the deadline has passed, stopping them" } else { "" };
+    Ok(format!("{} remaining: {}{more}{overdue}", drain.remaining, names.join(", ")))
 }

@@ -1,13 +1,13 @@
-//! `minijob node`: the machines, and whether they take work.
+//! `minijob node`: lists nodes and controls their scheduling eligibility.
 
-mod drain; // a node is emptied
-mod show; // all nodes, or one
+mod drain;
+mod show;
 
 use proto::time::now;
 use proto::view::NodeStatus;
 use proto::wire::v1;
 
-use super::written;
+use super::write_result;
 use crate::api_client::{Client, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -16,68 +16,62 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob node               all nodes
-  minijob node status n1     one: what it is, what runs there, what happened
-  minijob node cordon n1     it keeps what it has and takes nothing new
-  minijob node uncordon n1
-  minijob node drain n1      moves its work to other nodes, and follows that
-  minijob node drain n1 --cancel
-  minijob node purge n1      forgets a node that is down for good";
+  minijob node                    List nodes
+  minijob node status n1          Show a node's details, allocations and events
+  minijob node cordon n1          Stop placing new allocations on a node
+  minijob node uncordon n1        Allow new allocations again
+  minijob node drain n1           Move its allocations to other nodes
+  minijob node drain n1 --cancel  Cancel the drain
+  minijob node purge n1           Remove a node that is permanently down";
 
-/// What `node` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do; none: shows all nodes
+    /// Without a subcommand, all nodes are listed.
     #[command(subcommand)]
-    pub what: Option<What>,
+    pub command: Option<NodeCommand>,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Shows all nodes, or one with what runs there
+pub enum NodeCommand {
+    /// List nodes, or show one node and its allocations
     Status {
-        /// A name, an id, or the beginning of one; none: all nodes
+        /// Node name, ID or ID prefix [default: all nodes]
         node: Option<String>,
     },
-    /// Keeps new work away from a node; what runs there stays
-    Cordon(One),
-    /// Lets a node take work again
-    Uncordon(One),
-    /// Moves a node's work to others, and follows until nothing is left
+    /// Stop placing new allocations on a node
+    Cordon(NodeArg),
+    /// Allow new allocations on a node again
+    Uncordon(NodeArg),
+    /// Move all allocations off a node and wait until it is empty
     Drain(drain::Args),
-    /// Forgets a node that is down
-    Purge(One),
+    /// Remove a node that is down
+    Purge(NodeArg),
 }
 
-/// One node.
 #[derive(Debug, clap::Args)]
-pub struct One {
-    /// A name, an id, or the beginning of one
+pub struct NodeArg {
+    /// Node name, ID or ID prefix
     pub node: String,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match &args.what {
-        None | Some(What::Status { node: None }) => all(global),
-        Some(What::Status { node: Some(node) }) => status(node, global),
-        Some(What::Cordon(One { node })) => eligibility(node, false, global),
-        Some(What::Uncordon(One { node })) => eligibility(node, true, global),
-        Some(What::Drain(args)) => drain::main(args, global),
-        Some(What::Purge(One { node })) => purge(node, global),
+    match &args.command {
+        None | Some(NodeCommand::Status { node: None }) => list(global),
+        Some(NodeCommand::Status { node: Some(node) }) => status(node, global),
+        Some(NodeCommand::Cordon(NodeArg { node })) => set_eligibility(node, false, global),
+        Some(NodeCommand::Uncordon(NodeArg { node })) => set_eligibility(node, true, global),
+        Some(NodeCommand::Drain(args)) => drain::main(args, global),
+        Some(NodeCommand::Purge(NodeArg { node })) => purge(node, global),
     }
 }
 
-fn all(global: &Global) -> Result<Exit, Failure> {
+fn list(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let nodes = runtime::small(async { Ok(read::nodes(&Servers::new(global)?, None).await?) })?;
-    if out.json { out.passed_on(&nodes.raw) } else { show::list(&mut out, &nodes.view.items, now()) }?;
-    Ok(Exit::DONE)
+    let nodes = runtime::single_threaded(async { Ok(read::nodes(&Servers::new(global)?, None).await?) })?;
+    if out.json { out.write_raw_json(&nodes.raw) } else { show::list(&mut out, &nodes.view.items, now()) }?;
+    Ok(Exit::SUCCESS)
 }
 
 fn status(node: &str, global: &Global) -> Result<Exit, Failure> {
@@ -87,39 +81,41 @@ fn status(node: &str, global: &Global) -> Result<Exit, Failure> {
         async move { client.node_status(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let status = read::understood::<NodeStatus>(document)?;
-    if out.json { out.passed_on(&status.raw) } else { show::one(&mut out, &status.view, now()) }?;
-    Ok(Exit::DONE)
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let status = read::parse_document::<NodeStatus>(document)?;
+    if out.json { out.write_raw_json(&status.raw) } else { show::details(&mut out, &status.view, now()) }?;
+    Ok(Exit::SUCCESS)
 }
 
-fn eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, Failure> {
-    let request_id = written::request_id();
+fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, Failure> {
+    let request_id = write_result::request_id();
     let request = v1::SetEligibilityRequest { request_id, node: node.to_owned(), eligible };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.set_eligibility(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    let said = match (answer.changed, eligible) {
-        (true, false) => format!("{node}: cordoned; what runs there stays, nothing new comes"),
-        (true, true) => format!("{node}: takes work again"),
-        (false, false) => format!("{node}: was cordoned already"),
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = match (result.changed, eligible) {
+        (true, false) => {
+            format!("{node}: cordoned; existing allocations keep running, and no new ones are placed")
+        }
+        (true, true) => format!("{node}: uncordoned"),
+        (false, false) => format!("{node}: already cordoned"),
         (false, true) => format!("{node}: was not cordoned"),
     };
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }
 
 fn purge(node: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::PurgeNodeRequest { request_id: written::request_id(), node: node.to_owned() };
+    let request = v1::PurgeNodeRequest { request_id: write_result::request_id(), node: node.to_owned() };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.purge_node(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    written::show(&mut out, &answer, None, &format!("{node}: forgotten"))
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    write_result::show(&mut out, &result, None, &format!("{node}: purged"))
 }

@@ -1,4 +1,4 @@
-//! Nodes in tables.
+//! Formats the node list and the status of a node.
 
 use proto::model::{Eligibility, Liveness, Resources};
 use proto::time::Timestamp;
@@ -7,24 +7,24 @@ use proto::view::{DrainView, NodeStatus, NodeView};
 
 use crate::commands::events;
 use crate::commands::status::job::state;
-use crate::commands::status::neighbours;
+use crate::commands::status::monitored;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago, behind, relative};
+use crate::output::{Cell, Out, Table, Tone, ago, relative_times, wrap_after};
 
-/// Allocations that one line names; the rest are counted.
-pub(super) const NAMED: usize = 5;
+/// Maximum number of allocation names on one line. The rest are shown as a count.
+pub(super) const MAX_NAMES: usize = 5;
 
-/// Shows all nodes.
+/// Prints a table of nodes.
 pub(super) fn list(out: &mut Out, nodes: &[NodeView], now: Timestamp) -> Result<(), Failure> {
     if nodes.is_empty() {
-        return out.line("no nodes; `minijob agent` on a machine makes it one");
+        return out.line("no nodes; run `minijob agent` on a host to add one");
     }
     let headings = ["NODE", "STATE", "SINCE", "ADDRESS", "VERSION", "CPU", "MEMORY", "ALLOCATIONS"];
     let mut table = Table::new(out, &headings);
     for node in nodes {
         table.row(vec![
             Cell::toned(Tone::Strong, &node.name),
-            word(node),
+            state_cell(node),
             ago(now, node.since).into(),
             node.address.as_str().into(),
             node.version.as_str().into(),
@@ -36,11 +36,15 @@ pub(super) fn list(out: &mut Out, nodes: &[NodeView], now: Timestamp) -> Result<
     out.line(&table.render())
 }
 
-/// Shows one node.
-pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<(), Failure> {
+/// Prints a node's attributes, allocations, monitored resources and recent events.
+pub(super) fn details(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<(), Failure> {
     let node = &status.node;
-    out.line(&format!("{}  {}", out.paint.text(Tone::Strong, &node.name), word(node).painted(out.paint)))?;
-    let mut facts = vec![
+    out.line(&format!(
+        "{}  {}",
+        out.paint.text(Tone::Strong, &node.name),
+        state_cell(node).painted(out.paint)
+    ))?;
+    let mut fields = vec![
         ("id", node.id.to_string()),
         ("address", node.address.clone()),
         ("version", node.version.clone()),
@@ -48,11 +52,11 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
         ("cpu", cpu(node.used, node.capacity)),
         ("memory", memory(node.used, node.capacity)),
     ];
-    facts.extend(node.drain.as_ref().map(|one| ("drain", drain_summary(one, now))));
-    facts.extend(node.failure_domain.clone().map(|domain| ("failure domain", domain)));
-    facts.extend(node.attributes.iter().map(|(key, value)| (key.as_str(), value.clone())));
-    let width = facts.iter().map(|(key, _)| key.chars().count()).max().unwrap_or(0) + 2;
-    for (key, value) in &facts {
+    fields.extend(node.drain.as_ref().map(|item| ("drain", drain_summary(item, now))));
+    fields.extend(node.failure_domain.clone().map(|domain| ("failure domain", domain)));
+    fields.extend(node.attributes.iter().map(|(key, value)| (key.as_str(), value.clone())));
+    let width = fields.iter().map(|(key, _)| key.chars().count()).max().unwrap_or(0) + 2;
+    for (key, value) in &fields {
         out.line(&format!("{}{value}", out.paint.text(Tone::Dim, &format!("{key:<width$}"))))?;
     }
     if !status.running.is_empty() {
@@ -70,10 +74,10 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
         out.line("")?;
         out.line(&table.render())?;
     }
-    if !status.neighbours.is_empty() {
+    if !status.monitored.is_empty() {
         out.line("")?;
-        let all = status.neighbours.iter().map(|one| (node.name.as_str(), one));
-        out.line(&neighbours::table(out, all, now))?;
+        let all = status.monitored.iter().map(|item| (node.name.as_str(), item));
+        out.line(&monitored::table(out, all, now))?;
     }
     if let Some(waiting) = waiting(status) {
         out.line("")?;
@@ -84,9 +88,9 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
     }
     for event in &status.events {
         let tone = events::tone(event.severity);
-        let text = behind(
+        let text = wrap_after(
             &format!("{:>10}  ", ago(now, event.time)),
-            &relative(&event.message, event.time),
+            &relative_times(&event.message, event.time),
             out.width,
         );
         out.toned(tone, &text)?;
@@ -94,17 +98,18 @@ pub(super) fn one(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Result<
     Ok(())
 }
 
-/// Says what waits for a node; none where nothing does.
+/// Describes the allocations that are waiting for volumes on this node, if there are any.
 pub(super) fn waiting(status: &NodeStatus) -> Option<String> {
-    let names: Vec<&str> = status.waiting.iter().take(NAMED).map(|slot| slot.name.as_str()).collect();
-    let more = status.waiting.len().saturating_sub(NAMED);
+    let names: Vec<&str> = status.waiting.iter().take(MAX_NAMES).map(|slot| slot.name.as_str()).collect();
+    let more = status.waiting.len().saturating_sub(MAX_NAMES);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    let (verb, whose) = if status.waiting.len() == 1 { ("waits", "its") } else { ("wait", "their") };
+    let (verb, whose) =
+        if status.waiting.len() == 1 { ("is waiting", "its") } else { ("are waiting", "their") };
     (!names.is_empty())
         .then(|| format!("{}{more} {verb} for this node, because {whose} data is here", names.join(", ")))
 }
 
-fn word(node: &NodeView) -> Cell {
+fn state_cell(node: &NodeView) -> Cell {
     let drain = node.drain.as_ref().map(|drain| drain.state.as_str());
     if let Some(state) = drain {
         return match node.liveness {
@@ -120,18 +125,18 @@ fn word(node: &NodeView) -> Cell {
     }
 }
 
-/// `250m of 4`.
+/// Formats CPU usage, such as `250m of 4`.
 fn cpu(used: Resources, capacity: Resources) -> String {
     let shown = |millis: u64| show_cpu(u32::try_from(millis).unwrap_or(u32::MAX));
     format!("{} of {}", shown(used.cpu_millis), shown(capacity.cpu_millis))
 }
 
-/// `64MiB of 7.8GiB`.
+/// Formats memory usage, such as `64MiB of 7.8GiB`.
 fn memory(used: Resources, capacity: Resources) -> String {
     format!("{} of {}", size(used.memory_bytes), size(capacity.memory_bytes))
 }
 
-/// A size as people say it; a machine's memory is no round number.
+/// Formats a memory size, rounded down to whole MiB or tenths of a GiB.
 fn size(bytes: u64) -> String {
     const MIB: u64 = 1 << 20;
     match bytes / MIB {
@@ -141,16 +146,20 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Says how a drain is, in one line.
+/// Summarizes a drain in one line.
 fn drain_summary(drain: &DrainView, now: Timestamp) -> String {
-    let said = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
-    let how = match (drain.complete_at, drain.deadline) {
-        (Some(at), _) => format!("complete {}; `minijob node uncordon` ends it", ago(now, at)),
-        (None, _) if drain.overdue => format!("{} left, which were told to end", drain.left),
-        (None, Some(at)) => relative(&format!("{} left, ended at {at}", drain.left), now),
-        (None, None) => format!("{} left, no deadline", drain.left),
+    let note = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
+    let progress = match (drain.complete_at, drain.deadline) {
+        (Some(at), _) => {
+            format!("completed {}; run `minijob node uncordon` to allow new allocations", ago(now, at))
+        }
+        (None, _) if drain.overdue => {
+            format!("{} remaining, stopping because the deadline has passed", drain.remaining)
+        }
+        (None, Some(at)) => relative_times(&format!("{} remaining, deadline at {at}", drain.remaining), now),
+        (None, None) => format!("{} remaining, no deadline", drain.remaining),
     };
-    format!("{how}; by {}, {}{said}", drain.by, ago(now, drain.begun_at))
+    format!("{progress}; started by {}, {}{note}", drain.by, ago(now, drain.started_at))
 }
 
 #[cfg(test)]
@@ -158,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_said_to_two_figures() {
+    fn memory_sizes_are_rounded_down() {
         assert_eq!([0, 32 << 20, 8 << 30, 8_345_088_000].map(size), ["0B", "32MiB", "8.0GiB", "7.7GiB"]);
     }
 }

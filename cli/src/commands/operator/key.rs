@@ -1,4 +1,4 @@
-//! `minijob operator key`: the secret by which the members of a cluster know each other, made and changed.
+//! `minijob operator key`: generates and rotates the shared key that authenticates cluster members.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use proto::key::{ClusterKey, KeyError};
 use proto::view::KeyStatus;
 use proto::wire::v1;
 
-use crate::api_client::read::{Document, understood};
+use crate::api_client::read::{Document, parse_document};
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -19,137 +19,150 @@ Examples:
   minijob operator key /etc/minijob/cluster.key
   minijob operator key - | ssh b 'umask 077; cat > /etc/minijob/cluster.key'
 
-Every server of the cluster gets the same file. A file that is there already is never overwritten.
+All servers need the same key file. An existing file is never overwritten.
 
-To change the key:
-  minijob operator key rotate ./cluster.key      the file holds the new key and the one before: copy it to every server, and
-                                                 `systemctl reload minijob-server` there; then to new agents
-  minijob operator key status                    says when all servers have it and the CA is sealed with it
-  minijob operator key retire ./cluster.key      takes the old key out of the file: copy and reload once more";
+To rotate the key:
+  1. Add a new key to the file: minijob operator key rotate ./cluster.key
+  2. Copy the file to every server and run `systemctl reload minijob-server`
+     there. Use the new file for new agents too.
+  3. Wait until `minijob operator key status` shows that all servers have the
+     new key and that the CA is sealed with it.
+  4. Remove the old key: minijob operator key retire ./cluster.key
+  5. Copy the file and reload the servers again.";
 
-/// What `operator key` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Args {
-    /// The new file, which only its owner reads; `-`: standard output
+    /// Key file to create, readable only by its owner, or `-` for standard output
     #[arg(value_name = "FILE", required = true)]
     pub file: Option<String>,
-    /// What else to do
     #[command(subcommand)]
-    pub what: Option<What>,
+    pub command: Option<KeyCommand>,
 }
 
-/// What can be done with a key that is there.
+/// Operations on an existing key.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Puts a new key into a key file, above the one that it holds; both hold until the old one is retired
+pub enum KeyCommand {
+    /// Add a new key to a key file, keeping the old one valid
     Rotate {
-        /// The key file
+        /// Key file
         file: PathBuf,
     },
-    /// Takes the old key out of a key file, once every server has the new one
+    /// Remove the old key once all servers have the new one
     Retire {
-        /// The key file
+        /// Key file
         file: PathBuf,
-        /// Also when servers do not answer or have not the new key: they are shut out by their old files
+        /// Retire even if some servers are unreachable or lack the new key, which locks them out
         #[arg(long)]
         force: bool,
     },
-    /// Shows which keys the servers have, and with which of them the cluster's CA is sealed
+    /// Show each server's keys and the key that seals the CA
     Status,
 }
 
 /// Runs the command.
 ///
 /// # Errors
-/// [`Kind::Refused`] for a file that is there already or cannot be written, and for a change at the wrong time; the server's refusal.
+/// [`Kind::Refused`] if the file already exists or cannot be written, or if a rotation step is out of order.
+/// Also fails if the server rejects the request.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match (&args.what, &args.file) {
-        (Some(What::Rotate { file }), _) => rotate(file, global),
-        (Some(What::Retire { file, force }), _) => retire(file, *force, global),
-        (Some(What::Status), _) => status(global),
-        (None, Some(file)) => make(file, global),
-        (None, None) => Err(Error::new(Kind::Invalid, "name the new file").into()),
+    match (&args.command, &args.file) {
+        (Some(KeyCommand::Rotate { file }), _) => rotate(file, global),
+        (Some(KeyCommand::Retire { file, force }), _) => retire(file, *force, global),
+        (Some(KeyCommand::Status), _) => status(global),
+        (None, Some(file)) => generate(file, global),
+        (None, None) => Err(Error::new(Kind::Invalid, "the path of the new key file is required").into()),
     }
 }
 
-fn make(file: &str, global: &Global) -> Result<Exit, Failure> {
+fn generate(file: &str, global: &Global) -> Result<Exit, Failure> {
     let key = ClusterKey::generate().map_err(refused)?;
     let mut out = Out::new(global);
     if file == "-" {
         out.line(&key.reveal())?;
-        return Ok(Exit::DONE);
+        return Ok(Exit::SUCCESS);
     }
     key.write_new(Path::new(file)).map_err(refused)?;
-    let said = format!("{file} holds a new key. Copy it to every server, and give it with --key-file.");
-    tell(&mut out, true, file, &said)
+    let summary =
+        format!("Wrote a new cluster key to {file}. Copy it to every server and pass it with --key-file.");
+    report(&mut out, true, file, &summary)
 }
 
 fn rotate(file: &Path, global: &Global) -> Result<Exit, Failure> {
     let keys = ClusterKey::read_all(file).map_err(refused)?;
-    let shown = file.display().to_string();
+    let display_path = file.display().to_string();
     let [old] = keys.as_slice() else {
-        let error = Error::new(Kind::Refused, format!("{shown} holds two keys: it is being changed already"));
-        return Err(error.hint(format!("end that first: `minijob operator key retire {shown}`")).into());
+        let error = Error::new(
+            Kind::Refused,
+            format!("{display_path} has two keys: a rotation is already in progress"),
+        );
+        return Err(error
+            .hint(format!("finish it first with `minijob operator key retire {display_path}`"))
+            .into());
     };
     let new = ClusterKey::generate().map_err(refused)?;
     ClusterKey::replace(&[new, old.clone()], file).map_err(refused)?;
-    let said = format!(
-        "{shown} holds a new key and the one before. Copy it to every server in the place of its key file, and `systemctl reload \
-         minijob-server` there. When `minijob operator key status` says that the CA is sealed with the new key: `minijob operator key retire \
-         {shown}`."
+    let summary = format!(
+        "Added a new key to {display_path}. Copy the file to every server and run `systemctl reload minijob-server` there. \
+         When `minijob operator key status` shows that the CA is sealed with the new key, run \
+         `minijob operator key retire {display_path}`."
     );
-    tell(&mut Out::new(global), true, &shown, &said)
+    report(&mut Out::new(global), true, &display_path, &summary)
 }
 
 fn retire(file: &Path, force: bool, global: &Global) -> Result<Exit, Failure> {
     let keys = ClusterKey::read_all(file).map_err(refused)?;
-    let (mut out, shown) = (Out::new(global), file.display().to_string());
+    let (mut out, display_path) = (Out::new(global), file.display().to_string());
     let [new, _] = keys.as_slice() else {
-        return tell(&mut out, false, &shown, &format!("{shown}: nothing changed, it holds one key"));
+        return report(
+            &mut out,
+            false,
+            &display_path,
+            &format!("{display_path}: nothing changed, the file has only one key"),
+        );
     };
     if !force {
-        let status = asked(global)?;
-        may_retire(&format!("{:016x}", new.mark()), &status.view)?;
+        let status = fetch_key_status(global)?;
+        check_can_retire(&format!("{:016x}", new.fingerprint()), &status.view)?;
     }
     ClusterKey::replace(std::slice::from_ref(new), file).map_err(refused)?;
-    let said = format!(
-        "{shown} holds the new key alone. Copy it to every server once more, and `systemctl reload minijob-server` there: from then on who has \
-         the old key is refused. The administrator's token is another matter: `minijob operator token rotate`."
+    let summary = format!(
+        "Removed the old key from {display_path}. Copy the file to every server again and run `systemctl reload minijob-server` there. \
+         The old key is then rejected. To replace the administrator token too, run `minijob operator token rotate`."
     );
-    tell(&mut out, true, &shown, &said)
+    report(&mut out, true, &display_path, &summary)
 }
 
-/// Refuses while somebody needs the old key.
-fn may_retire(new: &str, status: &KeyStatus) -> Result<(), Error> {
+/// Fails unless every server has the new key and the CA is sealed with it.
+fn check_can_retire(new: &str, status: &KeyStatus) -> Result<(), Error> {
     let lacks = status.servers.iter().filter(|server| !server.keys.iter().any(|key| key == new));
     let lacks: Vec<&str> = lacks.map(|server| server.name.as_str()).collect();
     if !lacks.is_empty() {
-        let message = format!("these servers do not answer with the new key: {}", lacks.join(", "));
-        let hint = "copy the key file there and `systemctl reload minijob-server`; who is gone for good is removed with `minijob operator raft \
-                    remove`; --force shuts them out";
+        let message = format!("these servers are unreachable or lack the new key: {}", lacks.join(", "));
+        let hint = "copy the key file to them and run `systemctl reload minijob-server`, remove permanently lost servers with \
+                    `minijob operator raft remove`, or pass --force to lock them out";
         return Err(Error::new(Kind::Refused, message).hint(hint));
     }
     if status.sealed_with.as_deref() != Some(new) {
         let message = "the cluster's CA is not sealed with the new key yet";
         return Err(Error::new(Kind::Refused, message)
-            .hint("try again in a moment; the log of the server that leads says what keeps it"));
+            .hint("try again in a moment; if this persists, check the leader's log"));
     }
     Ok(())
 }
 
-fn asked(global: &Global) -> Result<Document<KeyStatus>, Failure> {
+fn fetch_key_status(global: &Global) -> Result<Document<KeyStatus>, Failure> {
     let call = |mut client: Client| async move { client.get_keys(v1::GetKeysRequest::default()).await };
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    Ok(understood::<KeyStatus>(document)?)
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    Ok(parse_document::<KeyStatus>(document)?)
 }
 
 fn status(global: &Global) -> Result<Exit, Failure> {
-    let status = asked(global)?;
+    let status = fetch_key_status(global)?;
     let mut out = Out::new(global);
     if out.json {
-        out.passed_on(&status.raw)?;
-        return Ok(Exit::DONE);
+        out.write_raw_json(&status.raw)?;
+        return Ok(Exit::SUCCESS);
     }
     let mut table = Table::new(&out, &["SERVER", "KEY", "OLD KEY"]);
     for server in &status.view.servers {
@@ -163,25 +176,24 @@ fn status(global: &Global) -> Result<Exit, Failure> {
     out.line(&table.render())?;
     match &status.view.sealed_with {
         Some(key) => out.line(&format!("the cluster's CA is sealed with {key}"))?,
-        None => out.toned(
-            Tone::Bad,
-            "the cluster's CA is sealed with a key that the server which leads does not have",
-        )?,
+        None => {
+            out.toned(Tone::Bad, "the cluster's CA is sealed with a key that the leader does not have")?
+        }
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn refused(error: KeyError) -> Error {
     Error::new(Kind::Refused, error.to_string())
 }
 
-fn tell(out: &mut Out, changed: bool, file: &str, said: &str) -> Result<Exit, Failure> {
+fn report(out: &mut Out, changed: bool, file: &str, summary: &str) -> Result<Exit, Failure> {
     if out.json {
-        out.document(&serde_json::json!({ "changed": changed, "file": file }))?;
+        out.write_json(&serde_json::json!({ "changed": changed, "file": file }))?;
     } else {
-        out.line(said)?;
+        out.line(summary)?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 #[cfg(test)]
@@ -201,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn the_old_key_is_kept_while_a_server_or_the_ca_needs_it() {
-        assert_eq!(may_retire("new", &status("new", &[&["new", "old"], &["new"]])), Ok(()));
+    fn old_key_cannot_be_retired_while_needed() {
+        assert_eq!(check_can_retire("new", &status("new", &[&["new", "old"], &["new"]])), Ok(()));
         for (wrong, names) in [
             (status("new", &[&["new", "old"], &["old"]]), "s1"),
             (status("new", &[&["new", "old"], &[]]), "s1"),
             (status("old", &[&["new", "old"]]), "not sealed"),
         ] {
-            let refused = may_retire("new", &wrong).expect_err("too early");
+            let refused = check_can_retire("new", &wrong).expect_err("too early");
             assert!(refused.kind == Kind::Refused && refused.message.contains(names), "{refused:?}");
         }
     }

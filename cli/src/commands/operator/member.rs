@@ -1,11 +1,11 @@
-//! `minijob operator member`: who belongs to the cluster, and who is thrown out.
+//! `minijob operator member`: lists, revokes and reinstates cluster members.
 
 use proto::view::{MemberList, MemberView};
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
@@ -14,49 +14,47 @@ use crate::runtime;
 const EXAMPLES: &str = "\
 Examples:
   minijob operator member list
-  minijob operator member deny vm7        vm7 is lost, or not to be trusted any more
-  minijob operator member allow vm7
+  minijob operator member revoke vm7     Revoke a lost or compromised member
+  minijob operator member reinstate vm7  Undo the revocation
 
-Who is thrown out is refused at once, by every server, and its connections are closed; a server is removed from the cluster first.
-Whoever could read its key file can enrol again under another id: change the key then, with `minijob operator key rotate`.";
+All servers immediately reject a revoked member and close its connections.
+A server is removed from the cluster before it is revoked.
 
-/// What `operator member` is asked.
+Anyone who has the member's key file can enroll again under a new ID. To prevent
+that, run `minijob operator key rotate`.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: MemberCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Shows all servers and agents, and who was thrown out
+pub enum MemberCommand {
+    /// List all servers and agents, including revoked ones
     List,
-    /// Throws a server or an agent out of the cluster
-    Deny(One),
-    /// Takes that back: an agent returns by itself, a server as a new one, with an empty data directory
-    Allow(One),
+    /// Revoke the cluster access of a server or an agent
+    Revoke(MemberArg),
+    /// Reinstate a revoked server or agent
+    ///
+    /// An agent reconnects automatically. A server must rejoin with an empty data directory.
+    Reinstate(MemberArg),
 }
 
-/// One member.
 #[derive(Debug, clap::Args)]
-pub struct One {
-    /// Its name or its id
+pub struct MemberArg {
+    /// Member name or ID
     #[arg(value_name = "MEMBER")]
     pub member: String,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match &args.what {
-        What::List => list(global),
-        What::Deny(One { member }) => deny(member, global),
-        What::Allow(One { member }) => allow(member, global),
+    match &args.command {
+        MemberCommand::List => list(global),
+        MemberCommand::Revoke(MemberArg { member }) => revoke(member, global),
+        MemberCommand::Reinstate(MemberArg { member }) => reinstate(member, global),
     }
 }
 
@@ -64,11 +62,11 @@ fn list(global: &Global) -> Result<Exit, Failure> {
     let call =
         |mut client: Client| async move { client.list_members(v1::ListMembersRequest::default()).await };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let members = understood::<MemberList>(document)?;
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let members = parse_document::<MemberList>(document)?;
     if out.json {
-        out.passed_on(&members.raw)?;
-        return Ok(Exit::DONE);
+        out.write_raw_json(&members.raw)?;
+        return Ok(Exit::SUCCESS);
     }
     let mut table = Table::new(&out, &["MEMBER", "ROLE", "ID", "STATE"]);
     for member in &members.view.items {
@@ -81,51 +79,53 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         ]);
     }
     out.line(&table.render())?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 fn state(member: &MemberView) -> (Tone, String) {
-    match (member.denied, member.denied_until) {
+    match (member.revoked, member.revoked_until) {
         (false, _) => (Tone::Plain, "member".to_owned()),
-        (true, Some(until)) => (Tone::Bad, format!("thrown out, remembered until {until}")),
-        (true, None) => (Tone::Bad, "thrown out".to_owned()),
+        (true, Some(until)) => (Tone::Bad, format!("revoked until {until}")),
+        (true, None) => (Tone::Bad, "revoked".to_owned()),
     }
 }
 
-fn deny(member: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::DenyMemberRequest { request_id: written::request_id(), member: member.to_owned() };
+fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {
+    let request =
+        v1::RevokeMemberRequest { request_id: write_result::request_id(), member: member.to_owned() };
     let call = |mut client: Client| {
         let request = request.clone();
-        async move { client.deny_member(request).await }
+        async move { client.revoke_member(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    let said = if answer.changed {
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = if result.changed {
         format!(
-            "{member}: thrown out; stop it, and if others could read its key file, change the key: `minijob operator key rotate`"
+            "{member}: revoked; stop it, and run `minijob operator key rotate` if its key file may be compromised"
         )
     } else {
-        format!("{member}: nothing changed, it is out already")
+        format!("{member}: nothing changed, already revoked")
     };
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }
 
-fn allow(member: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::AllowMemberRequest { request_id: written::request_id(), member: member.to_owned() };
+fn reinstate(member: &str, global: &Global) -> Result<Exit, Failure> {
+    let request =
+        v1::ReinstateMemberRequest { request_id: write_result::request_id(), member: member.to_owned() };
     let call = |mut client: Client| {
         let request = request.clone();
-        async move { client.allow_member(request).await }
+        async move { client.reinstate_member(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    let said = if answer.changed {
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = if result.changed {
         format!(
-            "{member}: let in again; an agent comes back by itself, a server with an empty data directory"
+            "{member}: reinstated; an agent reconnects automatically, and a server must rejoin with an empty data directory"
         )
     } else {
-        format!("{member}: nothing changed, it was not thrown out")
+        format!("{member}: nothing changed, it was not revoked")
     };
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }

@@ -1,67 +1,61 @@
-//! `minijob operator`: what concerns the cluster as a whole.
+//! `minijob operator`: cluster administration.
 
-mod brake; // what many lost nodes ran
-mod key; // the secret by which members know each other
-mod member; // who belongs to the cluster, and who is thrown out
-mod raft; // which servers the cluster has
-mod settings; // what all servers go by
-mod snapshot; // the whole state, as a file
-mod token; // what lets administrators in
+mod key;
+mod member;
+mod raft;
+mod reschedule;
+mod settings;
+mod snapshot;
+mod token;
 
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob operator settings                      all of them, with what each is for
+  minijob operator settings                       List all settings
   minijob operator settings get node_timeout
-  minijob operator settings set node_timeout=30s versions=20
+  minijob operator settings set node_timeout=30s job_history_limit=20
   minijob operator settings set node_timeout=default
-  minijob operator key /etc/minijob/cluster.key  makes the key of a new cluster
-  minijob operator member deny vm7               throws an agent or a server out
-  minijob operator token rotate                  another administrator's token
-  minijob operator snapshot save before.snapshot the whole state, as a file";
+  minijob operator key /etc/minijob/cluster.key   Generate a cluster key
+  minijob operator member revoke vm7              Revoke an agent or a server
+  minijob operator token rotate                   Replace the admin token
+  minijob operator snapshot save before.snapshot  Back up the cluster state";
 
-/// What `operator` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: OperatorCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Shows what all servers go by, and changes it; no server is restarted for it
+pub enum OperatorCommand {
+    /// Show or change cluster settings without a restart
     Settings(settings::Args),
-    /// Makes the key of a new cluster, one file, the same on every server; or changes it
+    /// Generate or rotate the cluster key
     Key(key::Args),
-    /// Changes which servers the cluster has
+    /// Manage Raft peers
     Raft(raft::Args),
-    /// Replaces at once what was lost with many nodes
-    Brake(brake::Args),
-    /// Shows who belongs to the cluster, throws a member out, and lets it in again
+    /// Resume rescheduling after a mass node loss
+    Reschedule(reschedule::Args),
+    /// List, revoke and reinstate servers and agents
     Member(member::Args),
-    /// Changes the administrator's token
+    /// Rotate the administrator token
     Token(token::Args),
-    /// Saves the whole state as a file, looks at such a file, and makes it the state again
+    /// Save, inspect and restore backups of the cluster state
     Snapshot(snapshot::Args),
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match &args.what {
-        What::Settings(args) => settings::main(args, global),
-        What::Key(args) => key::main(args, global),
-        What::Raft(args) => raft::main(args, global),
-        What::Brake(args) => brake::main(args, global),
-        What::Member(args) => member::main(args, global),
-        What::Token(args) => token::main(args, global),
-        What::Snapshot(args) => snapshot::main(args, global),
+    match &args.command {
+        OperatorCommand::Settings(args) => settings::main(args, global),
+        OperatorCommand::Key(args) => key::main(args, global),
+        OperatorCommand::Raft(args) => raft::main(args, global),
+        OperatorCommand::Reschedule(args) => reschedule::main(args, global),
+        OperatorCommand::Member(args) => member::main(args, global),
+        OperatorCommand::Token(args) => token::main(args, global),
+        OperatorCommand::Snapshot(args) => snapshot::main(args, global),
     }
 }

@@ -1,9 +1,9 @@
-//! `minijob operator raft`: which servers the cluster has.
+//! `minijob operator raft`: manages Raft peers.
 
 use proto::wire::v1;
 
 use crate::api_client::{Client, Servers};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -11,46 +11,42 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob server members                  who is there
-  minijob operator raft remove s3         s3 is gone for good";
+  minijob server members           List the servers
+  minijob operator raft remove s3  Remove a permanently lost server";
 
-/// What `operator raft` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: RaftCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Removes a server from the cluster; it comes back only with an empty data directory
+pub enum RaftCommand {
+    /// Remove a server from the cluster
+    ///
+    /// The server can only rejoin with an empty data directory.
     Remove {
-        /// Its name or its id
+        /// Server name or ID
         #[arg(value_name = "SERVER")]
         server: String,
     },
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let What::Remove { server } = &args.what;
+    let RaftCommand::Remove { server } = &args.command;
     let call = |mut client: Client| {
         let request = v1::RemoveServerRequest { server: server.clone() };
         async move { client.remove_server(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let answer = written::understood(&reply)?;
-    let said = if answer.changed {
-        format!("{server}: removed; stop it if it still runs")
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = if result.changed {
+        format!("{server}: removed; stop it if it is still running")
     } else {
-        format!("{server}: nothing changed, it is no server of this cluster")
+        format!("{server}: nothing changed, it is not a server of this cluster")
     };
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }

@@ -1,4 +1,4 @@
-//! `minijob operator token`: what lets administrators in.
+//! `minijob operator token`: rotates the administrator token.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use proto::token;
 use proto::wire::v1;
 
 use crate::api_client::{Client, Servers};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -16,32 +16,33 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob operator token rotate                                the new token takes the place of the one that this command uses
+  minijob operator token rotate  Overwrite the token file currently in use
   minijob operator token rotate --out ./admin.token
-  sudo minijob operator token rotate --out ./admin.token --key-file /etc/minijob/cluster.key
-                                                               where the token was lost: the cluster's key allows it
 
-The servers learn the hash of the token and nothing else. The token before it opens nothing any more, nor does the one that every
-server has in its data directory: give the new one to whoever shall have it.";
+If the token is lost, authenticate with the cluster key:
+  sudo minijob operator token rotate --out ./admin.token \\
+    --key-file /etc/minijob/cluster.key
 
-/// What `operator token` is asked.
+The servers store only a hash of the new token. The previous token stops
+working, as does the one in each server's data directory. Distribute the new
+token to everyone who needs it.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: TokenCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Makes another administrator's token; the one before opens nothing any more
+pub enum TokenCommand {
+    /// Replace the administrator token and invalidate the old one
     Rotate {
-        /// The file for it, which only its owner reads; `-`: standard output [default: where the token is kept that this command uses]
+        /// File for the new token, readable only by its owner, or `-` for standard output [default: the token
+        /// file in use]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Shows the cluster's key in the place of the token
+        /// Authenticate with this cluster key instead of a token
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
     },
@@ -50,77 +51,79 @@ pub enum What {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Kind::Invalid`] where it is not known where the token is to be kept; [`Kind::Refused`] for a file that cannot be written or a key that
-/// cannot be read; the server's refusal. The old token holds then, unless nobody knows what became of the change: the new one is kept beside it.
+/// [`Kind::Invalid`] if there is no file to store the token in, and [`Kind::Refused`] if a file cannot be
+/// read or written. If the server rejects the request, the old token stays valid. If the outcome is unknown,
+/// the new token is kept in a `.new` file next to the old one.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let What::Rotate { out: wanted, key_file } = &args.what;
+    let TokenCommand::Rotate { out: wanted, key_file } = &args.command;
     let mut servers = Servers::new(global)?;
-    let kept = servers.token_file().map(Path::to_owned);
+    let current_file = servers.token_file().map(Path::to_owned);
     if let Some(file) = key_file {
         let keys = ClusterKey::read_all(file);
-        servers = servers.by_key(&keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?);
+        servers =
+            servers.with_cluster_keys(&keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?);
     }
-    let place = wanted.clone().or(kept).ok_or_else(|| {
+    let path = wanted.clone().or(current_file).ok_or_else(|| {
         let error = Error::new(
             Kind::Invalid,
-            "the token that this command uses is in no file, so the new one has no place",
+            "cannot choose a file for the new token: the current token does not come from a file",
         );
-        error.hint("name one with --out FILE, or `--out -` to have it shown")
+        error.hint("pass --out FILE, or `--out -` to print it")
     })?;
     let secret = token::random();
-    let shown = place.as_os_str() == "-";
-    let beside = beside(&place);
-    if !shown {
-        // On disk first: a token that the servers want and nobody has would lock everybody out.
-        proto::fs::write_atomic(&beside, format!("{secret}\n").as_bytes(), 0o600)
-            .map_err(|cause| unwritten(&beside, &cause))?;
+    let to_stdout = path.as_os_str() == "-";
+    let staged = staging_path(&path);
+    if !to_stdout {
+        // Write the token first. If the servers accepted a token that was then lost, everyone would be locked
+        // out.
+        proto::fs::write_atomic(&staged, format!("{secret}\n").as_bytes(), 0o600)
+            .map_err(|cause| write_error(&staged, &cause))?;
     }
     let hash = token::hash(secret.as_bytes());
     let request =
-        v1::SetOperatorTokenRequest { request_id: written::request_id(), hash: hash.to_vec().into() };
+        v1::SetOperatorTokenRequest { request_id: write_result::request_id(), hash: hash.to_vec().into() };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.set_operator_token(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::small(async { Ok(servers.ask(call).await) })?;
+    let reply = runtime::single_threaded(async { Ok(servers.call(call).await) })?;
     let reply = match reply {
         Ok(reply) => reply,
-        Err(error) if error.kind == Kind::Unavailable && !shown => {
-            let text =
-                format!("if the old token is refused from now on, the new one is in {}", beside.display());
+        Err(error) if error.kind == Kind::Unavailable && !to_stdout => {
+            let text = format!("if the old token is now rejected, use the new one in {}", staged.display());
             return Err(error.hint(text).into());
         }
         Err(error) => {
-            if !shown {
-                std::fs::remove_file(&beside).ok();
+            if !to_stdout {
+                std::fs::remove_file(&staged).ok();
             }
             return Err(error.into());
         }
     };
-    let answer = written::understood(&reply)?;
-    if shown {
+    let result = write_result::parse_reply(&reply)?;
+    if to_stdout {
         out.line(&secret)?;
-        return Ok(Exit::DONE);
+        return Ok(Exit::SUCCESS);
     }
-    std::fs::rename(&beside, &place).map_err(|cause| {
-        let message = format!("the token was changed, and {} cannot be written: {cause}", place.display());
-        Error::new(Kind::Refused, message).hint(format!("the new one is in {}", beside.display()))
+    std::fs::rename(&staged, &path).map_err(|cause| {
+        let message = format!("the token was rotated, but {} cannot be written: {cause}", path.display());
+        Error::new(Kind::Refused, message).hint(format!("the new token is in {}", staged.display()))
     })?;
-    let said = format!(
-        "{} holds the new token; the one before opens nothing any more. Other machines' contexts need it, too.",
-        place.display()
+    let summary = format!(
+        "Wrote the new token to {}. The previous token no longer works, so update the contexts on other hosts too.",
+        path.display()
     );
-    written::show(&mut out, &answer, None, &said)
+    write_result::show(&mut out, &result, None, &summary)
 }
 
-fn beside(place: &Path) -> PathBuf {
-    let mut name = place.as_os_str().to_owned();
+fn staging_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
     name.push(".new");
     PathBuf::from(name)
 }
 
-fn unwritten(path: &Path, cause: &std::io::Error) -> Error {
+fn write_error(path: &Path, cause: &std::io::Error) -> Error {
     let error = Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display()));
-    error.hint("name a file that this user may write with --out FILE; nothing was changed")
+    error.hint("nothing was changed; choose a writable file with --out FILE")
 }

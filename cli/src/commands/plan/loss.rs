@@ -1,18 +1,19 @@
-//! `minijob plan --lose`: whether everything would still fit without some nodes.
+//! `minijob plan --lose`: checks whether all allocations would still fit without some nodes.
 
 use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{GroupLossView, JobLoss, LossView, Move};
 use proto::wire::v1;
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Tone, count};
 use crate::runtime;
 
-/// Asks and shows. The answer is in the exit code, too: it is the question itself, not a detail of it.
+/// Runs the simulation and prints it. Always exits with code 1 if some allocations would not fit, even
+/// without `--exit-code`.
 pub(super) fn main(
     nodes: &[String],
     domains: &[String],
@@ -29,35 +30,35 @@ pub(super) fn main(
         async move { client.plan_loss(request).await }
     };
     let mut out = Out::new(global);
-    let document = runtime::small(async { Ok(Servers::new(global)?.ask(call).await?) })?;
-    let told = understood::<LossView>(document)?;
-    if out.json { out.passed_on(&told.raw) } else { show(&mut out, &told.view) }?;
-    Ok(if told.view.fits { Exit::DONE } else { Exit::FAILED })
+    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let simulation = parse_document::<LossView>(document)?;
+    if out.json { out.write_raw_json(&simulation.raw) } else { show(&mut out, &simulation.view) }?;
+    Ok(if simulation.view.fits { Exit::SUCCESS } else { Exit::FAILED })
 }
 
 fn show(out: &mut Out, loss: &LossView) -> Result<(), Failure> {
     out.toned(Tone::Strong, &format!("without {}:", loss.nodes.join(", ")))?;
     for job in &loss.jobs {
         for (name, group) in &job.groups {
-            show_group(out, &who(job, name), group)?;
+            show_group(out, &group_label(job, name), group)?;
         }
     }
     let (tone, text) = conclusion(loss);
     out.toned(tone, &text)
 }
 
-fn show_group(out: &mut Out, who: &str, group: &GroupLossView) -> Result<(), Failure> {
+fn show_group(out: &mut Out, label: &str, group: &GroupLossView) -> Result<(), Failure> {
     if !group.moves.is_empty() {
-        let total: u32 = group.moves.iter().map(|one| one.count).sum();
+        let total: u32 = group.moves.iter().map(|moved| moved.count).sum();
         let each = |Move { from, to, count }: &Move| format!("{from} to {to} ({count})");
         let moves: Vec<String> = group.moves.iter().map(each).collect();
-        out.line(&format!("{who}: {total} would move: {}", moves.join(", ")))?;
+        out.line(&format!("{label}: {total} would move: {}", moves.join(", ")))?;
     }
     let Some(waiting) = &group.waiting else { return Ok(()) };
-    out.toned(Tone::Warn, &format!("{who}: {} would have no place: {}", waiting.count, waiting.told()))
+    out.toned(Tone::Warn, &format!("{label}: {} could not be placed: {}", waiting.count, waiting.message()))
 }
 
-fn who(job: &JobLoss, group: &str) -> String {
+fn group_label(job: &JobLoss, group: &str) -> String {
     let key = JobKey::new(&job.namespace, &job.name);
     if job.name == group { key.to_string() } else { format!("{key}.{group}") }
 }
@@ -73,6 +74,6 @@ fn conclusion(loss: &LossView) -> (Tone, String) {
     if loss.fits {
         return (Tone::Good, format!("everything fits: {moves}"));
     }
-    let waits = of(loss.without_place, loss.jobs_without_place);
-    (Tone::Bad, format!("{waits} would have no place, {moves}"))
+    let unplaced = of(loss.unplaced, loss.jobs_unplaced);
+    (Tone::Bad, format!("{unplaced} could not be placed, {moves}"))
 }

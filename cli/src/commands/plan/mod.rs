@@ -1,4 +1,5 @@
-//! `minijob plan`: what submitting files would change, and where their work would go; with `--lose` whether everything would still fit.
+//! `minijob plan`: previews the changes and placements for job files. With `--lose`, simulates the loss of
+//! nodes.
 
 mod loss;
 
@@ -9,7 +10,7 @@ use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan};
 use proto::wire::v1;
 use similar::{ChangeTag, TextDiff};
 
-use crate::api_client::read::understood;
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -18,105 +19,101 @@ use crate::{files, runtime};
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob plan web.yml                what would change, and where it would go
-  minijob plan --exit-code jobs/      10 when anything would change, 0 when nothing would
-  minijob plan --lose n1              would everything still fit without n1? 0 when it would, 1 when not
-  minijob plan --lose-domain sm1 web.yml   without all nodes of a failure domain, once web.yml is submitted
+  minijob plan web.yml                    Preview changes and placements
+  minijob plan --exit-code jobs/          Exit with 10 if anything would change
+  minijob plan --lose n1                  Check that all jobs fit without n1
+  minijob plan --lose-domain sm1 web.yml  Simulate losing a failure domain
 
-Nothing is written. Work that is replaced is shown where it would go now; others may be faster.";
+Nothing is changed. Placements reflect the current state of the cluster and may
+differ when the job is submitted.";
 
-/// What `plan` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job files; a directory means its *.yml and *.yaml, `-` is standard input
-    #[arg(required_unless_present_any = ["lose", "lose_domain", "over"], value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Exits with 10 when something would change
+    /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
+    #[arg(required_unless_present_any = ["lose", "lose_domain", "files"], value_name = "FILE")]
+    pub paths: Vec<PathBuf>,
+    /// Exit with code 10 if anything would change
     #[arg(long, conflicts_with_all = ["lose", "lose_domain"])]
     pub exit_code: bool,
-    /// Shows instead what would become of everything if this node were lost, once the files are submitted; exits with 1 when not all
-    /// would fit. May be given several times
+    /// Simulate losing this node after submitting the files, and exit with code 1 if any allocation would not
+    /// fit (repeatable)
     #[arg(long, value_name = "NODE")]
     pub lose: Vec<String>,
-    /// The same of all nodes of a failure domain; may be given several times
+    /// Simulate losing all nodes in this failure domain (repeatable)
     #[arg(long, value_name = "DOMAIN")]
     pub lose_domain: Vec<String>,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: files::Reading,
+    pub reading: files::ReadOptions,
 }
 
-/// Something would change.
-const CHANGES: Exit = Exit(10);
+/// The exit code of `--exit-code` when something would change.
+const EXIT_CHANGED: Exit = Exit(10);
 
 /// Runs the command.
-///
-/// # Errors
-/// Invalid files; the server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let jobs = if args.files.is_empty() && args.reading.compose.over.is_empty() {
+    let jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
         Vec::new()
     } else {
-        let loaded = files::load(&args.files, &args.reading, global.namespace())?;
-        loaded.tell(Stderr::new(global), true);
+        let loaded = files::load(&args.paths, &args.reading, global.namespace())?;
+        loaded.print_notes(Stderr::new(global), true);
         loaded.jobs
     };
     if !args.lose.is_empty() || !args.lose_domain.is_empty() {
         return loss::main(&args.lose, &args.lose_domain, &jobs, global);
     }
     let mut out = Out::new(global);
-    let plans = runtime::small(async {
+    let plans = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let mut plans = Vec::new();
         for job in &jobs {
-            plans.push(ask(&servers, job).await?);
+            plans.push(fetch_plan(&servers, job).await?);
         }
         Ok(plans)
     })?;
     let changes = plans.iter().any(|plan| plan.changed);
     if out.json {
         let revision = plans.iter().map(|plan| plan.revision).max().unwrap_or_default();
-        out.document(&List { items: plans, next: None, revision, warnings: Vec::new() })?;
+        out.write_json(&List { items: plans, next: None, revision, warnings: Vec::new() })?;
     } else {
         plans.iter().try_for_each(|plan| show(&mut out, plan))?;
     }
-    Ok(if changes && args.exit_code { CHANGES } else { Exit::DONE })
+    Ok(if changes && args.exit_code { EXIT_CHANGED } else { Exit::SUCCESS })
 }
 
-/// Asks what submitting a job would change.
+/// Requests the plan for submitting a job.
 ///
 /// # Errors
 /// See [`Servers::ask`].
-pub async fn ask(servers: &Servers, job: &Job) -> Result<Plan, Failure> {
+pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Failure> {
     let request = v1::PlanJobRequest { job: Some(proto::wire::job::to_wire(job)) };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.plan_job(request).await }
     };
-    Ok(understood::<Plan>(servers.ask(call).await?)?.view)
+    Ok(parse_document::<Plan>(servers.call(call).await?)?.view)
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     let Plan { name, version, .. } = plan;
-    let what = match plan.present {
+    let headline = match plan.present {
         _ if !plan.changed => return out.line(&format!("{name}: nothing would change, version {version}")),
         None => "new".to_owned(),
-        Some(_) if plan.starts && plan.changes.is_empty() => format!("starts again, version {version}"),
-        Some(present) if plan.starts => format!("starts again as version {version} instead of {present}"),
-        Some(present) => format!("version {version} instead of {present}"),
+        Some(_) if plan.starts && plan.changes.is_empty() => format!("would start, version {version}"),
+        Some(on_existing) if plan.starts => format!("would start, version {on_existing} -> {version}"),
+        Some(on_existing) => format!("version {on_existing} -> {version}"),
     };
-    out.toned(Tone::Strong, &format!("{name}: {what}"))?;
+    out.toned(Tone::Strong, &format!("{name}: {headline}"))?;
     for change in &plan.changes {
-        for (tone, text) in lines(change) {
+        for (tone, text) in change_lines(change) {
             out.toned(tone, &format!("  {text}"))?;
         }
     }
-    if plan.changes_left_out > 0 {
-        out.line(&format!("  and {} more", plan.changes_left_out))?;
+    if plan.changes_omitted > 0 {
+        out.line(&format!("  and {} more", plan.changes_omitted))?;
     }
     let mut table =
-        Table::new(out, &["GROUP", "WANTED", "UNCHANGED", "IN PLACE", "REPLACED", "STOPPED", "NEW ON"]);
+        Table::new(out, &["GROUP", "DESIRED", "UNCHANGED", "IN PLACE", "REPLACED", "STOPPED", "PLACEMENTS"]);
     for (group, plan) in &plan.groups {
         table.row(row(group, plan));
     }
@@ -124,92 +121,99 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     if !plan.preempted.is_empty() {
         let jobs: Vec<String> =
             plan.preempted.iter().map(|(job, count)| format!("{job} ({count})")).collect();
-        out.toned(Tone::Warn, &format!("would give way, their priority is lower: {}", jobs.join(", ")))?;
+        out.toned(Tone::Warn, &format!("would preempt lower-priority jobs: {}", jobs.join(", ")))?;
     }
     for (group, plan) in &plan.groups {
         if let Some(waiting) = &plan.waiting {
             let text =
-                format!("{group}: {} of {} would wait: {}", waiting.count, plan.wanted, waiting.told());
+                format!("{group}: {} of {} would wait: {}", waiting.count, plan.desired, waiting.message());
             out.toned(Tone::Warn, &text)?;
         }
-        // The others go by the same rules; the document has more of them.
+        // Show only the first placement as an example. The JSON output has more.
         plan.choices.first().map_or(Ok(()), |choice| show_choice(out, choice))?;
     }
     Ok(())
 }
 
-/// Shows why the first allocation of a group would go where it would.
+/// Prints the candidate nodes for one allocation, with their scores.
 fn show_choice(out: &mut Out, choice: &Choice) -> Result<(), Failure> {
     let nodes = if choice.feasible == 1 { "1 node".to_owned() } else { format!("{} nodes", choice.feasible) };
-    out.toned(Tone::Dim, &format!("{}: {nodes} could take it", choice.name))?;
-    choice.candidates.iter().try_for_each(|one| out.line(&format!("  {}", candidate(one))))
+    out.toned(Tone::Dim, &format!("{}: feasible on {nodes}", choice.name))?;
+    choice.candidates.iter().try_for_each(|scored| out.line(&format!("  {}", describe_candidate(scored))))
 }
 
-/// `n2: 1 of the group on it, then 25% cpu, 12% memory in use; more of the group are on it`; likings, spreads and domains where they count.
-fn candidate(one: &Candidate) -> String {
+/// Describes a candidate node's scores and, if it lost, the reason. Affinity, spread and failure domain
+/// appear only if they have an effect.
+fn describe_candidate(scored: &Candidate) -> String {
     let mut parts = Vec::new();
-    if one.liking != 0 {
-        parts.push(format!("liked {:+}", one.liking));
+    if scored.affinity != 0 {
+        parts.push(format!("affinity {:+}", scored.affinity));
     }
-    if one.spread_cost != 0 {
-        parts.push(format!("spread cost {}", one.spread_cost));
+    if scored.spread_cost != 0 {
+        parts.push(format!("spread cost {}", scored.spread_cost));
     }
-    if one.in_domain != one.copies {
-        parts.push(format!("{} of the group in its failure domain", one.in_domain));
+    if scored.in_domain != scored.anti_affinity {
+        parts.push(format!("{} of this group in the failure domain", scored.in_domain));
     }
-    parts.push(format!("{} of the group on it", one.copies));
-    parts.push(format!("then {}% cpu, {}% memory in use", one.cpu_percent, one.memory_percent));
-    let behind = if one.behind.is_empty() { String::new() } else { format!("; not taken: {}", one.behind) };
-    format!("{}: {}{behind}", one.node, parts.join(", "))
+    parts.push(format!("{} of this group on the node", scored.anti_affinity));
+    parts.push(format!(
+        "{}% cpu and {}% memory used after placement",
+        scored.cpu_percent, scored.memory_percent
+    ));
+    let rejection =
+        if scored.behind.is_empty() { String::new() } else { format!("; not chosen: {}", scored.behind) };
+    format!("{}: {}{rejection}", scored.node, parts.join(", "))
 }
 
 fn row(group: &str, plan: &GroupPlan) -> Vec<Cell> {
     let nodes: Vec<String> = plan.placed.iter().map(|(node, count)| format!("{node} ({count})")).collect();
     let mut row: Vec<Cell> = vec![group.into()];
-    let numbers = [plan.wanted, plan.unchanged, plan.in_place, plan.replaced, plan.stopped];
+    let numbers = [plan.desired, plan.unchanged, plan.in_place, plan.replaced, plan.stopped];
     row.extend(numbers.map(|number| Cell::from(number.to_string())));
     row.push(nodes.join(", ").into());
     row
 }
 
-/// Lines around a changed one that are shown, too.
-const AROUND: usize = 1;
+/// Number of unchanged lines shown around each change in a diff.
+const CONTEXT_LINES: usize = 1;
 
-/// `~ groups.web.count: 2 -> 3`; what comes and what goes has one side, of several lines only those are shown that differ.
-fn lines(change: &Change) -> Vec<(Tone, String)> {
+/// Formats a change, such as `~ groups.web.count: 2 -> 3`. Added and removed keys get `+` and `-`. A changed
+/// multi-line value is shown as a diff.
+fn change_lines(change: &Change) -> Vec<(Tone, String)> {
     let key = &change.key;
-    let is_long = |value: &String| value.trim_end().contains('\n');
-    let with = |value: &str| if value.is_empty() { String::new() } else { format!(": {}", value.trim_end()) };
+    let is_multiline = |value: &String| value.trim_end().contains('\n');
+    let suffix =
+        |value: &str| if value.is_empty() { String::new() } else { format!(": {}", value.trim_end()) };
     match (&change.before, &change.after) {
-        (Some(before), Some(after)) if is_long(before) || is_long(after) => {
+        (Some(before), Some(after)) if is_multiline(before) || is_multiline(after) => {
             let mut lines = vec![(Tone::Warn, format!("~ {key}:"))];
-            lines.extend(differing(before, after));
+            lines.extend(diff_lines(before, after));
             lines
         }
         (Some(before), Some(after)) => {
             vec![(Tone::Warn, format!("~ {key}: {} -> {}", before.trim_end(), after.trim_end()))]
         }
-        (None, Some(after)) if is_long(after) => whole(Tone::Good, '+', key, after),
-        (Some(before), None) if is_long(before) => whole(Tone::Bad, '-', key, before),
-        (None, Some(after)) => vec![(Tone::Good, format!("+ {key}{}", with(after)))],
-        (Some(before), None) => vec![(Tone::Bad, format!("- {key}{}", with(before)))],
+        (None, Some(after)) if is_multiline(after) => multiline_value(Tone::Good, '+', key, after),
+        (Some(before), None) if is_multiline(before) => multiline_value(Tone::Bad, '-', key, before),
+        (None, Some(after)) => vec![(Tone::Good, format!("+ {key}{}", suffix(after)))],
+        (Some(before), None) => vec![(Tone::Bad, format!("- {key}{}", suffix(before)))],
         (None, None) => vec![(Tone::Plain, format!("~ {key}"))],
     }
 }
 
-fn whole(tone: Tone, sign: char, key: &str, value: &str) -> Vec<(Tone, String)> {
+fn multiline_value(tone: Tone, sign: char, key: &str, value: &str) -> Vec<(Tone, String)> {
     let first = (tone, format!("{sign} {key}:"));
     std::iter::once(first).chain(value.lines().map(|line| (tone, format!("    {sign} {line}")))).collect()
 }
 
-/// The lines that differ, each with what is around it; `...` stands for what is the same.
-fn differing(before: &str, after: &str) -> Vec<(Tone, String)> {
+/// Returns a line diff with context. `...` marks omitted unchanged lines.
+fn diff_lines(before: &str, after: &str) -> Vec<(Tone, String)> {
     let diff = TextDiff::from_lines(before, after);
     let mut shown = Vec::new();
     let mut next = 0;
-    for group in diff.grouped_ops(AROUND) {
-        let begins = group.first().map_or(0, |op| op.old_range().start);
-        if begins > next {
+    for group in diff.grouped_ops(CONTEXT_LINES) {
+        let start = group.first().map_or(0, |op| op.old_range().start);
+        if start > next {
             shown.push((Tone::Dim, "      ...".to_owned()));
         }
         next = group.last().map_or(next, |op| op.old_range().end);
@@ -235,11 +239,11 @@ mod tests {
     fn texts(before: Option<&str>, after: Option<&str>) -> Vec<String> {
         let own = |value: Option<&str>| value.map(str::to_owned);
         let change = Change { key: "args".into(), before: own(before), after: own(after) };
-        lines(&change).into_iter().map(|(_, text)| text).collect()
+        change_lines(&change).into_iter().map(|(_, text)| text).collect()
     }
 
     #[test]
-    fn of_a_value_of_several_lines_only_those_are_shown_that_differ() {
+    fn multiline_value_is_shown_as_a_diff() {
         let script = |port: &str| format!("- -c\n- |\n  cd /srv\n  exec serve {port}\n  a\n  b\n");
         let shown = texts(Some(&script("80")), Some(&script("8080")));
         let expected = [
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_one_line_stays_on_one() {
+    fn single_line_value_is_shown_inline() {
         assert_eq!(texts(Some("2"), Some("3")), ["~ args: 2 -> 3"]);
         assert_eq!(texts(None, Some("blue")), ["+ args: blue"]);
         assert_eq!(texts(Some(""), None), ["- args"]);

@@ -1,36 +1,39 @@
-//! `run --build`: images are made before the job is submitted that needs them.
+//! `minijob run --build`: builds a job's images before submitting it.
 
-use import::compose::Facts;
-use import::docker::Local;
+use import::compose::ProjectInfo;
+use import::docker::LocalDocker;
 use import::image_build::Build;
 use proto::error::{Error, Kind};
 use proto::model::{ImageName, Job, Pull};
 
-use super::engine::Args;
-use super::here;
+use super::docker::Args;
+use super::local_node;
 use crate::api_client::Servers;
 use crate::output::{Line, Progress, Tone};
 
-/// Builds what projects say how to build, and gives their jobs these images. Without a registry they are on this machine alone, and so are the jobs then.
+/// Builds the images of the compose projects and updates the jobs to use them. Without `--push`, pins the
+/// jobs to this node.
 ///
 /// # Errors
-/// The first image that cannot be had; nothing is submitted then.
+/// Fails on the first image that cannot be built or pushed. Nothing is submitted in that case.
 pub(super) async fn build(
     args: &Args,
-    local: &Local,
-    (jobs, projects): (&mut [Job], &[Facts]),
+    local: &LocalDocker,
+    (jobs, projects): (&mut [Job], &[ProjectInfo]),
     servers: &Servers,
     progress: &mut Progress,
 ) -> Result<(), Error> {
     let builds: Vec<&Build> = projects.iter().flat_map(|project| &project.builds).collect();
-    let needs = |job: &Job, build: &Build| job.clone().containers_mut().any(|one| one.image == build.image);
+    let needs = |job: &Job, build: &Build| {
+        job.clone().containers_mut().any(|container| container.image == build.image)
+    };
     if args.push.is_none() {
         for job in jobs.iter_mut() {
             if let Some(build) = builds.iter().find(|build| needs(job, build)) {
-                let why = format!("where {} is", build.image);
-                let node = here::pin(servers, job, &why).await?;
+                let reason = format!("where image {} is built", build.image);
+                let node = local_node::pin(servers, job, &reason).await?;
                 let text = format!(
-                    "{}: stays on {node}, which alone has {}; `--push REGISTRY` lets it run anywhere",
+                    "{}: pinned to {node}, the only node with image {}; use `--push REGISTRY` to run it anywhere",
                     job.key, build.image
                 );
                 progress.text(&text);
@@ -38,12 +41,13 @@ pub(super) async fn build(
         }
     }
     for build in builds {
-        let image = made(build, args.push.as_deref(), local, progress).await?;
-        for container in jobs.iter_mut().flat_map(Job::containers_mut).filter(|one| one.image == build.image)
+        let image = build_image(build, args.push.as_deref(), local, progress).await?;
+        for container in
+            jobs.iter_mut().flat_map(Job::containers_mut).filter(|other| other.image == build.image)
         {
             container.image.clone_from(&image);
             if args.push.is_none() {
-                // No registry has it: who asks one would be told something misleading.
+                // The image is in no registry, so a pull would fail with a misleading error.
                 container.pull = Pull::Never;
             }
         }
@@ -51,16 +55,16 @@ pub(super) async fn build(
     Ok(())
 }
 
-/// Makes one image, and returns the name under which the job's nodes have it.
-async fn made(
+/// Builds one image, pushes it if there is a registry, and returns the name for the job to use.
+async fn build_image(
     build: &Build,
     registry: Option<&str>,
-    local: &Local,
+    local: &LocalDocker,
     progress: &mut Progress,
 ) -> Result<String, Error> {
     let name = ImageName::parse(&build.image)
-        .map_err(|why| Error::new(Kind::Invalid, format!("`{}` is {why}", build.image)))?;
-    // A registry that cannot be one is said before minutes go into building.
+        .map_err(|reason| Error::new(Kind::Invalid, format!("`{}` is {reason}", build.image)))?;
+    // Validate the registry name before the slow build.
     full_name(&name, "0", registry)?;
     progress.text(&format!("{}: building {}", build.service, build.context.display()));
     let live = |text: &str| [Line::new(Tone::Plain, format!("{}: {text}", build.service))];
@@ -68,38 +72,40 @@ async fn made(
     progress.live(&build.service, &[]);
     let id = id?;
     let full = full_name(&name, &id, registry)?;
-    // What docker-compose calls it, too: it finds it there.
+    // Also apply the original name, so that docker-compose finds the image.
     local.tag(&id, &name).await?;
     local.tag(&id, &full).await?;
     let shown = format!("{}:{}", full.familiar(), full.tag.as_deref().unwrap_or_default());
     if registry.is_some() {
-        let pushed = local.push(&full, |how_far| progress.live(&build.service, &live(&how_far))).await;
+        let pushed = local.push(&full, |status| progress.live(&build.service, &live(&status))).await;
         progress.live(&build.service, &[]);
         pushed?;
     }
-    let what = if registry.is_some() { "built and pushed" } else { "built" };
-    progress.text(&format!("{}: {what} {shown}", build.service));
+    let action = if registry.is_some() { "built and pushed" } else { "built" };
+    progress.text(&format!("{}: {action} {shown}", build.service));
     Ok(shown)
 }
 
-/// Returns the name of an image that was built. Its tag says what is in it: another content is another version of the job, the same restarts nothing,
-/// and an earlier version finds its own again.
+/// Returns the name of a built image, tagged with its content hash. New content therefore creates a new job
+/// version, identical content restarts nothing, and a rollback finds its old image.
 fn full_name(name: &ImageName, id: &str, registry: Option<&str>) -> Result<ImageName, Error> {
     let content: String = id.trim_start_matches("sha256:").chars().take(12).collect();
     let tag = match name.tag.as_deref() {
         None | Some("latest") => content,
         Some(tag) => format!("{tag}-{content}"),
     };
-    let own = name.familiar();
+    let familiar = name.familiar();
     let repository = match registry.map(|registry| registry.trim_end_matches('/')) {
-        None => own,
-        Some(registry) if own.starts_with(&format!("{registry}/")) => own,
+        None => familiar,
+        Some(registry) if familiar.starts_with(&format!("{registry}/")) => familiar,
         Some(registry) => format!("{registry}/{}", name.repository.trim_start_matches("library/")),
     };
-    ImageName::parse(&format!("{repository}:{tag}")).map_err(|why| {
-        let error =
-            Error::new(Kind::Invalid, format!("the image would be `{repository}:{tag}`, which is {why}"));
-        error.hint("`--push` wants a registry as it stands in names of images: `registry.local:5000`")
+    ImageName::parse(&format!("{repository}:{tag}")).map_err(|reason| {
+        let error = Error::new(
+            Kind::Invalid,
+            format!("the image name would be `{repository}:{tag}`, which is {reason}"),
+        );
+        error.hint("pass `--push` a registry as it appears in image names, such as `registry.local:5000`")
     })
 }
 
@@ -108,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tag_says_what_is_in_an_image() {
+    fn tag_contains_the_content_hash() {
         let id = "sha256:0123456789abcdef0123";
         let full = |name: &str, registry| {
             let name = ImageName::parse(name).expect("a name");

@@ -1,4 +1,4 @@
-//! `-- COMMAND`: a program of the command line as a job, for `run` and `supervise`.
+//! Turns `-- COMMAND` into a job, for `run` and `supervise`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,100 +12,103 @@ use proto::names;
 use proto::units::parse_duration;
 
 use crate::global::Global;
-use crate::output::quoted;
+use crate::output::shell_quote;
 
-/// What the job file of the command is called in messages.
-const SHOWN: &str = "<command line>";
+/// The file name used in diagnostics for the generated job file.
+const SOURCE_NAME: &str = "<command line>";
 
-/// A command, and how it is to run.
+/// A command and the options for running it.
 #[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Options of -- COMMAND")]
-// The group of the command that these belong to has this name already.
+#[command(next_help_heading = "Options for -- COMMAND")]
+// The parent command already has an argument group named `Args`.
 #[group(skip)]
 pub struct Args {
-    /// The job's name [default: the program's]
-    #[arg(long, value_name = "NAME", requires = "command", value_parser = name)]
+    /// Job name [default: the program's name]
+    #[arg(long, value_name = "NAME", requires = "command", value_parser = parse_name)]
     pub name: Option<String>,
-    /// It runs until it exits with 0, and is done then: `type: batch` [default: a service, which is restarted]
+    /// Run as a batch job, which completes on exit code 0 [default: a service, which is always restarted]
     #[arg(long, requires = "command")]
     pub batch: bool,
-    /// A variable of its environment; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", requires = "command", value_parser = variable)]
+    /// Set an environment variable (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", requires = "command", value_parser = parse_env_var)]
     pub env: Vec<(String, String)>,
-    /// A file of KEY=VALUE lines; may be repeated, later files and --env win
+    /// Read KEY=VALUE lines from a file (repeatable); later files and --env take precedence
     #[arg(long, value_name = "FILE", requires = "command")]
     pub env_file: Vec<PathBuf>,
-    /// Where it starts
+    /// Working directory
     #[arg(long, value_name = "DIR", requires = "command")]
     pub workdir: Option<PathBuf>,
-    /// The user it runs as
+    /// User to run as
     #[arg(long, value_name = "USER", requires = "command")]
     pub user: Option<String>,
-    /// Restarts within 5m, of a batch job within 24h, before it is given up: a number, -1 for no end, or no [default: 3]
+    /// Maximum restarts within 5m, or 24h for batch jobs: a number, -1 for unlimited, or `no` [default: 3]
     #[arg(
         long,
         value_name = "N",
         requires = "command",
-        value_parser = restarts,
+        value_parser = parse_restarts,
         allow_hyphen_values = true
     )]
     pub restart: Option<Restarts>,
-    /// The first delay before a restart; it doubles up to 30s [default: 1s, of a batch job 5s]
+    /// Initial restart delay, which doubles up to 30s [default: 1s, or 5s for batch jobs]
     #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_duration)]
     pub restart_delay: Option<Duration>,
     /// Time between the stop signal and SIGKILL [default: 5s]
     #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_duration)]
     pub stop_timeout: Option<Duration>,
-    /// A port, free or this one, as ${port.NAME} and MINIJOB_PORT_NAME; may be repeated
-    #[arg(long, value_name = "NAME[=N]", requires = "command", value_parser = port)]
+    /// Reserve a dynamic or fixed port, available as ${port.NAME} and MINIJOB_PORT_NAME (repeatable)
+    #[arg(long, value_name = "NAME[=N]", requires = "command", value_parser = parse_port)]
     pub port: Vec<(String, Port)>,
-    /// How many of it
+    /// Number of allocations
     #[arg(long, value_name = "N", requires = "command")]
     pub count: Option<u32>,
-    /// Not yet: refused by name.
+    /// Not supported yet
     #[arg(long, hide = true, num_args = 0..=1, value_name = "CHECK")]
     pub check: Option<Option<String>>,
-    /// Not yet: refused by name.
+    /// Not supported yet
     #[arg(long, hide = true, num_args = 0..=1, value_name = "NAME")]
     pub service: Option<Option<String>>,
-    /// A program and its arguments instead of job files
+    /// Program and arguments to run instead of job files
     #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["var", "var_file"])]
     pub command: Vec<String>,
 }
 
-/// How often a command is started again; none: for ever.
+/// The maximum number of restarts. `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restarts(pub Option<u32>);
 
 impl Args {
-    /// Returns the job of the command, checked as a file is; none when no command is given.
+    /// Builds the job for the command and validates it like a job file. Returns `None` if no command was
+    /// given.
     ///
-    /// `default_workdir` is where it starts unless told otherwise, `verb` the command whose flags these are. A program with a `/` is relative to where this was started. Any
-    /// other stays as it is: it is looked up where the task starts, by whom it runs as, who may not reach what this user finds.
+    /// `default_workdir` applies without `--workdir`, and `verb` is the subcommand to name in hints. A
+    /// program with a `/` is resolved against the current directory. A bare name is left for the node to look
+    /// up as the task's user, whose access may differ from this user's.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] names what is wrong with it, or what does not exist yet.
+    /// [`Kind::Invalid`] if the job is invalid or a flag is not supported yet.
     pub fn job(
         &self,
         global: &Global,
         default_workdir: Option<&Path>,
         verb: &str,
     ) -> Result<Option<Job>, Error> {
-        let later = [("--check", &self.check), ("--service", &self.service)];
-        if let Some((flag, _)) = later.iter().find(|(_, given)| given.is_some()) {
-            let message = format!("{flag} is not supported yet: it comes with a later version");
-            return Err(Error::new(Kind::Invalid, message).hint("leave it out"));
+        let unsupported = [("--check", &self.check), ("--service", &self.service)];
+        if let Some((flag, _)) = unsupported.iter().find(|(_, given)| given.is_some()) {
+            let message = format!("{flag} is not supported yet");
+            return Err(Error::new(Kind::Invalid, message).hint("remove the flag"));
         }
         let Some((program, args)) = self.command.split_first() else { return Ok(None) };
-        let here = std::env::current_dir()
-            .map_err(|cause| Error::new(Kind::Invalid, format!("cannot tell where this is: {cause}")))?;
-        one_program(program, args, &here, verb)?;
-        let program = placed(program, &here);
+        let cwd = std::env::current_dir().map_err(|cause| {
+            Error::new(Kind::Invalid, format!("cannot determine the current directory: {cause}"))
+        })?;
+        reject_quoted_command(program, args, &cwd, verb)?;
+        let program = resolve_program(program, &cwd);
         let name = match &self.name {
             Some(name) => name.clone(),
-            None => name_of(&program)?,
+            None => default_job_name(&program)?,
         };
-        let task = self.task(&program, args, &here, default_workdir)?;
+        let task = self.task(&program, args, &cwd, default_workdir)?;
         let kind = if self.batch { JobType::Batch } else { JobType::Service };
         let mut group = Group::new(kind, BTreeMap::from([(name.clone(), task)]));
         group.count = self.count.unwrap_or(1);
@@ -114,100 +117,104 @@ impl Args {
         let namespace = global.namespace().unwrap_or(DEFAULT_NAMESPACE).to_owned();
         let key = JobKey { namespace, name: name.clone() };
         let job = Job::new(key, kind, BTreeMap::from([(name, group)]));
-        checked(&job).map(Some)
+        validate(&job).map(Some)
     }
 
     fn task(
         &self,
         program: &Path,
         args: &[String],
-        here: &Path,
+        cwd: &Path,
         default_workdir: Option<&Path>,
     ) -> Result<Task, Error> {
-        let mut task = Task::new(text(program)?);
-        task.args = args.iter().map(|arg| literal(arg)).collect();
+        let mut task = Task::new(path_to_string(program)?);
+        task.args = args.iter().map(|arg| escape_shell_vars(arg)).collect();
         for file in &self.env_file {
-            task.env.extend(variables(file)?.into_iter().map(|(key, value)| (key, literal(&value))));
+            task.env.extend(
+                read_env_file(file)?.into_iter().map(|(key, value)| (key, escape_shell_vars(&value))),
+            );
         }
-        task.env.extend(self.env.iter().map(|(key, value)| (key.clone(), literal(value))));
+        task.env.extend(self.env.iter().map(|(key, value)| (key.clone(), escape_shell_vars(value))));
         task.user.clone_from(&self.user);
-        let workdir = self.workdir.as_ref().map(|dir| here.join(dir));
-        let workdir = workdir.as_deref().or(default_workdir).map(text).transpose()?;
-        task.workdir = workdir.map(|dir| literal(&dir));
+        let workdir = self.workdir.as_ref().map(|dir| cwd.join(dir));
+        let workdir = workdir.as_deref().or(default_workdir).map(path_to_string).transpose()?;
+        task.workdir = workdir.map(|dir| escape_shell_vars(&dir));
         task.stop_timeout = self.stop_timeout.unwrap_or(task.stop_timeout);
         Ok(task)
     }
 
-    fn restart_policy(&self, usual: Restart) -> Restart {
-        let delay = self.restart_delay.unwrap_or(usual.delay);
-        let attempts = self.restart.map_or(usual.attempts, |restarts| restarts.0);
-        Restart { attempts, delay, max_delay: usual.max_delay.max(delay), ..usual }
+    fn restart_policy(&self, defaults: Restart) -> Restart {
+        let delay = self.restart_delay.unwrap_or(defaults.delay);
+        let attempts = self.restart.map_or(defaults.attempts, |restarts| restarts.0);
+        Restart { attempts, delay, max_delay: defaults.max_delay.max(delay), ..defaults }
     }
 }
 
-/// Returns the job as its file would be read, so that a command may be nothing that a file may not be.
-fn checked(job: &Job) -> Result<Job, Error> {
-    let read = jobfile::parse(SHOWN, &jobfile::explain(job)).map_err(|faults| {
-        let details = faults.0.iter().map(ToString::to_string).collect();
-        Error::new(Kind::Invalid, "the command cannot be a job").details(details)
+/// Round-trips the job through the job file parser, so that commands are validated by the same rules as
+/// files.
+fn validate(job: &Job) -> Result<Job, Error> {
+    let read = jobfile::parse(SOURCE_NAME, &jobfile::explain(job)).map_err(|diagnostics| {
+        let details = diagnostics.0.iter().map(ToString::to_string).collect();
+        Error::new(Kind::Invalid, "the command does not form a valid job").details(details)
     })?;
     let job = read.into_iter().next();
-    job.ok_or_else(|| Error::new(Kind::Internal, "the job of the command was not read back"))
+    job.ok_or_else(|| Error::new(Kind::Internal, "the generated job file contains no job"))
 }
 
-/// Refuses a whole command line in the place of the program. A file that is there may have spaces in its name.
-fn one_program(program: &str, args: &[String], here: &Path, verb: &str) -> Result<(), Error> {
-    if !program.trim().contains(char::is_whitespace) || here.join(program).exists() {
+/// Rejects a whole command line passed as the program. Spaces are allowed in the name of an existing file.
+fn reject_quoted_command(program: &str, args: &[String], cwd: &Path, verb: &str) -> Result<(), Error> {
+    if !program.trim().contains(char::is_whitespace) || cwd.join(program).exists() {
         return Ok(());
     }
-    let shown = quoted(&[program]);
-    let error = Error::new(Kind::Invalid, format!("{shown} is a command with spaces, and no program"));
+    let shown = shell_quote(&[program]);
+    let error = Error::new(Kind::Invalid, format!("{shown} contains spaces and is not a program"));
     let is_for_a_shell = program.contains(['|', '&', ';', '<', '>', '$', '\'', '"', '*', '`']);
     Err(match (is_for_a_shell, args) {
-        (true, []) => error.hint(format!("a shell understands it: write `minijob {verb} -- sh -c {shown}`")),
+        (true, []) => error.hint(format!("run it through a shell: `minijob {verb} -- sh -c {shown}`")),
         (_, args) => {
             let words = program.split_whitespace().chain(args.iter().map(String::as_str));
-            let line = quoted(&words.collect::<Vec<_>>());
-            error.hint(format!("leave the quotes out: write `minijob {verb} -- {line}`"))
+            let line = shell_quote(&words.collect::<Vec<_>>());
+            error.hint(format!("remove the quotes: `minijob {verb} -- {line}`"))
         }
     })
 }
 
-/// Returns a program with a `/` as its absolute path, without `.` in it; a bare name as it is.
-fn placed(program: &str, here: &Path) -> PathBuf {
-    if program.contains('/') { here.join(program).components().collect() } else { PathBuf::from(program) }
+/// Makes a program path that contains `/` absolute and removes `.` components. Returns a bare name unchanged.
+fn resolve_program(program: &str, cwd: &Path) -> PathBuf {
+    if program.contains('/') { cwd.join(program).components().collect() } else { PathBuf::from(program) }
 }
 
-fn name_of(program: &Path) -> Result<String, Error> {
+fn default_job_name(program: &Path) -> Result<String, Error> {
     let base = program.file_name().unwrap_or_default().to_string_lossy();
-    let name = names::proposed_name(&base);
+    let name = names::suggest_name(&base);
     if names::is_name(&name) {
         return Ok(name);
     }
-    Err(Error::new(Kind::Invalid, format!("`{base}` gives no name for a job")).hint("give one with --name"))
+    Err(Error::new(Kind::Invalid, format!("cannot derive a job name from `{base}`"))
+        .hint("set one with --name"))
 }
 
-fn text(path: &Path) -> Result<String, Error> {
-    let wrong = || Error::new(Kind::Invalid, format!("{} is not UTF-8", path.display()));
-    path.to_str().map(str::to_owned).ok_or_else(wrong)
+fn path_to_string(path: &Path) -> Result<String, Error> {
+    let invalid = || Error::new(Kind::Invalid, format!("{} is not UTF-8", path.display()));
+    path.to_str().map(str::to_owned).ok_or_else(invalid)
 }
 
-fn variables(file: &Path) -> Result<Vec<(String, String)>, Error> {
-    let wrong = |cause: &dyn std::fmt::Display| {
+fn read_env_file(file: &Path) -> Result<Vec<(String, String)>, Error> {
+    let invalid = |cause: &dyn std::fmt::Display| {
         Error::new(Kind::Invalid, format!("{}: {cause}", file.display())).hint("nothing was started")
     };
-    let size = file.metadata().map_err(|cause| wrong(&cause))?.len();
-    if size > envfile::BYTES_MAX as u64 {
-        return Err(wrong(&format!("it is larger than {} bytes", envfile::BYTES_MAX)));
+    let size = file.metadata().map_err(|cause| invalid(&cause))?.len();
+    if size > envfile::MAX_BYTES as u64 {
+        return Err(invalid(&format!("the file is larger than {} bytes", envfile::MAX_BYTES)));
     }
-    let content = std::fs::read_to_string(file).map_err(|cause| wrong(&cause))?;
-    envfile::parse(&content).map_err(|cause| wrong(&cause))
+    let content = std::fs::read_to_string(file).map_err(|cause| invalid(&cause))?;
+    envfile::parse(&content).map_err(|cause| invalid(&cause))
 }
 
-/// Keeps what is ours, `${port.http}`, and makes what is the program's own, `${HOME}`, literal: a name of ours has a dot in it, a
-/// shell's has none.
-fn literal(text: &str) -> String {
-    let is_ours = |rest: &str| {
+/// Escapes shell variables such as `${HOME}` so that minijob does not interpolate them. minijob's own
+/// references, such as `${port.http}`, contain a dot and are kept.
+fn escape_shell_vars(text: &str) -> String {
+    let is_reference = |rest: &str| {
         let word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let name = rest.split_once('}').and_then(|(name, _)| name.split_once('.'));
         name.is_some_and(|(family, member)| {
@@ -218,47 +225,47 @@ fn literal(text: &str) -> String {
         })
     };
     let mut parts = text.split("${");
-    let mut written = parts.next().unwrap_or_default().to_owned();
+    let mut escaped = parts.next().unwrap_or_default().to_owned();
     for rest in parts {
-        // A second `$` was there already: it is literal as it stands.
-        let is_escaped = written.ends_with('$');
-        written.push_str(if is_escaped || is_ours(rest) { "${" } else { "$${" });
-        written.push_str(rest);
+        // A preceding `$` means that the reference is already escaped.
+        let is_escaped = escaped.ends_with('$');
+        escaped.push_str(if is_escaped || is_reference(rest) { "${" } else { "$${" });
+        escaped.push_str(rest);
     }
-    written
+    escaped
 }
 
-fn name(text: &str) -> Result<String, String> {
-    if names::is_name(text) { Ok(text.to_owned()) } else { Err(names::advice(names::RULE, text)) }
+fn parse_name(text: &str) -> Result<String, String> {
+    if names::is_name(text) { Ok(text.to_owned()) } else { Err(names::rule_hint(names::RULE, text)) }
 }
 
-fn variable(text: &str) -> Result<(String, String), String> {
+fn parse_env_var(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("write KEY=VALUE".to_owned()),
+        _ => Err("expected KEY=VALUE".to_owned()),
     }
 }
 
-fn restarts(text: &str) -> Result<Restarts, String> {
+fn parse_restarts(text: &str) -> Result<Restarts, String> {
     match text {
         "-1" => Ok(Restarts(None)),
         "no" => Ok(Restarts(Some(0))),
         number => {
-            let wrong = |_| "write a number of restarts, -1 for no end, or no".to_owned();
-            number.parse().map(|number| Restarts(Some(number))).map_err(wrong)
+            let invalid = |_| "expected a number of restarts, -1 for unlimited, or `no`".to_owned();
+            number.parse().map(|number| Restarts(Some(number))).map_err(invalid)
         }
     }
 }
 
-fn port(text: &str) -> Result<(String, Port), String> {
+fn parse_port(text: &str) -> Result<(String, Port), String> {
     let (name, number) = text.split_once('=').map_or((text, None), |(name, number)| (name, Some(number)));
     if !names::is_name(name) {
-        return Err(names::advice(names::RULE, name));
+        return Err(names::rule_hint(names::RULE, name));
     }
     let Some(number) = number else { return Ok((name.to_owned(), Port::DYNAMIC)) };
     match number.parse() {
         Ok(0) | Err(_) => {
-            Err(format!("`{number}` is no port: write {name}=8080, or {name} for one that is free"))
+            Err(format!("`{number}` is not a valid port: use {name}=8080, or just {name} for a dynamic port"))
         }
         Ok(number) => Ok((name.to_owned(), Port::fixed(number))),
     }
@@ -272,14 +279,14 @@ mod tests {
     use crate::files::Variables;
 
     fn args(given: &[&str]) -> Result<Args, clap::Error> {
-        // What is about files is refused beside a command, so that the grammar must have it.
+        // The command conflicts with the variable flags, so clap needs them defined.
         let command = Variables::augment_args(clap::Command::new("run").no_binary_name(true));
         let command = Args::augment_args(command);
         Args::from_arg_matches(&command.try_get_matches_from(given)?)
     }
 
     fn job(given: &[&str]) -> Result<Job, Error> {
-        let args = args(given).expect("the grammar allows it");
+        let args = args(given).expect("the arguments are valid");
         Ok(args.job(&Global::default(), None, "run")?.expect("a command is given"))
     }
 
@@ -293,17 +300,17 @@ mod tests {
         let job = job(&["--", "sh", "-c", "sleep 1"]).expect("a job");
         let (group, task) = only(&job);
         assert_eq!((job.key.name.as_str(), group.count), ("sh", 1));
-        assert_eq!(task.command(), Some("sh"), "the node looks it up, as the user that it runs as");
+        assert_eq!(task.command(), Some("sh"), "a bare name is resolved on the node");
         assert_eq!(task.args, ["-c", "sleep 1"]);
         assert_eq!(job.kind, JobType::Service);
     }
 
     #[test]
-    fn a_program_with_a_slash_is_relative_to_here_and_need_not_be_here() {
-        let here = std::env::current_dir().expect("is there");
+    fn program_path_is_made_absolute_and_need_not_exist() {
+        let cwd = std::env::current_dir().expect("the current directory exists");
         let job = job(&["--", "./no/such/app"]).expect("a job");
         let (_, task) = only(&job);
-        assert_eq!(task.command().map(Path::new), Some(&*here.join("no/such/app")));
+        assert_eq!(task.command().map(Path::new), Some(&*cwd.join("no/such/app")));
     }
 
     #[test]
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_say_how_it_runs() {
+    fn flags_configure_the_job() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("env");
         std::fs::write(&file, "A=file\nB='from file'\n").expect("written");
@@ -361,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_generated_is_a_job_file_of_the_same_job() {
+    fn generated_job_file_round_trips() {
         let job = job(&["--env", "A=1", "--port", "http", "--restart", "no", "--", "sh", "-c", "x"])
             .expect("a job");
         let text = jobfile::brief(&job);
@@ -371,35 +378,29 @@ mod tests {
     }
 
     #[test]
-    fn a_command_line_in_one_argument_is_shown_as_it_is_to_be_typed() {
+    fn quoted_command_line_gets_a_corrected_hint() {
         let hint = |given: &[&str]| job(given).expect_err("no program").hint;
-        assert_eq!(hint(&["--", "sleep 5"]), "leave the quotes out: write `minijob run -- sleep 5`");
-        assert_eq!(
-            hint(&["--", "/bin/sleep 5", "6"]),
-            "leave the quotes out: write `minijob run -- /bin/sleep 5 6`"
-        );
-        assert_eq!(
-            hint(&["--", "date | wc"]),
-            "a shell understands it: write `minijob run -- sh -c 'date | wc'`"
-        );
+        assert_eq!(hint(&["--", "sleep 5"]), "remove the quotes: `minijob run -- sleep 5`");
+        assert_eq!(hint(&["--", "/bin/sleep 5", "6"]), "remove the quotes: `minijob run -- /bin/sleep 5 6`");
+        assert_eq!(hint(&["--", "date | wc"]), "run it through a shell: `minijob run -- sh -c 'date | wc'`");
         let error = job(&["--", "sleep 5"]).expect_err("no program");
-        assert_eq!(error.message, "'sleep 5' is a command with spaces, and no program");
+        assert_eq!(error.message, "'sleep 5' contains spaces and is not a program");
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name() {
+    fn invalid_and_unsupported_flags_are_rejected() {
         let message = |given: &[&str]| job(given).expect_err("refused").message;
-        assert_eq!(message(&["--", "/"]), "`` gives no name for a job");
+        assert_eq!(message(&["--", "/"]), "cannot derive a job name from ``");
         for flag in ["--check", "--service"] {
-            let expected = format!("{flag} is not supported yet: it comes with a later version");
+            let expected = format!("{flag} is not supported yet");
             assert_eq!(message(&[flag, "x", "--", "sh"]), expected);
         }
         let error = job(&["--", "sh", "-c", "${port.nope}"]).expect_err("no such port");
         assert!(error.details[0].contains("${port.nope}"), "{error:?}");
-        for wrong in
+        for invalid in
             [["--port", "A"], ["--port", "http=0"], ["--env", "x"], ["--restart", "x"], ["--name", "A_b"]]
         {
-            assert!(args(&[wrong[0], wrong[1], "--", "sh"]).is_err(), "{wrong:?}");
+            assert!(args(&[invalid[0], invalid[1], "--", "sh"]).is_err(), "{invalid:?}");
         }
         assert!(args(&["--name", "web"]).is_err(), "a name without a command");
     }

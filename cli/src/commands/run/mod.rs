@@ -1,27 +1,27 @@
 //! `minijob run`: submits job files and follows them.
 
-pub mod command; // a program of the command line as a job
-pub mod engine; // what is done at the container engine of this machine
+pub mod command;
+pub mod docker;
 
-mod beside; // docker-compose may run the same project
-mod build; // images are made before the job
-mod here; // which node is this machine
-mod prune; // what is no longer in a directory
-mod report; // how it went, in words, documents and exit codes
-mod submit; // the write, and what it placed
-mod take_over; // a project of docker-compose that runs becomes a job
-mod watch; // from the write to the outcome
+mod build;
+mod compose_conflict;
+mod local_node;
+mod prune;
+mod report;
+mod submit;
+mod take_over;
+mod watch;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use import::compose::Facts;
+use import::compose::ProjectInfo;
 use proto::error::{Error, Kind};
 use proto::model::Job;
 use proto::units::parse_duration;
 
-pub use submit::{Present, submit};
-pub use watch::{FOLLOW_TIMEOUT, Follow, watch};
+pub use submit::{OnExisting, submit};
+pub use watch::{FOLLOW_TIMEOUT, FollowOptions, watch};
 
 use crate::api_client::{Servers, read};
 use crate::commands::alert;
@@ -33,60 +33,58 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob run web.yml                          until it is healthy, or has failed
-  minijob run shop/                            every *.yml and *.yaml of a directory
-  minijob run --var tag=1.5 shop.yml           with a value for its ${var.tag}
-  minijob run --prune shop/                    and what came from it and is no longer there is stopped
-  minijob run --wait --exit-code backup.yml    a batch job as if it ran here
-  minijob run --build --push registry.local:5000 docker-compose.yml   with images that are built here
-  minijob run --take-over docker-compose.yml   a project that runs here becomes a job, or runs on
+  minijob run web.yml                         Submit and wait until healthy
+  minijob run shop/                           Submit a directory of job files
+  minijob run --var tag=1.5 shop.yml          Set ${var.tag}
+  minijob run --prune shop/                   Also stop jobs removed from shop/
+  minijob run --wait --exit-code backup.yml   Return a batch job's exit code
+  minijob run --take-over docker-compose.yml  Migrate a running compose project
+  minijob run --build --push registry.local:5000 docker-compose.yml
   cat web.yml | minijob run -m 'new image' -
-  minijob run --port http -- python3 -m http.server '${port.http}'    a command as a job
-  minijob run --batch --wait -- ./backup --all                        one that ends
-  minijob run --generate -- sleep 60 > sleep.yml                      its job file";
+
+To run a command without a job file:
+  minijob run --port http -- python3 -m http.server '${port.http}'
+  minijob run --batch --wait -- ./backup --all
+  minijob run --generate -- sleep 60 > sleep.yml";
 
 const USAGE: &str = "\
 minijob run [OPTIONS] <FILE>...
        minijob run [OPTIONS] -- <COMMAND>...";
 
-/// What `run` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, override_usage = USAGE)]
 pub struct Args {
-    /// Job files; a directory means its *.yml and *.yaml, `-` is standard input
-    #[arg(required_unless_present_any = ["command", "over"], conflicts_with = "command", value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Submits and does not follow
+    /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
+    #[arg(required_unless_present_any = ["command", "files"], conflicts_with = "command", value_name = "FILE")]
+    pub paths: Vec<PathBuf>,
+    /// Submit without waiting for the result
     #[arg(long, conflicts_with_all = ["wait", "timeout"])]
     pub detach: bool,
-    /// Refuses unless the job is at this version; 0: it must not exist
+    /// Submit only if the job is at this version; 0 means that it must not exist
     #[arg(long, value_name = "N")]
     pub check_version: Option<u64>,
-    /// Kept in the job's history
+    /// Message to record in the job's history
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub message: String,
-    /// Follows a batch job until it has ended
+    /// Wait until a batch job finishes
     #[arg(long)]
     pub wait: bool,
-    /// Also stops jobs that came from the same directory and are no longer in it
+    /// Stop jobs from the same directory that are no longer defined in it
     #[arg(long, conflicts_with = "command")]
     pub prune: bool,
-    /// Ends with the task's own exit code
+    /// Exit with the task's exit code
     #[arg(long, requires = "wait")]
     pub exit_code: bool,
-    /// Follows no longer than this [default: 5m; with --wait: no limit]
+    /// Maximum time to wait [default: 5m, or no limit with --wait]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
-    /// Prints the job file of -- COMMAND instead of running it
+    /// Print a job file for -- COMMAND instead of running it
     #[arg(long, requires = "command")]
     pub generate: bool,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: files::Reading,
-    /// What is done at the container engine of this machine.
+    pub reading: files::ReadOptions,
     #[command(flatten)]
-    pub engine: engine::Args,
-    /// A command instead of files.
+    pub docker: docker::Args,
     #[command(flatten)]
     pub command: command::Args,
 }
@@ -94,152 +92,156 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// Invalid files before anything is submitted; the first refusal of a server.
+/// Fails before submitting anything if a file is invalid. Otherwise stops at the first job that the server
+/// rejects.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut command = args.command.job(global, None, "run")?;
     command.iter_mut().for_each(|job| args.reading.pin(job));
     if let Some(job) = command.as_ref().filter(|_| args.generate) {
-        return Out::new(global).bytes(jobspec::jobfile::brief(job).as_bytes()).map(|()| Exit::DONE);
+        return Out::new(global).bytes(jobspec::jobfile::brief(job).as_bytes()).map(|()| Exit::SUCCESS);
     }
     let is_command = command.is_some();
     let loaded = match command {
-        Some(job) => Loaded::only(job),
+        Some(job) => Loaded::from_job(job),
         None => read_files(args, global)?,
     };
-    fits(args, &loaded)?;
-    let present = match args.check_version {
-        Some(version) => Present::At(version),
-        None if is_command && args.command.name.is_none() => Present::Same,
-        None => Present::Changes,
+    validate_flags(args, &loaded)?;
+    let on_existing = match args.check_version {
+        Some(version) => OnExisting::RequireVersion(version),
+        None if is_command && args.command.name.is_none() => OnExisting::RequireIdentical,
+        None => OnExisting::Update,
     };
-    loaded.jobs.iter().for_each(|job| warn_of_silence(job, Stderr::new(global)));
-    runtime::small(async {
+    loaded.jobs.iter().for_each(|job| warn_unchecked_tasks(job, Stderr::new(global)));
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let stderr = Stderr::new(global);
         let mut progress = Progress::new(global);
         if is_command && args.reading.node.is_none() {
-            warn_of_nodes(&servers, stderr).await;
+            warn_if_multiple_nodes(&servers, stderr).await;
         }
         let Loaded { mut jobs, projects, .. } = loaded;
-        if args.engine.is_asked() {
-            let done = at_engine(args, (&mut jobs, &projects), &servers, &mut progress, stderr).await?;
+        if args.docker.needs_docker() {
+            let done =
+                run_docker_steps(args, (&mut jobs, &projects), &servers, &mut progress, stderr).await?;
             if let Some(exit) = done {
                 return Ok(exit);
             }
         }
-        beside::refuse(&args.engine, (&jobs, &projects), &servers).await?;
-        let submitted = submit(&servers, &jobs, present, &args.message, &mut progress).await?;
+        compose_conflict::check(&args.docker, (&jobs, &projects), &servers).await?;
+        let submitted = submit(&servers, &jobs, on_existing, &args.message, &mut progress).await?;
         if args.prune {
             prune::prune(&servers, &jobs, &mut progress).await?;
         }
-        let is_for_long = jobs.iter().any(|job| !job.has_an_end() || !job.alerts.channels.is_empty());
-        if !stderr.is_json() && is_for_long {
-            alert::warn(&servers, &jobs, stderr).await;
+        let needs_alerting = jobs.iter().any(|job| !job.is_batch() || !job.alerts.channels.is_empty());
+        if !stderr.is_json() && needs_alerting {
+            alert::print_warnings(&servers, &jobs, stderr).await;
         }
         if args.detach {
             return report::detached(&submitted, &mut progress);
         }
         let reports = tokio::select! {
-            reports = watch(&servers, &submitted, args.follow(&jobs), &mut progress, stderr) => reports?,
-            _ = tokio::signal::ctrl_c() => return report::left(&submitted, &mut progress),
+            reports = watch(&servers, &submitted, args.follow_options(&jobs), &mut progress, stderr) => reports?,
+            _ = tokio::signal::ctrl_c() => return report::interrupted(&submitted, &mut progress),
         };
-        let is_batch = jobs.iter().any(Job::has_an_end);
-        report::all(&reports, args.exit_code && is_batch, &mut progress, stderr)
+        let is_batch = jobs.iter().any(Job::is_batch);
+        report::finish(&reports, args.exit_code && is_batch, &mut progress, stderr)
     })
 }
 
-/// Does what the engine of this machine is asked for. Returns how it ended where nothing is left to do.
-async fn at_engine(
+/// Performs `--build` and `--take-over` with the local Docker daemon. Returns the exit code after a takeover,
+/// or `None` if the jobs still have to be submitted.
+async fn run_docker_steps(
     args: &Args,
-    (jobs, projects): (&mut [Job], &[Facts]),
+    (jobs, projects): (&mut [Job], &[ProjectInfo]),
     servers: &Servers,
     progress: &mut Progress,
     stderr: Stderr,
 ) -> Result<Option<Exit>, Failure> {
-    let (local, _scratch) = args.engine.engine()?;
-    if args.engine.build {
-        build::build(&args.engine, &local, (&mut *jobs, projects), servers, progress).await?;
+    let (local, _scratch) = args.docker.client()?;
+    if args.docker.build {
+        build::build(&args.docker, &local, (&mut *jobs, projects), servers, progress).await?;
     }
-    let ([job], [project], true) = (jobs, projects, args.engine.take_over) else { return Ok(None) };
-    let node = here::pin(servers, job, "where the project runs").await?;
-    let moved = take_over::Move {
+    let ([job], [project], true) = (jobs, projects, args.docker.take_over) else { return Ok(None) };
+    let node = local_node::pin(servers, job, "where the compose project is running").await?;
+    let takeover = take_over::Takeover {
         servers,
         local: &local,
         project: &project.name,
         job,
         node: &node,
         message: &args.message,
-        follow: args.follow(&[]),
+        follow: args.follow_options(&[]),
         stderr,
     };
-    moved.run(progress).await.map(Some)
+    takeover.run(progress).await.map(Some)
 }
 
 impl Args {
-    /// Returns how long and how far these jobs are followed.
-    fn follow(&self, jobs: &[Job]) -> Follow {
-        let endless = self.wait && jobs.iter().any(Job::has_an_end);
+    /// Returns the follow options for these jobs.
+    fn follow_options(&self, jobs: &[Job]) -> FollowOptions {
+        let endless = self.wait && jobs.iter().any(Job::is_batch);
         let timeout = self.timeout.or((!endless).then_some(FOLLOW_TIMEOUT));
-        Follow { timeout, to_the_end: self.wait }
+        FollowOptions { timeout, wait_for_completion: self.wait }
     }
 }
 
 fn read_files(args: &Args, global: &Global) -> Result<Loaded, Failure> {
     let mut reading = args.reading.clone();
-    reading.compose.builds = args.engine.build;
-    reading.compose.has_node = args.engine.keeps_it_here();
-    let loaded = files::load(&args.files, &reading, global.namespace())
-        .map_err(|error| files::or_command(error, &args.files, "run"))
-        .map_err(|error| files::no_harm(error, "nothing was submitted"))?;
-    loaded.tell(Stderr::new(global), true);
+    reading.compose.builds = args.docker.build;
+    reading.compose.has_node = args.docker.pins_to_local_node();
+    let loaded = files::load(&args.paths, &reading, global.namespace())
+        .map_err(|error| files::with_command_hint(error, &args.paths, "run"))
+        .map_err(|error| files::with_default_hint(error, "nothing was submitted"))?;
+    loaded.print_notes(Stderr::new(global), true);
     Ok(loaded)
 }
 
-/// Refuses flags that make no sense for these jobs.
-fn fits(args: &Args, loaded: &Loaded) -> Result<(), Error> {
+/// Rejects flags that do not apply to these jobs.
+fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
     let Loaded { jobs, projects, .. } = loaded;
     if args.check_version.is_some() && jobs.len() != 1 {
-        let message = format!("--check-version is about one job, and these are {}", jobs.len());
+        let message = format!("--check-version requires exactly one job, but {} were given", jobs.len());
         return Err(Error::new(Kind::Invalid, message));
     }
-    if args.engine.take_over && (jobs.len(), projects.len()) != (1, 1) {
-        let message = "--take-over is about one project of docker-compose";
+    if args.docker.take_over && (jobs.len(), projects.len()) != (1, 1) {
+        let message = "--take-over requires exactly one docker-compose project";
         return Err(Error::new(Kind::Invalid, message)
-            .hint("name its file: `minijob run --take-over docker-compose.yml`"));
+            .hint("pass its file: `minijob run --take-over docker-compose.yml`"));
     }
     if args.prune {
         prune::origins(jobs)?;
     }
-    if args.wait { ends(jobs) } else { Ok(()) }
+    if args.wait { require_batch_job(jobs) } else { Ok(()) }
 }
 
-/// Refuses to wait for the end of what has none. Beside a batch job a service is followed until it is healthy.
-fn ends(jobs: &[Job]) -> Result<(), Error> {
+/// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until
+/// they are healthy.
+fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
     match jobs.first() {
-        Some(first) if !jobs.iter().any(Job::has_an_end) => {
-            let message = format!("`{}` is a service, which never ends", first.key);
-            let hint = "--wait is for batch jobs (`--batch`, `type: batch`); without it a service is followed until it is healthy";
+        Some(first) if !jobs.iter().any(Job::is_batch) => {
+            let message = format!("`{}` is a service and never finishes", first.key);
+            let hint = "--wait is for batch jobs (`--batch` or `type: batch`); omit it to wait until the service is healthy";
             Err(Error::new(Kind::Invalid, message).hint(hint))
         }
         _ => Ok(()),
     }
 }
 
-/// Who turns checks off is to know what that means.
-fn warn_of_silence(job: &Job, stderr: Stderr) {
-    for task in job.groups.values().flat_map(|group| group.unasked()) {
+/// Warns about tasks whose health checks are disabled.
+fn warn_unchecked_tasks(job: &Job, stderr: Stderr) {
+    for task in job.groups.values().flat_map(|group| group.unchecked_tasks()) {
         let name = &job.key.name;
-        stderr.notice(&format!("{name}: no check asks task `{task}`: should it hang, nobody is told"));
+        stderr.notice(&format!("{name}: task `{task}` has no health check, so a hang would go undetected"));
     }
 }
 
-/// A command of this machine may be nowhere else.
-async fn warn_of_nodes(servers: &Servers, stderr: Stderr) {
-    // Whoever cannot be asked is told by the submission.
+/// Warns that a local program may be missing on the other nodes.
+async fn warn_if_multiple_nodes(servers: &Servers, stderr: Stderr) {
+    // Ignore errors here. The submission reports them.
     let nodes = read::nodes(servers, None).await.map_or(0, |nodes| nodes.view.items.len());
     if nodes > 1 {
         stderr.notice(&format!(
-            "it may be placed on any of {nodes} nodes, and the program must be there: `--node NAME` names one"
+            "the job may be placed on any of {nodes} nodes, and the program must be installed there; choose one with `--node NAME`"
         ));
     }
 }

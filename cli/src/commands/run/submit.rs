@@ -1,171 +1,179 @@
-//! The write: one request per job, the same request id however often it is sent.
+//! Submits jobs, one request per job. Retries reuse the request ID.
 
 use std::collections::BTreeMap;
 
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, Revision};
 use proto::model::{Job, JobType};
-use proto::view::{Health, Placement, Plan, Written};
+use proto::view::{Health, Placement, Plan, WriteResult};
 use proto::wire::v1;
 
 use crate::api_client::{Servers, read};
-use crate::commands::placement::placed;
-use crate::commands::written;
+use crate::commands::placement::placement_lines;
+use crate::commands::write_result;
 use crate::output::{Line, Progress, Tone};
 
-/// A job that the servers have taken.
+/// A job that the servers have accepted.
 #[derive(Clone, Debug)]
 pub struct Submitted {
-    /// Which.
     pub key: JobKey,
-    /// Service or batch.
     pub kind: JobType,
-    /// What the servers said.
-    pub written: Written,
+    /// The server's reply.
+    pub written: WriteResult,
 }
 
-/// What a job of that name which is there already means to a write.
+/// How a submission treats an existing job of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Present {
-    /// It becomes what is submitted.
-    Changes,
-    /// It must be at this version; 0: it must not exist.
-    At(u64),
-    /// It must be the same job: nobody chose the name, so that another is a stranger's.
-    Same,
+pub enum OnExisting {
+    /// Update the existing job.
+    Update,
+    /// Require this version. 0 requires that the job does not exist.
+    RequireVersion(u64),
+    /// Require an identical job. Used for generated names, which must not overwrite an unrelated job.
+    RequireIdentical,
 }
 
-/// Submits jobs one after another and tells at once where each was placed, or why not.
+/// Submits the jobs in order and prints each placement immediately.
 ///
 /// # Errors
-/// The first refusal; it says which jobs had been taken before it. Sending the files again is safe: what is there already changes
-/// nothing.
+/// Stops at the first rejection and lists the jobs submitted before it. Retrying is safe, because
+/// resubmitting an unchanged job has no effect.
 pub async fn submit(
     servers: &Servers,
     jobs: &[Job],
-    present: Present,
+    on_existing: OnExisting,
     message: &str,
     progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
     let mut submitted: Vec<Submitted> = Vec::new();
     for job in jobs {
         let request = v1::PutJobRequest {
-            request_id: written::request_id(),
+            request_id: write_result::request_id(),
             job: Some(proto::wire::job::to_wire(job)),
-            expected_version: match present {
-                Present::Changes => None,
-                Present::At(version) => Some(version),
-                Present::Same => Some(0),
+            expected_version: match on_existing {
+                OnExisting::Update => None,
+                OnExisting::RequireVersion(version) => Some(version),
+                OnExisting::RequireIdentical => Some(0),
             },
             message: message.to_owned(),
         };
         let written = match put(servers, request.clone()).await {
-            Err(error) if error.kind == Kind::Conflict && present == Present::Same => {
-                put_same(servers, job, request).await
+            Err(error) if error.kind == Kind::Conflict && on_existing == OnExisting::RequireIdentical => {
+                put_if_identical(servers, job, request).await
             }
             result => result,
         };
-        let written = written.map_err(|error| explained(error, job, &submitted, jobs.len()))?;
-        let one = Submitted { key: job.key.clone(), kind: job.kind, written };
-        let note = if is_over(servers, &one).await { over(&one.key) } else { String::new() };
-        tell(&one, &note, progress);
-        submitted.push(one);
+        let written = written.map_err(|error| with_job_context(error, job, &submitted, jobs.len()))?;
+        let submission = Submitted { key: job.key.clone(), kind: job.kind, written };
+        let note = if is_already_complete(servers, &submission).await {
+            already_complete_note(&submission.key)
+        } else {
+            String::new()
+        };
+        print_submission(&submission, &note, progress);
+        submitted.push(submission);
     }
     Ok(submitted)
 }
 
-async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<Written, Error> {
+async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<WriteResult, Error> {
     let call = |mut client: crate::api_client::Client| {
         let request = request.clone();
         async move { client.put_job(request).await }
     };
-    let reply = servers.ask(call).await?;
+    let reply = servers.call(call).await?;
     let unreadable =
-        |cause| Error::new(Kind::Internal, format!("the server's answer is not understood: {cause}"));
+        |cause| Error::new(Kind::Internal, format!("cannot parse the server's response: {cause}"));
     let placement: Option<Placement> = match reply.placement_json.is_empty() {
         true => None,
         false => Some(serde_json::from_slice(&reply.placement_json).map_err(unreadable)?),
     };
-    Ok(Written {
+    Ok(WriteResult {
         changed: reply.changed,
         version: JobVersion(reply.version),
         revision: Revision(reply.revision),
         placement,
-        by_tag: reply.by_tag,
+        unpinned_images: reply.unpinned_images,
     })
 }
 
-/// Submits a job whose name is taken, if it is the one that has it. The version that was compared is the one that is expected.
-async fn put_same(servers: &Servers, job: &Job, mut request: v1::PutJobRequest) -> Result<Written, Error> {
-    let asked = v1::PlanJobRequest { job: request.job.clone() };
+/// Resubmits a job whose name exists, provided that the definitions match. Requires the compared version, so
+/// that a concurrent change is detected.
+async fn put_if_identical(
+    servers: &Servers,
+    job: &Job,
+    mut request: v1::PutJobRequest,
+) -> Result<WriteResult, Error> {
+    let plan_request = v1::PlanJobRequest { job: request.job.clone() };
     let call = |mut client: crate::api_client::Client| {
-        let asked = asked.clone();
-        async move { client.plan_job(asked).await }
+        let plan_request = plan_request.clone();
+        async move { client.plan_job(plan_request).await }
     };
-    let plan = read::understood::<Plan>(servers.ask(call).await?)?.view;
+    let plan = read::parse_document::<Plan>(servers.call(call).await?)?.view;
     if !plan.changes.is_empty() {
-        return Err(taken(job));
+        return Err(name_taken(job));
     }
-    // Another request than the one that was refused.
-    request.request_id = written::request_id();
+    // Use a new request ID, because the previous one belongs to the rejected request.
+    request.request_id = write_result::request_id();
     request.expected_version = Some(plan.present.map_or(0, |version| version.0));
     put(servers, request).await
 }
 
-fn taken(job: &Job) -> Error {
+fn name_taken(job: &Job) -> Error {
     let name = &job.key.name;
-    Error::new(Kind::Conflict, format!("there is a job `{}` already", job.key)).hint(format!(
-        "give this one a name of its own (`--name`), or say `--name {name}` to change that one"
+    Error::new(Kind::Conflict, format!("job `{}` already exists", job.key)).hint(format!(
+        "choose another name with `--name`, or pass `--name {name}` to update the existing job"
     ))
 }
 
-/// Says which job of several was refused, and what became of the others.
-fn explained(mut error: Error, job: &Job, before: &[Submitted], all: usize) -> Error {
-    if all > 1 {
+/// When several jobs are submitted, adds the rejected job's name and the jobs already submitted to the error.
+fn with_job_context(mut error: Error, job: &Job, before: &[Submitted], total: usize) -> Error {
+    if total > 1 {
         error.message = format!("{}: {}", job.key, error.message);
-        let names: Vec<String> = before.iter().map(|one| one.key.to_string()).collect();
+        let names: Vec<String> = before.iter().map(|submission| submission.key.to_string()).collect();
         error.details.push(match names.len() {
-            0 => format!("none of {all} jobs was submitted"),
-            some => format!("submitted before it: {} ({some} of {all})", names.join(", ")),
+            0 => format!("none of the {total} jobs was submitted"),
+            some => format!("already submitted: {} ({some} of {total})", names.join(", ")),
         });
     }
     error
 }
 
-/// Returns whether a batch job was complete already, so that nothing will run. Whoever cannot be asked leaves it open.
-async fn is_over(servers: &Servers, one: &Submitted) -> bool {
-    if one.written.changed || !one.kind.has_an_end() {
+/// Returns whether an unchanged batch job has already completed, so that nothing will run. Returns false if
+/// the status cannot be read.
+async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool {
+    if submission.written.changed || !submission.kind.is_batch() {
         return false;
     }
-    let shown = read::job_status(servers, &one.key.namespace, &one.key.name, None).await;
-    shown.is_ok_and(|shown| {
-        let summary = shown.view.summary;
-        summary.version == one.written.version && summary.health == Health::Complete
+    let status = read::job_status(servers, &submission.key.namespace, &submission.key.name, None).await;
+    status.is_ok_and(|status| {
+        let summary = status.view.summary;
+        summary.version == submission.written.version && summary.health == Health::Complete
     })
 }
 
-fn over(key: &JobKey) -> String {
-    format!("; it is complete and is not run again: `minijob restart {key}` would")
+fn already_complete_note(key: &JobKey) -> String {
+    format!("; the job has already completed, use `minijob restart {key}` to run it again")
 }
 
-fn tell(one: &Submitted, note: &str, progress: &mut Progress) {
-    let (key, written) = (&one.key, &one.written);
-    let what = if written.changed { "submitted" } else { "nothing changed" };
-    progress.text(&format!("{key}: {what}, version {}{note}", written.version));
-    by_tag(key, &written.by_tag).iter().for_each(|line| progress.line(line));
+fn print_submission(submission: &Submitted, note: &str, progress: &mut Progress) {
+    let (key, written) = (&submission.key, &submission.written);
+    let action = if written.changed { "submitted" } else { "nothing changed" };
+    progress.text(&format!("{key}: {action}, version {}{note}", written.version));
+    unpinned_line(key, &written.unpinned_images).iter().for_each(|line| progress.line(line));
     for (group, placement) in written.placement.iter().flat_map(|placement| &placement.groups) {
-        for line in placed(&one.key, group, placement) {
+        for line in placement_lines(&submission.key, group, placement) {
             progress.line(&line);
         }
     }
 }
 
-/// `web: nginx:1.25 runs by its tag: its registry does not answer`; of several the first says why.
-fn by_tag(job: &JobKey, images: &BTreeMap<String, String>) -> Option<Line> {
-    let why = images.values().next()?;
+/// Lists the images that could not be pinned to a digest, with the reason for the first one.
+fn unpinned_line(job: &JobKey, images: &BTreeMap<String, String>) -> Option<Line> {
+    let reason = images.values().next()?;
     let names: Vec<&str> = images.keys().map(String::as_str).collect();
-    let run = if names.len() == 1 { "runs by its tag" } else { "run by their tags" };
-    Some(Line::new(Tone::Dim, format!("{job}: {} {run}: {why}", names.join(", "))))
+    let predicate = if names.len() == 1 { "is not pinned to a digest" } else { "are not pinned to digests" };
+    Some(Line::new(Tone::Dim, format!("{job}: {} {predicate}: {reason}", names.join(", "))))
 }
 
 #[cfg(test)]
@@ -175,15 +183,16 @@ mod tests {
     #[test]
     fn images_without_a_digest_are_one_line() {
         let job = JobKey::new("default", "web");
-        let said = |images: &[(&str, &str)]| {
-            let images = images.iter().map(|(image, why)| ((*image).to_owned(), (*why).to_owned())).collect();
-            by_tag(&job, &images).map(|line| line.text)
+        let render = |images: &[(&str, &str)]| {
+            let images =
+                images.iter().map(|(image, reason)| ((*image).to_owned(), (*reason).to_owned())).collect();
+            unpinned_line(&job, &images).map(|line| line.text)
         };
-        assert_eq!(said(&[]), None);
-        assert_eq!(said(&[("a:1", "gone")]).as_deref(), Some("web: a:1 runs by its tag: gone"));
+        assert_eq!(render(&[]), None);
+        assert_eq!(render(&[("a:1", "gone")]).as_deref(), Some("web: a:1 is not pinned to a digest: gone"));
         assert_eq!(
-            said(&[("a:1", "gone"), ("b", "")]).as_deref(),
-            Some("web: a:1, b run by their tags: gone")
+            render(&[("a:1", "gone"), ("b", "")]).as_deref(),
+            Some("web: a:1, b are not pinned to digests: gone")
         );
     }
 }

@@ -1,14 +1,17 @@
-//! `run --take-over`: a job takes the place of the containers of a docker-compose project, or they come back.
+//! `minijob run --take-over`: replaces the containers of a docker-compose project with a job, and rolls back
+//! on failure.
 //!
-//! Nothing is touched before all is there that the job needs. How the containers were is noted at the engine before the first of them stops, so a command
-//! that comes after one that was killed goes on from there, or back to where it began. **Invariant: never both.** The job is submitted when the last
-//! container has stopped, and they start again when nothing of the job runs any more.
+//! Nothing is changed until all of the job's prerequisites are met. The containers' original state is
+//! recorded in Docker before the first one stops, so a rerun after a crash can resume or roll back.
+//!
+//! **Invariant: the containers and the job never run at the same time.** The job is submitted after the last
+//! container has stopped, and the containers restart only after all of its allocations are terminal.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use import::docker::Local;
-use import::take_over::{Old, objections, steps};
+use import::docker::LocalDocker;
+use import::take_over::{OldContainer, blockers, stop_order};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{Job, Program};
@@ -17,154 +20,162 @@ use proto::view::Health;
 use tokio_util::sync::CancellationToken;
 
 use super::report::{self, Report};
-use super::submit::{Present, submit};
-use super::watch::{Follow, watch};
+use super::submit::{OnExisting, submit};
+use super::watch::{FollowOptions, watch};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, read};
 use crate::commands::{plan, stop};
 use crate::daemon::Signals;
 use crate::exit::{Exit, Failure};
 use crate::output::{Line, Progress, Stderr, Tone};
 
-/// How long a rollback waits for the job to stop and for unreachable servers. It exceeds the time that tasks may take to stop.
+/// How long a rollback waits for the job to stop and for unreachable servers. Longer than tasks may take to
+/// stop.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A project and what takes its place.
-pub(super) struct Move<'a> {
+/// The migration of one compose project to a job.
+pub(super) struct Takeover<'a> {
     pub servers: &'a Servers,
-    pub local: &'a Local,
-    /// What compose calls the project.
+    pub local: &'a LocalDocker,
+    /// The compose project name.
     pub project: &'a str,
     pub job: &'a Job,
-    /// The node that this machine is.
+    /// The name of the node on this host.
     pub node: &'a str,
     pub message: &'a str,
-    pub follow: Follow,
+    pub follow: FollowOptions,
     pub stderr: Stderr,
 }
 
-/// Why it goes no further.
-enum Halt {
-    /// By order of a person.
+/// The reason that a takeover was aborted.
+enum Abort {
+    /// The user interrupted the command.
     Interrupted,
-    /// Something is refused, or cannot be had.
+    /// A step failed.
     Failed(Failure),
-    /// The job is not what it should be.
+    /// The job did not become healthy.
     Unhealthy(Box<Report>),
 }
 
-impl<E: Into<Failure>> From<E> for Halt {
+impl<E: Into<Failure>> From<E> for Abort {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl Move<'_> {
-    /// Moves the project, and goes back when the job is not healthy in time, when anything fails, and when it is interrupted.
+impl Takeover<'_> {
+    /// Performs the takeover. Rolls back if a step fails, the job is not healthy in time, or the user
+    /// interrupts.
     ///
     /// # Errors
-    /// What failed; and when there is no way back, what to do.
+    /// Returns the step's failure, or recovery instructions if the rollback fails too.
     pub(super) async fn run(&self, progress: &mut Progress) -> Result<Exit, Failure> {
-        // From here on a signal ends nothing by itself: half of it done would be the worst.
-        let interrupted = interruption()?;
-        let was_begun = !self.local.noted(self.project).await?.is_empty();
-        let halt = match self.forward(was_begun, &interrupted, progress).await {
+        // Catch signals from here on, so that an interruption cannot leave the takeover half done.
+        let interrupted = cancel_on_signal()?;
+        let is_resumed = !self.local.saved_states(self.project).await?.is_empty();
+        let abort = match self.migrate(is_resumed, &interrupted, progress).await {
             Ok(reports) => {
-                self.local.forget(self.project).await?;
-                let exit = report::all(&reports, false, progress, self.stderr)?;
-                self.tell_what_is_left(progress).await?;
+                self.local.delete_saved_states(self.project).await?;
+                let exit = report::finish(&reports, false, progress, self.stderr)?;
+                self.print_next_steps(progress).await?;
                 return Ok(exit);
             }
-            Err(halt) => halt,
+            Err(abort) => abort,
         };
-        let outcome = match halt {
-            Halt::Interrupted => Ok(Exit::INTERRUPTED),
-            Halt::Unhealthy(report) => report::undone(&report, progress, self.stderr).map(|()| Exit::FAILED),
-            Halt::Failed(failure) => Err(failure),
+        let outcome = match abort {
+            Abort::Interrupted => Ok(Exit::INTERRUPTED),
+            Abort::Unhealthy(report) => {
+                report::before_rollback(&report, progress, self.stderr).map(|()| Exit::FAILED)
+            }
+            Abort::Failed(failure) => Err(failure),
         };
-        let is_back =
-            self.back(was_begun, outcome.is_err(), progress).await.map_err(|error| self.stuck(error))?;
-        let text = match is_back {
-            true => format!("the containers of {} run again as before", self.project),
-            false => "nothing was touched".to_owned(),
+        let rolled_back = self
+            .roll_back(is_resumed, outcome.is_err(), progress)
+            .await
+            .map_err(|error| self.rollback_failed(error))?;
+        let text = match rolled_back {
+            true => format!("rolled back: the containers of {} are running again", self.project),
+            false => "nothing was changed".to_owned(),
         };
         progress.line(&Line::new(Tone::Warn, text));
         outcome
     }
 
-    async fn forward(
+    async fn migrate(
         &self,
-        was_begun: bool,
+        is_resumed: bool,
         interrupted: &CancellationToken,
         progress: &mut Progress,
-    ) -> Result<Vec<Report>, Halt> {
-        let prepared = interrupted.run_until_cancelled(self.prepare(was_begun, progress)).await;
-        let all = prepared.ok_or(Halt::Interrupted)??;
-        self.local.note(self.project, &all).await?;
-        for step in steps(&all, self.job) {
+    ) -> Result<Vec<Report>, Abort> {
+        let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
+        let all = prepared.ok_or(Abort::Interrupted)??;
+        self.local.save_states(self.project, &all).await?;
+        for step in stop_order(&all, self.job) {
             if interrupted.is_cancelled() {
-                return Err(Halt::Interrupted);
+                return Err(Abort::Interrupted);
             }
             let running: Vec<&str> =
-                step.iter().filter(|old| old.now.runs).map(|old| old.name.as_str()).collect();
+                step.iter().filter(|old| old.state.running).map(|old| old.name.as_str()).collect();
             if !running.is_empty() {
                 progress.text(&format!("stopping {}", running.join(", ")));
             }
-            // Also those that do not run: an engine that starts anew would start them.
-            all_of(step.into_iter().map(|old| self.local.stop(old))).await?;
+            // Also stop containers that are not running, or a restart of the Docker daemon would start them.
+            wait_for_all(step.into_iter().map(|old| self.local.stop(old))).await?;
         }
         if interrupted.is_cancelled() {
-            return Err(Halt::Interrupted);
+            return Err(Abort::Interrupted);
         }
-        let jobs = [self.as_here().await?];
-        let submitted = submit(self.servers, &jobs, Present::Changes, self.message, progress).await?;
+        let jobs = [self.pin_local_images().await?];
+        let submitted = submit(self.servers, &jobs, OnExisting::Update, self.message, progress).await?;
         let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
-        let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Halt::Interrupted)??;
-        match reports.iter().position(|report| !report.is_good()) {
-            Some(bad) => Err(Halt::Unhealthy(Box::new(reports.swap_remove(bad)))),
+        let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
+        match reports.iter().position(|report| !report.is_success()) {
+            Some(bad) => Err(Abort::Unhealthy(Box::new(reports.swap_remove(bad)))),
             None => Ok(reports),
         }
     }
 
-    /// Makes sure that the job can take over, without touching anything, and returns the containers.
-    async fn prepare(&self, was_begun: bool, progress: &mut Progress) -> Result<Vec<Old>, Failure> {
+    /// Checks that the job can take over and pulls its images, without touching the containers. Returns the
+    /// project's containers.
+    async fn prepare(&self, is_resumed: bool, progress: &mut Progress) -> Result<Vec<OldContainer>, Failure> {
         let all = self.local.containers(self.project).await?;
-        if !was_begun {
-            self.may_begin(&all).await?;
+        if !is_resumed {
+            self.check_preconditions(&all).await?;
         }
-        let objections = objections(&all, self.job);
+        let objections = blockers(&all, self.job);
         if !objections.is_empty() {
-            let message = format!("{} cannot be taken over as it is", self.project);
+            let message = format!("cannot take over {}", self.project);
             return Err(Error::new(Kind::Refused, message).details(objections).into());
         }
-        let plan = plan::ask(self.servers, self.job).await?;
+        let plan = plan::fetch_plan(self.servers, self.job).await?;
         if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
-            let message = format!("{} would have no place on {}: {}", self.job.key, self.node, waiting.why);
+            let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
         }
         for task in self.job.groups.values().flat_map(|group| group.tasks.values()) {
             let Program::Container(container) = &task.program else { continue };
             let image = &container.image;
-            let live = |how_far: String| [Line::new(Tone::Plain, format!("pulling {image}: {how_far}"))];
-            let pulled = self.local.pull(container, |how_far| progress.live(image, &live(how_far))).await;
+            let live = |status: String| [Line::new(Tone::Plain, format!("pulling {image}: {status}"))];
+            let pulled = self.local.pull(container, |status| progress.live(image, &live(status))).await;
             progress.live(image, &[]);
             pulled?;
         }
         Ok(all)
     }
 
-    /// Returns the job with the images that are here: a newer database might change the data that it takes over.
-    async fn as_here(&self) -> Result<Job, Error> {
+    /// Returns the job pinned to the local images, because a newer database image might modify the existing
+    /// data.
+    async fn pin_local_images(&self) -> Result<Job, Error> {
         let mut job = self.job.clone();
-        for container in job.containers_mut().filter(|container| container.is_kept()) {
+        for container in job.containers_mut().filter(|container| container.is_pinnable()) {
             container.digest = self.local.digest(container).await?;
         }
         Ok(job)
     }
 
-    /// Refuses where nothing runs that could be taken over, and where the job would take the place of another one, too.
-    async fn may_begin(&self, all: &[Old]) -> Result<(), Error> {
+    /// Fails unless the project has running containers and no active job has the same name.
+    async fn check_preconditions(&self, all: &[OldContainer]) -> Result<(), Error> {
         let JobKey { namespace, name } = &self.job.key;
-        let runs = all.iter().any(|old| old.now.runs);
+        let runs = all.iter().any(|old| old.state.running);
         let is_job = match read::job_status(self.servers, namespace, name, None).await {
             Ok(status) => status.view.summary.health != Health::Stopped,
             Err(error) if error.kind == Kind::NotFound => false,
@@ -173,59 +184,68 @@ impl Move<'_> {
         let (message, hint) = match (is_job, runs) {
             (false, true) => return Ok(()),
             (true, true) => (
-                format!("there is a job `{}` already, and it is not what runs here", self.job.key),
-                format!("if it may go: `minijob stop {}`, then this command again", self.job.key),
+                format!("job `{}` already exists in addition to the containers on this host", self.job.key),
+                format!("to replace it, run `minijob stop {}` and then this command again", self.job.key),
             ),
             (true, false) => (
-                format!("{} is a job already, and none of its containers of before runs", self.project),
-                format!("`minijob run --node {} FILE` changes it from now on", self.node),
+                format!("{} is already a job, and none of its original containers is running", self.project),
+                format!("update it with `minijob run --node {} FILE`", self.node),
             ),
             (false, false) => (
-                format!("no container of the project {} runs on this machine", self.project),
-                self.elsewhere().await?,
+                format!("project {} has no running containers on this host", self.project),
+                self.not_running_hint().await?,
             ),
         };
         Err(Error::new(Kind::Refused, message).hint(hint))
     }
 
-    /// Says where else the project may be.
-    async fn elsewhere(&self) -> Result<String, Error> {
+    /// Builds the hint for a project that is not running on this host.
+    async fn not_running_hint(&self) -> Result<String, Error> {
         let others: Vec<String> = self.local.projects().await?.into_iter().collect();
-        let there = match others.as_slice() {
-            [] => "run this command on the machine on which it runs".to_owned(),
-            others => format!("there are {}: `--project-name` says which is meant", others.join(", ")),
+        let advice = match others.as_slice() {
+            [] => "run this command on the host where the project is running".to_owned(),
+            others => {
+                format!("choose one of the local projects ({}) with `--project-name`", others.join(", "))
+            }
         };
-        Ok(format!("{there}; without `--take-over` the job just starts"))
+        Ok(format!("{advice}, or omit `--take-over` to just start the job"))
     }
 
-    /// Ends the job and makes the containers what they were. Returns whether anything had been done to them. `unclear`: see [`Self::end_job`].
-    async fn back(&self, was_begun: bool, unclear: bool, progress: &mut Progress) -> Result<bool, Error> {
-        let before = self.local.noted(self.project).await?;
+    /// Stops the job and restores the containers. Returns false if they had not been touched. For
+    /// `maybe_submitted`, see [`Self::stop_job`].
+    async fn roll_back(
+        &self,
+        is_resumed: bool,
+        maybe_submitted: bool,
+        progress: &mut Progress,
+    ) -> Result<bool, Error> {
+        let before = self.local.saved_states(self.project).await?;
         if before.is_empty() {
             return Ok(false);
         }
-        progress.text(&format!("going back to the containers of {}", self.project));
-        self.end_job(unclear).await?;
+        progress.text(&format!("rolling back to the containers of {}", self.project));
+        self.stop_job(maybe_submitted).await?;
         let mut all = self.local.containers(self.project).await?;
         all.retain(|old| before.contains_key(&old.id));
-        if was_begun {
-            // Whoever was killed may have begun to stop one, and the engine goes on with that: it is to be over before it starts again.
-            all_of(all.iter().map(|old| self.local.stop(old))).await?;
+        if is_resumed {
+            // A killed earlier run may have left a stop in progress. Wait for it before restarting the
+            // container.
+            wait_for_all(all.iter().map(|old| self.local.stop(old))).await?;
         }
-        for step in steps(&all, self.job).into_iter().rev() {
+        for step in stop_order(&all, self.job).into_iter().rev() {
             let known = step.into_iter().filter_map(|old| Some((old, before.get(&old.id)?)));
-            all_of(known.map(|(old, was)| self.local.restore(old, was))).await?;
+            wait_for_all(known.map(|(old, was)| self.local.restore(old, was))).await?;
         }
-        self.local.forget(self.project).await?;
+        self.local.delete_saved_states(self.project).await?;
         Ok(true)
     }
 
-    /// Stops the job and waits until nothing of it runs: two databases must never have the same files. Where it is `unclear` whether the job was taken,
-    /// that may still happen for a moment.
-    async fn end_job(&self, unclear: bool) -> Result<(), Error> {
+    /// Stops the job and waits until all its allocations are terminal, so that two processes never share the
+    /// data. With `maybe_submitted`, allows time for an in-flight submission to appear.
+    async fn stop_job(&self, maybe_submitted: bool) -> Result<(), Error> {
         let JobKey { namespace, name } = &self.job.key;
-        let began = boottime();
-        let may_wait = |time: Duration| boottime().since(began) < time;
+        let started_at = boottime();
+        let may_wait = |time: Duration| boottime().since(started_at) < time;
         let mut after = None;
         loop {
             let ended = async {
@@ -233,12 +253,16 @@ impl Move<'_> {
                 read::job_status(self.servers, namespace, name, after).await
             };
             match ended.await {
-                Ok(status) if status.view.allocs.iter().all(|alloc| alloc.state.has_ended()) => return Ok(()),
+                Ok(status) if status.view.allocs.iter().all(|alloc| alloc.state.is_terminal()) => {
+                    return Ok(());
+                }
                 Ok(_) if !may_wait(ROLLBACK_TIMEOUT) => {
-                    return Err(Error::new(Kind::Refused, "its tasks do not end"));
+                    return Err(Error::new(Kind::Refused, "timed out waiting for the job's tasks to stop"));
                 }
                 Ok(status) => after = Some(status.view.revision),
-                Err(error) if error.kind == Kind::NotFound && !(unclear && may_wait(ELECTION_TIMEOUT)) => {
+                Err(error)
+                    if error.kind == Kind::NotFound && !(maybe_submitted && may_wait(ELECTION_TIMEOUT)) =>
+                {
                     return Ok(());
                 }
                 Err(error) if !may_wait(ROLLBACK_TIMEOUT) => return Err(error),
@@ -247,46 +271,48 @@ impl Move<'_> {
         }
     }
 
-    /// Says what to do where there is no way back either.
-    fn stuck(&self, error: Error) -> Failure {
-        let message =
-            format!("the containers of {} cannot be started again yet: {}", self.project, error.message);
+    /// Adds recovery instructions to a rollback error.
+    fn rollback_failed(&self, error: Error) -> Failure {
+        let message = format!("cannot restart the containers of {} yet: {}", self.project, error.message);
         let hint = format!(
-            "the same command goes on from here; by hand: `minijob stop {}`, then `docker compose -p {} start`",
+            "run the same command again to resume, or roll back manually with `minijob stop {}` and then `docker compose -p {} start`",
             self.job.key, self.project
         );
         Error::new(error.kind, message).hint(hint).into()
     }
 
-    async fn tell_what_is_left(&self, progress: &mut Progress) -> Result<(), Failure> {
+    async fn print_next_steps(&self, progress: &mut Progress) -> Result<(), Failure> {
         let all = self.local.containers(self.project).await?;
         let names: Vec<&str> = all.iter().map(|old| old.name.as_str()).collect();
         progress.text(&format!(
-            "the containers of before are kept, stopped; when nobody wants them back: docker rm {}",
+            "the original containers are stopped but kept; when you no longer need them, run: docker rm {}",
             names.join(" ")
         ));
         progress.text(&format!(
-            "later changes: the same command with `--node {}` in place of `--take-over`",
+            "to update the job, run the same command with `--node {}` instead of `--take-over`",
             self.node
         ));
         Ok(())
     }
 }
 
-/// Waits for all, also when one fails: what the engine has begun it ends, whether anybody waits or not. Returns the first failure.
-async fn all_of(orders: impl Iterator<Item = impl Future<Output = Result<(), Error>>>) -> Result<(), Error> {
-    join_all(orders).await.into_iter().collect()
+/// Waits for all operations even if one fails, because Docker completes them regardless. Returns the first
+/// error.
+async fn wait_for_all(
+    operations: impl Iterator<Item = impl Future<Output = Result<(), Error>>>,
+) -> Result<(), Error> {
+    join_all(operations).await.into_iter().collect()
 }
 
-/// Returns what is cancelled when somebody wants this to end: also by closing the terminal.
-fn interruption() -> Result<CancellationToken, Error> {
+/// Returns a token that is canceled by a termination signal or a hangup.
+fn cancel_on_signal() -> Result<CancellationToken, Error> {
     let token = CancellationToken::new();
-    let mut signals = Signals::new()?.rereading()?;
-    let told = token.clone();
+    let mut signals = Signals::new()?.with_reload()?;
+    let trigger = token.clone();
     tokio::spawn(async move {
-        signals.asked().await;
-        told.cancel();
-        // The handlers stay: who presses the keys again must not stop the way back.
+        signals.next_action().await;
+        trigger.cancel();
+        // Keep the handlers installed so that a second Ctrl-C cannot interrupt the rollback.
         std::future::pending::<()>().await;
     });
     Ok(token)

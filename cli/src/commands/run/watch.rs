@@ -1,4 +1,4 @@
-//! From the write to the outcome: asks for each job's status as it changes, until all are decided.
+//! Follows submitted jobs with blocking reads until each reaches an outcome.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use proto::ids::Revision;
 use proto::time::{BootTime, boottime, now};
 use proto::view::{Health, JobStatus};
 
-use super::report::{Ending, Report};
+use super::report::{FollowResult, Report};
 use super::submit::Submitted;
 use crate::api_client::read::{self, Document};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers};
 use crate::exit::Failure;
-use crate::follow::{Follower, Goal, Verdict, is_starting, live_lines};
+use crate::follow::{FollowState, Follower, Goal, is_starting, live_lines};
 use crate::output::{Progress, REDRAW_INTERVAL, Stderr};
 
 /// Default time for which `run` follows a job.
@@ -28,175 +28,183 @@ const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of jobs followed at once. Each holds one blocking read.
 const MAX_CONCURRENT_JOBS: usize = 64;
 
-/// Follows jobs until each is healthy, complete, has failed, or the time is over. Servers that go away meanwhile are
-/// waited for.
+/// Follows jobs until each is healthy, completes, fails or times out. Keeps retrying while the servers are
+/// unreachable.
 ///
 /// # Errors
-/// A refusal that waiting cannot mend: the job was purged, the token is not accepted any more.
+/// Fails on a permanent error, such as a purged job or a rejected token.
 pub async fn watch(
     servers: &Servers,
     submitted: &[Submitted],
-    follow: Follow,
+    follow: FollowOptions,
     progress: &mut Progress,
     stderr: Stderr,
 ) -> Result<Vec<Report>, Failure> {
     let progress = RefCell::new(progress);
     let deadline = follow.timeout.map(|timeout| boottime().plus(timeout));
-    let each = submitted.iter().map(|one| {
+    let each = submitted.iter().map(|submission| {
         let goal = Goal {
-            version: one.written.version,
-            revision: one.written.revision,
-            changed: one.written.changed,
-            to_the_end: follow.to_the_end,
+            version: submission.written.version,
+            revision: submission.written.revision,
+            changed: submission.written.changed,
+            wait_for_completion: follow.wait_for_completion,
         };
-        let (began, follower) = (boottime(), Follower::new(goal).knowing(one.written.placement.as_ref()));
-        Watch { servers, one, progress: &progress, stderr, began, deadline, follower }.run()
+        let (started_at, follower) =
+            (boottime(), Follower::new(goal).with_placement(submission.written.placement.as_ref()));
+        Watch { servers, submission, progress: &progress, stderr, started_at, deadline, follower }.run()
     });
     let mut results = futures::stream::iter(each).buffer_unordered(MAX_CONCURRENT_JOBS);
     let mut reports = Vec::new();
     while let Some(report) = results.next().await {
         reports.push(report?);
     }
-    // As they were submitted, not as they happened to end.
-    reports.sort_by_key(|report| submitted.iter().position(|one| one.key == report.key));
+    // Report in submission order, not completion order.
+    reports.sort_by_key(|report| submitted.iter().position(|submission| submission.key == report.key));
     Ok(reports)
 }
 
 struct Watch<'a, 'b> {
     servers: &'a Servers,
-    one: &'a Submitted,
+    submission: &'a Submitted,
     progress: &'a RefCell<&'b mut Progress>,
     stderr: Stderr,
-    began: BootTime,
+    started_at: BootTime,
     deadline: Option<BootTime>,
     follower: Follower,
 }
 
-/// What the wait for the next document gave.
-enum Next {
-    Document(JobStatus),
-    Gone(Error),
-    /// Nothing has changed but what no change tells: how far images are.
-    Again,
-    NotYet,
-    TimeOver,
+/// The result of waiting for the next status.
+enum WaitResult {
+    Status(JobStatus),
+    Unavailable(Error),
+    /// It is time to poll for image pull progress, which does not wake blocking reads.
+    Poll,
+    NotVisibleYet,
+    TimedOut,
 }
 
 impl Watch<'_, '_> {
     async fn run(mut self) -> Result<Report, Failure> {
         let mut after = None;
-        let mut away = false;
-        let ending = loop {
+        let mut disconnected = false;
+        let result = loop {
             match self.wait(after).await? {
-                Next::Document(status) => {
-                    away = false;
+                WaitResult::Status(status) => {
+                    disconnected = false;
                     after = Some(status.revision);
                     match self.show(status) {
-                        Verdict::Over(outcome) => break Ending::Decided(outcome),
-                        Verdict::Doubtful(_) => {
+                        FollowState::Finished(outcome) => break FollowResult::Finished(outcome),
+                        FollowState::Unconfirmed(_) => {
                             tokio::time::sleep(CONFIRM_DELAY).await;
-                            // It may be the last word: a wait for a change could last for ever.
+                            // The failure may be final, and then a blocking read would never return.
                             after = None;
                         }
-                        // What runs after a crash is believed with time alone: nothing changes then that a wait would see.
-                        Verdict::Going if self.runs_in_doubt() => {
+                        // A restarted task counts as recovered after time passes, which does not wake a
+                        // blocking read.
+                        FollowState::InProgress if self.is_recovering() => {
                             tokio::time::sleep(CONFIRM_DELAY).await;
                             after = None;
                         }
-                        Verdict::Going => tokio::time::sleep(MIN_READ_INTERVAL).await,
+                        FollowState::InProgress => tokio::time::sleep(MIN_READ_INTERVAL).await,
                     }
                 }
-                Next::Gone(error) => {
-                    if !away {
-                        self.stderr.notice(&format!("{}; trying again", error.message));
+                WaitResult::Unavailable(error) => {
+                    if !disconnected {
+                        self.stderr.notice(&format!("{}; retrying", error.message));
                     }
-                    away = true;
+                    disconnected = true;
                     tokio::time::sleep(RETRY_DELAY * 2).await;
                 }
-                Next::Again => after = None,
-                Next::NotYet => tokio::time::sleep(RETRY_DELAY).await,
-                Next::TimeOver => break Ending::TimeOver,
+                WaitResult::Poll => after = None,
+                WaitResult::NotVisibleYet => tokio::time::sleep(RETRY_DELAY).await,
+                WaitResult::TimedOut => break FollowResult::TimedOut,
             }
             self.redraw();
         };
-        self.progress.borrow_mut().live(&self.one.key.to_string(), &[]);
-        Ok(self.report(ending))
+        self.progress.borrow_mut().live(&self.submission.key.to_string(), &[]);
+        Ok(self.report(result))
     }
 
-    /// Waits for a document newer than `after`, redrawing meanwhile; none: takes what there is.
-    async fn wait(&self, after: Option<Revision>) -> Result<Next, Error> {
-        let asked = read::job_status(self.servers, &self.one.key.namespace, &self.one.key.name, after);
-        tokio::pin!(asked);
-        let look = self.follower.last().filter(|status| after.is_some() && is_starting(status));
-        let look = look.map(|_| boottime().plus(PULL_POLL_INTERVAL));
+    /// Waits for a status newer than `after`, redrawing the live lines in the meantime. With `None`, returns
+    /// the current status.
+    async fn wait(&self, after: Option<Revision>) -> Result<WaitResult, Error> {
+        let request =
+            read::job_status(self.servers, &self.submission.key.namespace, &self.submission.key.name, after);
+        tokio::pin!(checks);
+        let poll_at = self.follower.last().filter(|status| after.is_some() && is_starting(status));
+        let poll_at = poll_at.map(|_| boottime().plus(PULL_POLL_INTERVAL));
         loop {
-            if look.is_some_and(|at| at <= boottime()) {
-                return Ok(Next::Again);
+            if poll_at.is_some_and(|at| at <= boottime()) {
+                return Ok(WaitResult::Poll);
             }
-            let left = self.deadline.map(|deadline| deadline.since(boottime()));
-            if left == Some(Duration::ZERO) {
-                return Ok(Next::TimeOver);
+            let remaining = self.deadline.map(|deadline| deadline.since(boottime()));
+            if remaining == Some(Duration::ZERO) {
+                return Ok(WaitResult::TimedOut);
             }
-            let pause = REDRAW_INTERVAL.min(left.unwrap_or(REDRAW_INTERVAL));
+            let pause = REDRAW_INTERVAL.min(remaining.unwrap_or(REDRAW_INTERVAL));
             tokio::select! {
-                answer = &mut asked => return self.read(answer),
+                response = &mut checks => return self.classify(response),
                 () = tokio::time::sleep(pause) => self.redraw(),
             }
         }
     }
 
-    fn read(&self, answer: Result<Document<JobStatus>, Error>) -> Result<Next, Error> {
-        match answer {
-            Ok(document) => Ok(Next::Document(document.view)),
-            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => Ok(Next::Gone(error)),
-            // A server that lags has not heard of the job yet; once it was seen, it has been purged.
-            Err(error) if error.kind == Kind::NotFound && self.may_be_unheard_of() => Ok(Next::NotYet),
+    fn classify(&self, response: Result<Document<JobStatus>, Error>) -> Result<WaitResult, Error> {
+        match response {
+            Ok(document) => Ok(WaitResult::Status(document.view)),
+            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => {
+                Ok(WaitResult::Unavailable(error))
+            }
+            // A lagging server may not have the job yet. If the job was seen before, it has been purged.
+            Err(error) if error.kind == Kind::NotFound && self.may_be_lagging() => {
+                Ok(WaitResult::NotVisibleYet)
+            }
             Err(error) => Err(error),
         }
     }
 
-    fn may_be_unheard_of(&self) -> bool {
-        self.follower.last().is_none() && boottime().since(self.began) < ELECTION_TIMEOUT
+    fn may_be_lagging(&self) -> bool {
+        self.follower.last().is_none() && boottime().since(self.started_at) < ELECTION_TIMEOUT
     }
 
-    fn show(&mut self, status: JobStatus) -> Verdict {
-        let seen = self.follower.see(status, now());
+    fn show(&mut self, status: JobStatus) -> FollowState {
+        let update = self.follower.observe(status, now());
         let mut progress = self.progress.borrow_mut();
-        for line in &seen.lines {
+        for line in &update.lines {
             progress.line(line);
         }
-        seen.verdict
+        update.verdict
     }
 
-    fn runs_in_doubt(&self) -> bool {
+    fn is_recovering(&self) -> bool {
         self.follower.last().is_some_and(|status| {
-            let all_run = status.groups.values().all(|group| group.healthy + group.complete >= group.wanted);
+            let all_run = status.groups.values().all(|group| group.healthy + group.complete >= group.desired);
             status.summary.health == Health::Failing && all_run
         })
     }
 
     fn redraw(&self) {
         if let Some(status) = self.follower.last() {
-            self.progress.borrow_mut().live(&self.one.key.to_string(), &live_lines(status, now()));
+            self.progress.borrow_mut().live(&self.submission.key.to_string(), &live_lines(status, now()));
         }
     }
 
-    fn report(self, ending: Ending) -> Report {
+    fn report(self, result: FollowResult) -> Report {
         Report {
-            key: self.one.key.clone(),
-            kind: self.one.kind,
-            written: self.one.written.clone(),
-            ending,
+            key: self.submission.key.clone(),
+            kind: self.submission.kind,
+            written: self.submission.written.clone(),
+            result,
             last: self.follower.last().cloned(),
         }
     }
 }
 
-/// How long and how far jobs are followed.
+/// Options for following jobs.
 #[derive(Clone, Copy, Debug)]
-pub struct Follow {
-    /// No longer than this; none: without limit.
+pub struct FollowOptions {
+    /// The maximum time to wait. `None` means no limit.
     pub timeout: Option<Duration>,
-    /// Batch jobs until they have ended.
-    pub to_the_end: bool,
+    /// Whether to wait until batch jobs finish.
+    pub wait_for_completion: bool,
 }

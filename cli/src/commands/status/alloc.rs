@@ -1,21 +1,23 @@
-//! One allocation: where it is, its tasks, their last ends and output.
+//! The status of one allocation: its node, tasks, health checks, resource usage and last output.
 
 use std::time::Duration;
 
-use proto::model::Verdict;
+use proto::model::CheckStatus;
 use proto::time::Timestamp;
 use proto::view::{AllocView, TaskView};
 
-use super::job::{last_end, phase_tone, ports, show_tail, state, try_of};
+use super::job::{attempt_text, last_exit_text, phase_tone, ports, show_tail, state};
 use crate::exit::Failure;
-use crate::follow::failed_end;
-use crate::output::{Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, last_lines, relative, size, span};
+use crate::follow::failed_exit;
+use crate::output::{
+    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, relative_times, size,
+};
 
-/// Shows an allocation.
+/// Prints an allocation's status.
 pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp) -> Result<(), Failure> {
     let state = state(alloc, None).painted(out.paint);
     out.line(&format!("{}  {state}", out.paint.text(Tone::Strong, &alloc.name)))?;
-    for (key, value) in facts(alloc, now) {
+    for (key, value) in fields(alloc, now) {
         out.line(&format!("{}{value}", out.paint.text(Tone::Dim, &format!("{key:<10}"))))?;
     }
     out.line("")?;
@@ -23,7 +25,7 @@ pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp
     show_checks(out, &alloc.tasks, now)?;
     show_usage(out, &alloc.tasks)?;
     for task in &alloc.tasks {
-        if let Some(end) = failed_end(task) {
+        if let Some(end) = failed_exit(task) {
             let heading = format!("last output of {} ({}, {}):", task.name, end.reason, ago(now, end.at));
             show_tail(out, &heading, &last_lines(&end.tail, FAILURE_TAIL_LINES))?;
         }
@@ -31,79 +33,82 @@ pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp
     Ok(())
 }
 
-fn facts(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
-    let mut facts = vec![
+fn fields(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut rows = vec![
         ("id", alloc.id.to_string()),
         ("job", format!("{}, version {}", alloc.job, alloc.version)),
         ("node", format!("{} ({}){}", alloc.node_name, alloc.node, if alloc.lost { ", lost" } else { "" })),
         ("placed", ago(now, alloc.created_at)),
     ];
     if let Some(ended) = alloc.ended_at {
-        facts.push(("ended", ago(now, ended)));
+        rows.push(("ended", ago(now, ended)));
     }
     if alloc.desired != "run" {
-        let why = if alloc.stop_reason.is_empty() { "" } else { ": " };
-        facts.push(("wanted", format!("{}{why}{}", alloc.desired, alloc.stop_reason.replace('_', " "))));
+        let separator = if alloc.stop_reason.is_empty() { "" } else { ": " };
+        rows.push((
+            "desired",
+            format!("{}{separator}{}", alloc.desired, alloc.stop_reason.replace('_', " ")),
+        ));
     }
     if !alloc.ports.is_empty() {
-        facts.push(("ports", ports(alloc)));
+        rows.push(("ports", ports(alloc)));
     }
     if let Some(before) = alloc.replaces {
-        facts.push(("replaces", before.to_string()));
+        rows.push(("replaces", before.to_string()));
     }
     if !alloc.next.is_empty() {
-        facts.push(("next", relative(&alloc.next, now)));
+        rows.push(("next", relative_times(&alloc.next, now)));
     }
-    facts
+    rows
 }
 
 fn show_tasks(out: &mut Out, tasks: &[TaskView], now: Timestamp) -> Result<(), Failure> {
-    let mut table = Table::new(out, &["TASK", "PHASE", "TRY", "STARTS", "PID", "SINCE", "LAST END"]);
+    let mut table = Table::new(out, &["TASK", "PHASE", "ATTEMPT", "STARTS", "PID", "SINCE", "LAST EXIT"]);
     for task in tasks {
         table.row(vec![
             task.name.as_str().into(),
             Cell::toned(phase_tone(&task.phase), &task.phase),
-            try_of(task).into(),
+            attempt_text(task).into(),
             task.attempt.to_string().into(),
             task.pid.map_or_else(String::new, |pid| pid.to_string()).into(),
             task.started_at.map_or_else(String::new, |at| ago(now, at)).into(),
-            last_end(task, now).into(),
+            last_exit_text(task, now).into(),
         ]);
     }
     out.line(&table.render())
 }
 
-/// Shows what checks say of the tasks that have some.
+/// Prints the health check results of the tasks that have checks.
 fn show_checks(out: &mut Out, tasks: &[TaskView], now: Timestamp) -> Result<(), Failure> {
-    let checked: Vec<_> = tasks.iter().filter_map(|task| Some((task, task.checked.as_ref()?))).collect();
+    let checked: Vec<_> = tasks.iter().filter_map(|task| Some((task, task.health.as_ref()?))).collect();
     if checked.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(out, &["TASK", "CHECKS", "SINCE", "WHY"]);
+    let mut table = Table::new(out, &["TASK", "CHECKS", "SINCE", "MESSAGE"]);
     for (task, checked) in checked {
-        let tone = match checked.verdict {
-            Verdict::Passing => Tone::Good,
-            Verdict::Failing => Tone::Bad,
-            Verdict::Starting | Verdict::Unknown => Tone::Plain,
+        let tone = match checked.status {
+            CheckStatus::Passing => Tone::Good,
+            CheckStatus::Failing => Tone::Bad,
+            CheckStatus::Starting | CheckStatus::Unknown => Tone::Plain,
         };
-        let word = Cell::toned(tone, checked.verdict.word());
+        let word = Cell::toned(tone, checked.status.as_str());
         table.row(vec![
             task.name.as_str().into(),
             word,
             ago(now, checked.since).into(),
-            checked.why.as_str().into(),
+            checked.message.as_str().into(),
         ]);
     }
     out.line("")?;
     out.line(&table.render())
 }
 
-/// Shows what the processes use, where their agent was there to tell.
+/// Prints the resource usage of the tasks whose agent reported it.
 fn show_usage(out: &mut Out, tasks: &[TaskView]) -> Result<(), Failure> {
     let amount = |bytes: Option<u64>| bytes.map_or_else(String::new, size);
     let row = |task: &TaskView| {
         let usage = task.usage.as_ref()?;
-        let cpu = usage.cpu_ms.map_or_else(String::new, |ms| span(Duration::from_millis(ms)));
+        let cpu = usage.cpu_ms.map_or_else(String::new, |ms| format_duration(Duration::from_millis(ms)));
         let memory = [amount(usage.memory_bytes), amount(usage.memory_peak_bytes)];
         let cells = [task.name.clone()].into_iter().chain(memory).chain([cpu, usage.processes.to_string()]);
         Some(cells.map(Cell::from).collect())
@@ -112,7 +117,7 @@ fn show_usage(out: &mut Out, tasks: &[TaskView]) -> Result<(), Failure> {
     if rows.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(out, &["TASK", "MEMORY", "AT MOST", "CPU TIME", "PROCESSES"]);
+    let mut table = Table::new(out, &["TASK", "MEMORY", "PEAK", "CPU TIME", "PROCESSES"]);
     rows.into_iter().for_each(|row| table.row(row));
     out.line("")?;
     out.line(&table.render())

@@ -1,9 +1,9 @@
 //! `minijob status`: all jobs, one job, or one allocation.
 
-pub(super) mod alloc; // one allocation
-pub(super) mod job; // one job
-mod list; // all jobs
-pub(super) mod neighbours; // what runs beside them
+pub(super) mod alloc;
+pub(super) mod job;
+mod list;
+pub(super) mod monitored;
 
 use proto::error::Kind;
 use proto::time::now;
@@ -17,68 +17,63 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob status                 all jobs, the unhealthy first
-  minijob status --failing       only those that fail or wait for a place
-  minijob status web             one job: where it runs, what failed and why
-  minijob status web.api.0       one allocation, also by (a prefix of) its id
-  minijob status nginx.service   a unit of systemd that agents watch, or a container that they announce
+  minijob status                List jobs, unhealthy ones first
+  minijob status --failing      List only failing or waiting jobs
+  minijob status web            Show a job, its allocations and its failures
+  minijob status web.api.0      Show an allocation, by name or ID prefix
+  minijob status nginx.service  Show a monitored systemd unit or container
   minijob status --json web | jq .groups";
 
-/// What `status` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A job, an allocation (job.group.index), or the beginning of an allocation's id; none: all jobs of all namespaces, or of
-    /// the one that is given
+    /// Job or allocation (job.group.index or ID prefix) [default: all jobs, filtered by --namespace if given]
     #[arg(value_name = "JOB or ALLOC")]
     pub target: Option<String>,
-    /// Shows all ended allocations too
+    /// Include all terminal allocations
     #[arg(long)]
     pub all: bool,
-    /// Shows only the jobs that fail, or wait for a place
+    /// Only list jobs that are failing or waiting for placement
     #[arg(long, conflicts_with_all = ["target", "all"])]
     pub failing: bool,
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    runtime::small(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let Some(text) = &args.target else {
             let jobs = tokio::select! {
                 jobs = read::jobs(&servers, global.namespace().unwrap_or_default()) => jobs,
-                error = list::no_quorum(&servers) => return Err(error.into()),
+                error = list::detect_no_quorum(&servers) => return Err(error.into()),
             };
             let jobs = match jobs {
                 Ok(jobs) => jobs,
-                Err(error) => return Err(list::with_danger(error, &servers).await.into()),
+                Err(error) => return Err(list::with_quorum_warning(error, &servers).await.into()),
             };
             return match (out.json, args.failing) {
                 (false, failing) => {
                     list::show(&mut out, &jobs.view.items, failing, now())?;
-                    neighbours::show(&mut out, &servers, failing, now()).await?;
-                    list::warn(&mut out, &jobs.view.warnings, &servers).await
+                    monitored::show(&mut out, &servers, failing, now()).await?;
+                    list::print_warnings(&mut out, &jobs.view.warnings, &servers).await
                 }
-                (true, false) => out.passed_on(&jobs.raw),
-                (true, true) => out.document(&list::failing(&jobs)?),
+                (true, false) => out.write_raw_json(&jobs.raw),
+                (true, true) => out.write_json(&list::failing_json(&jobs)?),
             };
         };
         let target = match target::find(&servers, global, text).await {
             Err(error) if error.kind == Kind::NotFound => {
-                return neighbours::named(&mut out, &servers, text, now()).await?.ok_or(error.into());
+                return monitored::show_named(&mut out, &servers, text, now()).await?.ok_or(error.into());
             }
             target => target?,
         };
         match target {
-            Target::Job(job) if out.json => out.passed_on(&job.raw),
-            Target::Alloc(alloc) if out.json => out.passed_on(&alloc.raw),
+            Target::Job(job) if out.json => out.write_raw_json(&job.raw),
+            Target::Alloc(alloc) if out.json => out.write_raw_json(&alloc.raw),
             Target::Job(job) => job::show(&mut out, &job.view, args.all, now()),
             Target::Alloc(alloc) => alloc::show(&mut out, &alloc.view, now()),
         }
     })?;
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }

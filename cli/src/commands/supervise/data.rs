@@ -1,4 +1,4 @@
-//! Where `supervise` keeps its data: where it is told to, else in memory or wherever a bare container lets it write.
+//! The data directory of `supervise`: the given one, or a temporary one in the first writable location.
 
 use std::path::{Path, PathBuf};
 
@@ -8,82 +8,84 @@ use tempfile::TempDir;
 
 use crate::daemon;
 
-/// Tried after the usual place for temporary files: of a container with a read-only root one of these can be written to.
-const OTHERS: [&str; 3] = ["/run", "/dev/shm", "/var/tmp"];
+/// Locations to try after the default temporary directory. A container with a read-only root usually has one
+/// that is writable.
+const FALLBACK_TEMP_DIRS: [&str; 3] = ["/run", "/dev/shm", "/var/tmp"];
 
-/// A data directory.
 #[derive(Debug)]
-pub(super) struct Data {
+pub(super) struct DataDir {
     path: PathBuf,
     temporary: Option<TempDir>,
 }
 
-impl Data {
-    /// Opens the given directory, made if missing, else a new temporary one.
+impl DataDir {
+    /// Opens the given directory, creating it if needed, or else creates a temporary one.
     pub(super) fn open(given: Option<&Path>) -> Result<Self, Error> {
         match given {
-            Some(path) => Self::given(path),
-            None => Self::temporary(std::iter::once(std::env::temp_dir()).chain(OTHERS.map(PathBuf::from))),
+            Some(path) => Self::persistent(path),
+            None => Self::temporary(
+                std::iter::once(std::env::temp_dir()).chain(FALLBACK_TEMP_DIRS.map(PathBuf::from)),
+            ),
         }
     }
 
-    fn given(path: &Path) -> Result<Self, Error> {
+    fn persistent(path: &Path) -> Result<Self, Error> {
         daemon::check_data_dir(path)?;
-        // Its own folder: a node's agent or server may have the same directory, and what is theirs is not ours to end.
+        // Use a subdirectory, so that `supervise` never touches the tasks of an agent or server that shares
+        // the directory.
         let path = path.join("supervise");
         let failed = |cause: std::io::Error| {
-            let message = format!("cannot keep data in {}: {cause}", path.display());
-            Error::new(Kind::Refused, message).hint("give another directory with --data-dir")
+            let message = format!("cannot use data directory {}: {cause}", path.display());
+            Error::new(Kind::Refused, message).hint("choose another directory with --data-dir")
         };
         std::fs::create_dir_all(&path).map_err(failed)?;
-        // Tasks are started elsewhere: a relative path would mean another place there.
+        // Tasks have a different working directory, so the path must be absolute.
         let path = path.canonicalize().map_err(failed)?;
         Ok(Self { path, temporary: None })
     }
 
-    fn temporary(places: impl Iterator<Item = PathBuf>) -> Result<Self, Error> {
-        let mut faults = Vec::new();
-        for place in places {
-            match tempfile::Builder::new().prefix("minijob-supervise-").tempdir_in(&place) {
-                Ok(made) => return Ok(Self { path: made.path().to_owned(), temporary: Some(made) }),
+    fn temporary(parents: impl Iterator<Item = PathBuf>) -> Result<Self, Error> {
+        let mut errors = Vec::new();
+        for parent in parents {
+            match tempfile::Builder::new().prefix("minijob-supervise-").tempdir_in(&parent) {
+                Ok(created) => return Ok(Self { path: created.path().to_owned(), temporary: Some(created) }),
                 Err(cause) => {
                     let cause = cause.to_string();
                     let plain = cause.split(" at path").next().unwrap_or(&cause);
-                    faults.push(format!("{}: {plain}", place.display()));
+                    errors.push(format!("{}: {plain}", parent.display()));
                 }
             }
         }
-        let error = Error::new(Kind::Refused, "there is no place for temporary files").details(faults);
-        Err(error.hint("mount a tmpfs on /tmp, or give a directory with --data-dir"))
+        let error = Error::new(Kind::Refused, "cannot create a temporary directory").details(errors);
+        Err(error.hint("mount a tmpfs on /tmp, or pass a directory with --data-dir"))
     }
 
-    /// The directory.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether it stays.
-    pub(super) const fn is_kept(&self) -> bool {
+    /// Returns whether the directory is kept after exit.
+    pub(super) const fn is_persistent(&self) -> bool {
         self.temporary.is_none()
     }
 
-    /// Returns what another process must remove should this one be killed.
+    /// Returns the paths that the executor must remove if this process is killed.
     pub(super) fn removals(&self) -> Vec<Removal> {
         let directory = self.temporary.as_ref().map(|temporary| temporary.path().to_owned());
-        directory.map(|path| Removal { path, if_it_holds: None }).into_iter().collect()
+        directory.map(|path| Removal { path, if_contains: None }).into_iter().collect()
     }
 
-    /// Removes a temporary directory; says so when something of it stays.
+    /// Removes the directory if it is temporary. Fails if it cannot be removed completely.
     pub(super) fn close(self) -> Result<(), Error> {
         let Some(temporary) = self.temporary else { return Ok(()) };
-        let left = |cause| {
+        let remove_error = |cause| {
             let message = format!("cannot remove {}: {cause}", self.path.display());
-            Error::new(Kind::Refused, message).hint("a task may have left files of another user there")
+            Error::new(Kind::Refused, message).hint("a task may have created files owned by another user")
         };
         match temporary.close() {
-            // The keeper removes it as well.
+            // The executor may already have removed it.
             Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            result => result.map_err(left),
+            result => result.map_err(remove_error),
         }
     }
 }
@@ -93,28 +95,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_given_directory_stays_and_its_data_lie_apart_from_those_of_daemons() {
+    fn given_directory_is_kept_and_uses_a_subdirectory() {
         let given = tempfile::tempdir().expect("a directory");
-        let data = Data::open(Some(given.path())).expect("made");
-        assert!(data.path().ends_with("supervise") && data.is_kept());
+        let data = DataDir::open(Some(given.path())).expect("made");
+        assert!(data.path().ends_with("supervise") && data.is_persistent());
         let path = data.path().to_owned();
         data.close().expect("nothing to do");
         assert!(path.is_dir());
     }
 
     #[test]
-    fn the_first_place_that_can_be_written_to_is_taken_and_left_clean() {
-        let place = tempfile::tempdir().expect("a directory");
-        let places = [PathBuf::from("/no/such/place"), place.path().to_owned()];
-        let data = Data::temporary(places.into_iter()).expect("the second");
-        assert!(data.path().starts_with(place.path()));
+    fn first_writable_location_is_used_and_cleaned_up() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let parents = [PathBuf::from("/no/such/place"), parent.path().to_owned()];
+        let data = DataDir::temporary(parents.into_iter()).expect("the second");
+        assert!(data.path().starts_with(parent.path()));
         data.close().expect("removed");
-        assert_eq!(std::fs::read_dir(place.path()).expect("it is there").count(), 0);
+        assert_eq!(std::fs::read_dir(parent.path()).expect("it is there").count(), 0);
     }
 
     #[test]
-    fn a_machine_without_any_place_is_told_what_to_do() {
-        let error = Data::temporary(std::iter::once(PathBuf::from("/no/such/place"))).expect_err("none");
+    fn no_writable_location_gives_a_hint() {
+        let error = DataDir::temporary(std::iter::once(PathBuf::from("/no/such/place"))).expect_err("none");
         assert_eq!(error.details, ["/no/such/place: No such file or directory (os error 2)"]);
         assert!(error.hint.contains("tmpfs"), "{}", error.hint);
     }

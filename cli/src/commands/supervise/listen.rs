@@ -1,21 +1,24 @@
-//! What the owner wants, by signals: SIGTERM, SIGINT and SIGQUIT end all, the second of them at once; SIGHUP reads the files
-//! again; SIGUSR1 and SIGUSR2 are for the critical task, as is SIGHUP where there are no files.
+//! Signal handling for `supervise`.
+//!
+//! - SIGTERM, SIGINT and SIGQUIT stop all tasks. A second one kills them.
+//! - SIGHUP reloads the job files. With `-- COMMAND`, it is forwarded to the critical task.
+//! - SIGUSR1 and SIGUSR2 are forwarded to the critical task.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use client::standalone::Order;
+use client::standalone::SupervisorCommand;
 use proto::error::{Error, Kind};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::show::say;
+use super::show::print_notice;
 use super::source::Source;
 use crate::exit::Exit;
 use crate::output::Stderr;
 
-/// What listens, from its creation on, so that nothing is lost before anybody waits.
+/// The signal streams. Signals are buffered from creation, so none is lost before the first read.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -26,7 +29,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Takes the signals over for the rest of the process's life. Must be called within a runtime.
+    /// Installs handlers for the rest of the process's lifetime. Must be called within a Tokio runtime.
     pub(super) fn new() -> Result<Self, Error> {
         let listen = |kind| {
             signal(kind)
@@ -54,27 +57,26 @@ impl Signals {
     }
 }
 
-/// Turns signals into orders until it is dropped.
-pub(super) struct Listening {
-    /// The second signal that ended all; 0: none did.
+/// Turns signals into supervisor requests until it is dropped.
+pub(super) struct SignalHandler {
+    /// The number of the signal that forced the shutdown, or 0 if there was none.
     forced: Arc<AtomicU8>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Listening {
-    /// Begins.
-    pub(super) fn begin(
+impl SignalHandler {
+    pub(super) fn spawn(
         signals: Signals,
-        orders: mpsc::Sender<Order>,
+        requests: mpsc::Sender<SupervisorCommand>,
         source: Source,
         stderr: Stderr,
     ) -> Self {
         let forced = Arc::new(AtomicU8::new(0));
-        let task = tokio::spawn(listen(signals, orders, source, stderr, forced.clone()));
+        let task = tokio::spawn(listen(signals, requests, source, stderr, forced.clone()));
         Self { forced, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Returns the exit code of an end that was forced: 128 and the number of the signal, as shells have it.
+    /// Returns 128 plus the signal number if a second signal forced the shutdown.
     pub(super) fn forced(&self) -> Option<Exit> {
         let number = self.forced.load(Ordering::Relaxed);
         (number != 0).then(|| Exit(number.saturating_add(128)))
@@ -83,7 +85,7 @@ impl Listening {
 
 async fn listen(
     mut signals: Signals,
-    orders: mpsc::Sender<Order>,
+    requests: mpsc::Sender<SupervisorCommand>,
     source: Source,
     stderr: Stderr,
     forced: Arc<AtomicU8>,
@@ -92,45 +94,48 @@ async fn listen(
     loop {
         let signal = signals.next().await;
         let number = signal.as_raw_value();
-        let is_end = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        let order = if is_end && is_stopping {
+        let is_termination =
+            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
+        let request = if is_termination && is_stopping {
             forced.store(u8::try_from(number).unwrap_or(1), Ordering::Relaxed);
-            say(stderr, "killing what still runs");
-            Some(Order::Kill)
-        } else if is_end {
+            print_notice(stderr, "killing the remaining tasks");
+            Some(SupervisorCommand::Kill)
+        } else if is_termination {
             is_stopping = true;
-            say(stderr, "stopping everything; the same again kills what still runs");
-            Some(Order::Stop)
+            print_notice(stderr, "stopping all tasks; send the signal again to kill them");
+            Some(SupervisorCommand::Stop)
         } else if signal == SignalKind::hangup() && source.command.is_none() {
-            read(&source, stderr).await
+            reload(&source, stderr).await
         } else {
-            Some(Order::Signal(number))
+            Some(SupervisorCommand::Signal(number))
         };
-        if let Some(order) = order
-            && orders.send(order).await.is_err()
+        if let Some(request) = request
+            && requests.send(request).await.is_err()
         {
             return;
         }
     }
 }
 
-/// Reads the files again; none when they are wrong, which is told and changes nothing.
-async fn read(source: &Source, stderr: Stderr) -> Option<Order> {
+/// Reloads the job files. If they are invalid, prints the error and returns `None`.
+async fn reload(source: &Source, stderr: Stderr) -> Option<SupervisorCommand> {
     let source = source.clone();
     let read = tokio::task::spawn_blocking(move || source.read()).await;
     match read {
         Ok(Ok(loaded)) => {
-            loaded.tell(stderr, false);
-            say(stderr, "the files were read again");
-            Some(Order::Load(loaded.jobs))
+            loaded.print_notes(stderr, false);
+            print_notice(stderr, "reloaded the job files");
+            Some(SupervisorCommand::Load(loaded.jobs))
         }
         Ok(Err(error)) => {
-            stderr
-                .error(&Error { hint: "nothing was changed; mend it and send SIGHUP again".into(), ..error });
+            stderr.error(&Error {
+                hint: "nothing was changed; fix the error and send SIGHUP again".into(),
+                ..error
+            });
             None
         }
-        Err(broken) => {
-            stderr.error(&Error::new(Kind::Internal, format!("the files were not read: {broken}")));
+        Err(join_error) => {
+            stderr.error(&Error::new(Kind::Internal, format!("cannot reload the job files: {join_error}")));
             None
         }
     }

@@ -1,9 +1,10 @@
-//! `minijob supervise`: the agent's core without servers, for one container or one machine.
+//! `minijob supervise`: runs jobs with the agent's task runner but without servers, on one host or in one
+//! container.
 
-mod data; // where it keeps its data
-mod document; // what happens to tasks, for scripts
-mod listen; // signals of the owner as orders
-mod show; // what tasks print and what happens to them
+mod data;
+mod json;
+mod listen;
+mod show;
 mod source;
 
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use client::drivers::Driver;
 use client::drivers::docker;
-use client::drivers::process::Processes;
+use client::drivers::process::ProcessDriver;
 use client::standalone::{Config, Sinks, Supervisor};
 use executor::Connector;
 use import::Format;
@@ -28,44 +29,44 @@ use crate::files::{self, Loaded};
 use crate::global::Global;
 use crate::output::Stderr;
 use crate::runtime;
-use data::Data;
+use data::DataDir;
 use source::Source;
 
-/// Capacity of the queue of requests caused by signals. The kernel already merges simultaneous signals.
+/// Capacity of the queue from the signal handler to the supervisor. The kernel already merges simultaneous
+/// signals.
 const SIGNAL_QUEUE: usize = 8;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob supervise shop.yml                 every task of a file, restarted as it says
-  minijob supervise jobs/                    every *.yml and *.yaml; SIGHUP reads them again
-  minijob supervise --restart -1 -- ./app    one command; its exit code is the one of supervise
+  minijob supervise shop.yml               Run all tasks of a job file
+  minijob supervise jobs/                  Run a directory; SIGHUP reloads it
+  minijob supervise --restart -1 -- ./app  Run one command, always restarting it
 
-Exit codes: that of the critical task, else 0 when everything ended well, 1 when something failed.";
+Exits with the exit code of the command or the critical task. Without one, exits
+with 0 if all tasks succeeded and 1 if any failed.";
 
 const USAGE: &str = "\
 minijob supervise [OPTIONS] <FILE>...
        minijob supervise [OPTIONS] -- <COMMAND>...";
 
-/// What `supervise` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, override_usage = USAGE)]
 pub struct Args {
-    /// Job files; a directory means its *.yml and *.yaml, `-` is standard input
-    #[arg(required_unless_present_any = ["command", "over"], conflicts_with = "command", value_name = "FILE")]
-    pub files: Vec<PathBuf>,
-    /// Passes output on as it is: no prefixes, standard error to standard error
+    /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
+    #[arg(required_unless_present_any = ["command", "files"], conflicts_with = "command", value_name = "FILE")]
+    pub paths: Vec<PathBuf>,
+    /// Print task output without prefixes, keeping standard error separate
     #[arg(long)]
     pub raw: bool,
-    /// Keeps output and tasks' directories here [default: a temporary directory, removed at the end]
+    /// Directory for logs and task directories [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Gives tasks of job files all of its own environment too, as -- COMMAND and files of monexec have it
+    /// Pass this process's environment to tasks from job files (always done for -- COMMAND and monexec files)
     #[arg(long)]
     pub inherit_env: bool,
-    /// Where the container engine listens.
     #[command(flatten)]
-    pub engine: DockerSocket,
-    /// How much it logs [default: error]
+    pub docker: DockerSocket,
+    /// Log level [default: error]
     #[arg(
         long,
         env = "RUST_LOG",
@@ -75,10 +76,8 @@ pub struct Args {
         hide_default_value = true
     )]
     pub log_level: String,
-    /// How they are read.
     #[command(flatten)]
-    pub reading: files::Reading,
-    /// A command instead of files.
+    pub reading: files::ReadOptions,
     #[command(flatten)]
     pub command: command::Args,
 }
@@ -86,121 +85,127 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// Invalid files before anything is started; what keeps tasks from being run.
+/// Fails before starting anything if a job file is invalid. Also fails if the supervisor or the executor
+/// does.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let source = job_source(args, global)?;
     let loaded = source.read()?;
-    loaded.tell(Stderr::new(global), false);
-    tell_rules(&loaded, Stderr::new(global));
-    let data = Data::open(args.data_dir.as_deref())?;
-    let keeper = daemon::keeper::ensure(data.path(), Some(data.removals()))?;
+    loaded.print_notes(Stderr::new(global), false);
+    warn_ignored_settings(&loaded, Stderr::new(global));
+    let data = DataDir::open(args.data_dir.as_deref())?;
+    let executor_handle = daemon::executor_process::ensure(data.path(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
-    let result = runtime::small(life(args, global, source, &loaded, &data, keeper));
-    // Also after a failure: what is left is of no use to anybody.
+    let result = runtime::single_threaded(supervise(args, global, source, &loaded, &data, executor_handle));
+    // Remove the temporary data even after a failure.
     let removed = data.close();
     let exit = result?;
     removed?;
     Ok(exit)
 }
 
-/// Says of which jobs it is left out where they may run and what they wait for: here is one machine, and no servers that place.
-fn tell_rules(loaded: &Loaded, stderr: Stderr) {
-    let is_ruled = |job: &&Job| job.groups.values().any(|group| group.placement != Placement::default());
-    for job in loaded.jobs.iter().filter(is_ruled) {
-        stderr.notice(&format!(
-            "{}: its rules of placement choose among nodes; it runs on this machine",
-            job.key.name
-        ));
+/// Warns about job settings that have no effect without servers: placement rules, dependencies and fences.
+fn warn_ignored_settings(loaded: &Loaded, stderr: Stderr) {
+    let has_placement = |job: &&Job| job.groups.values().any(|group| group.placement != Placement::default());
+    for job in loaded.jobs.iter().filter(has_placement) {
+        stderr.notice(&format!("{}: placement rules are ignored; the job runs on this host", job.key.name));
     }
-    let waits = |job: &&Job| job.groups.values().any(|group| !group.depends_on.is_empty());
-    for job in loaded.jobs.iter().filter(waits) {
+    let has_dependencies = |job: &&Job| job.groups.values().any(|group| !group.depends_on.is_empty());
+    for job in loaded.jobs.iter().filter(has_dependencies) {
         stderr.notice(&format!(
-            "{}: its `depends_on` is left out; without servers all of it starts at once",
+            "{}: `depends_on` is ignored; without servers, all groups start at once",
             job.key.name
         ));
     }
     let is_fenced = |job: &&Job| job.groups.values().any(|group| group.has_fence());
     for job in loaded.jobs.iter().filter(is_fenced) {
-        stderr.notice(&format!("{}: its fence is left out; there are no servers to lose", job.key.name));
+        stderr.notice(&format!(
+            "{}: the fence is ignored, because it has no effect without servers",
+            job.key.name
+        ));
     }
 }
 
-async fn life(
+async fn supervise(
     args: &Args,
     global: &Global,
     source: Source,
     loaded: &Loaded,
-    data: &Data,
-    keeper: Connector,
+    data: &DataDir,
+    executor_handle: Connector,
 ) -> Result<Exit, Failure> {
-    let broken = |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
-    client::standalone::init::reap_if_first().map_err(|cause| broken(&cause))?;
+    let start_error =
+        |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
+    client::standalone::init::reap_if_pid1().map_err(|cause| start_error(&cause))?;
     let signals = listen::Signals::new()?;
     let stderr = Stderr::new(global);
     let (sinks, output, lines) = Sinks::new();
-    let shown = show::Shown::begin(output, lines, args.raw, global).map_err(|cause| broken(&cause))?;
+    let printer =
+        show::Printer::start(output, lines, args.raw, global).map_err(|cause| start_error(&cause))?;
     let environment = environment(args, &source, loaded, stderr);
-    let config = Config { data_dir: data.path().to_owned(), keeps_output: data.is_kept(), environment };
+    let config = Config { data_dir: data.path().to_owned(), keeps_output: data.is_persistent(), environment };
     let has_containers =
         loaded.jobs.iter().any(|job| job.groups.values().any(|group| group.has_containers()));
-    let drivers = has_containers
-        .then(|| daemon::agent::drivers(&keeper, &docker::Config::at(&args.engine.path()), data.path()));
+    let drivers = has_containers.then(|| {
+        daemon::agent::drivers(&executor_handle, &docker::Config::at(&args.docker.path()), data.path())
+    });
     let (driver, status): (Arc<dyn Driver>, _) = match &drivers {
-        Some(drivers) => (drivers.driver.clone(), drivers.keeper.clone()),
+        Some(drivers) => (drivers.driver.clone(), drivers.executor_status.clone()),
         None => {
-            let driver = Processes::new(&keeper);
+            let driver = ProcessDriver::new(&executor_handle);
             let status = driver.status();
             (Arc::new(driver), status)
         }
     };
-    let (orders, obeyed) = mpsc::channel(SIGNAL_QUEUE);
-    let listening = listen::Listening::begin(signals, orders, source, stderr);
-    let work = async {
+    let (requests, receiver) = mpsc::channel(SIGNAL_QUEUE);
+    let handler = listen::SignalHandler::spawn(signals, requests, source, stderr);
+    let supervision = async {
         let supervisor = Supervisor::start(config, driver, sinks).await;
-        let supervisor = supervisor.map_err(|error| Error::new(Kind::Refused, daemon::chain(&error)))?;
-        let code = supervisor.run(&loaded.jobs, obeyed).await;
-        code.map_err(|gone| Error::new(Kind::Internal, gone.to_string()))
+        let supervisor =
+            supervisor.map_err(|error| Error::new(Kind::Refused, daemon::error_chain(&error)))?;
+        let code = supervisor.run(&loaded.jobs, receiver).await;
+        code.map_err(|error| Error::new(Kind::Internal, error.to_string()))
     };
     let code = tokio::select! {
-        code = work => code?,
-        why = daemon::agent::keeper_is_gone(status) => {
-            return Err(daemon::agent::gone(data.path(), &why).into());
+        code = supervision => code?,
+        reason = daemon::agent::wait_for_executor_loss(status) => {
+            return Err(daemon::agent::executor_lost_error(data.path(), &reason).into());
         }
     };
-    shown.end();
-    if let Some(drivers) = drivers.filter(|_| !data.is_kept()) {
+    printer.finish();
+    if let Some(drivers) = drivers.filter(|_| !data.is_persistent()) {
         drivers.containers.sweep(true).await;
     }
-    // It would find out by itself that nobody needs it, some seconds later.
-    tokio::task::spawn_blocking(move || executor::dismiss(&keeper)).await.ok();
-    Ok(listening.forced().unwrap_or(Exit(code)))
+    // Otherwise the executor would exit on its own, but only after a few idle seconds.
+    tokio::task::spawn_blocking(move || executor::shut_down(&executor_handle)).await.ok();
+    Ok(handler.forced().unwrap_or(Exit(code)))
 }
 
-/// What tasks have beneath the environment of their own. monexec passes all of its own on, and its files rely on that.
+/// Returns the base environment for tasks. monexec passes on its whole environment, and its files rely on
+/// that.
 fn environment(args: &Args, source: &Source, loaded: &Loaded, stderr: Stderr) -> BTreeMap<String, String> {
-    let is_usual = source.command.is_some() || loaded.is_all(Format::Monexec);
-    if args.inherit_env || is_usual {
-        return own_environment();
+    let inherits_by_default = source.command.is_some() || loaded.is_all(Format::Monexec);
+    if args.inherit_env || inherits_by_default {
+        return inherited_environment();
     }
     if loaded.is_any(Format::Monexec) {
-        show::say(
+        show::print_notice(
             stderr,
-            "beside job files those of monexec do not pass the environment on: --inherit-env does",
+            "tasks from monexec files do not inherit the environment when mixed with job files; pass --inherit-env to enable it",
         );
     }
     BTreeMap::new()
 }
 
-/// What a command has of this program's own environment: all but what minijob itself put there.
-fn own_environment() -> BTreeMap<String, String> {
+/// Returns this process's environment without the `MINIJOB_*` variables.
+fn inherited_environment() -> BTreeMap<String, String> {
     let all = std::env::vars_os();
     let texts = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     texts.filter(|(name, _)| !name.starts_with("MINIJOB_")).collect()
 }
 
 fn job_source(args: &Args, global: &Global) -> Result<Source, Error> {
-    let here = std::env::current_dir().ok();
-    let command = args.command.job(global, here.as_deref(), "supervise")?;
+    let cwd = std::env::current_dir().ok();
+    let command = args.command.job(global, cwd.as_deref(), "supervise")?;
     let namespace = global.namespace().map(str::to_owned);
-    Ok(Source { files: args.files.clone(), reading: args.reading.clone(), namespace, command })
+    Ok(Source { files: args.paths.clone(), reading: args.reading.clone(), namespace, command })
 }

@@ -1,5 +1,7 @@
-//! What tasks print on standard output, what happens to them on standard error. Each has a thread of its own: whoever does not read
-//! one of them holds up neither the other nor any task. An end is told after what the task printed before it, where that is read.
+//! Prints task output on standard output and task events on standard error.
+//!
+//! Each stream has its own thread, so a blocked reader stalls neither the other stream nor any task. A task's
+//! exit is reported after its last output, unless that output is blocked.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -8,12 +10,12 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use client::standalone::{Line, Output, What};
+use client::standalone::{Line, Output, StatusEventKind};
 use executor::logs::Stream;
 use proto::time::{Timestamp, now};
 use tokio::sync::mpsc;
 
-use super::document::document;
+use super::json::json_event;
 use crate::global::Global;
 use crate::output::{Paint, Stderr, Tone};
 
@@ -24,34 +26,34 @@ const EXIT_MESSAGE_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time to wait at exit for the reader of the remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The threads.
-pub(super) struct Shown {
-    /// Says when both have shown all there was.
-    over: Receiver<()>,
+/// The two printer threads.
+pub(super) struct Printer {
+    /// Disconnects when both threads have finished.
+    done: Receiver<()>,
 }
 
-impl Shown {
-    /// Begins to show.
-    pub(super) fn begin(
+impl Printer {
+    /// Starts both threads.
+    pub(super) fn start(
         output: mpsc::Receiver<Output>,
         lines: mpsc::Receiver<Line>,
         raw: bool,
         global: &Global,
     ) -> io::Result<Self> {
-        // Nobody sends: it closes when both threads have ended.
-        let (alive, over) = sync_channel(0);
+        // Nothing is sent on this channel. It closes when both threads have exited.
+        let (alive, done) = sync_channel(0);
         let (stderr, json) = (Stderr::new(global), global.json);
-        let paint = Paint::of(global.color, &io::stdout());
-        let shown = Arc::new(Ends::default());
-        let told = shown.clone();
-        spawn("output", alive.clone(), move || show_output(output, raw, paint, &shown))?;
-        spawn("lines", alive, move || show_lines(lines, json, stderr, &told))?;
-        Ok(Self { over })
+        let paint = Paint::detect(global.color, &io::stdout());
+        let output_marks = Arc::new(PrintedExits::default());
+        let event_marks = output_marks.clone();
+        spawn("output", alive.clone(), move || show_output(output, raw, paint, &output_marks))?;
+        spawn("lines", alive, move || show_lines(lines, json, stderr, &event_marks))?;
+        Ok(Self { done })
     }
 
-    /// Waits until all is shown; not for ever, because nobody may be there to read it.
-    pub(super) fn end(self) {
-        let _ = self.over.recv_timeout(FLUSH_TIMEOUT);
+    /// Waits until everything is printed, for at most `FLUSH_TIMEOUT` in case the reader is blocked.
+    pub(super) fn finish(self) {
+        let _ = self.done.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -63,41 +65,41 @@ fn spawn(name: &str, alive: SyncSender<()>, work: impl FnOnce() + Send + 'static
     thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
-/// Of every task the latest end up to which its output is shown.
+/// For each task, the time of the latest exit whose preceding output has been printed.
 #[derive(Default)]
-struct Ends {
+struct PrintedExits {
     by_label: Mutex<BTreeMap<Arc<str>, Timestamp>>,
     changed: Condvar,
 }
 
-impl Ends {
-    fn note(&self, label: &Arc<str>, end: Timestamp) {
+impl PrintedExits {
+    fn record(&self, label: &Arc<str>, end: Timestamp) {
         self.by_label.lock().unwrap_or_else(PoisonError::into_inner).insert(label.clone(), end);
         self.changed.notify_all();
     }
 
-    /// Waits until the output up to this end is shown; not for long, because nobody may read it.
+    /// Waits until the output before this exit has been printed, for at most `EXIT_MESSAGE_DELAY`.
     fn wait(&self, label: &str, end: Timestamp) {
-        let ends = self.by_label.lock().unwrap_or_else(PoisonError::into_inner);
+        let exits = self.by_label.lock().unwrap_or_else(PoisonError::into_inner);
         let is_missing =
-            |ends: &mut BTreeMap<Arc<str>, Timestamp>| ends.get(label).is_none_or(|shown| *shown < end);
-        let _ = self.changed.wait_timeout_while(ends, EXIT_MESSAGE_DELAY, is_missing);
+            |exits: &mut BTreeMap<Arc<str>, Timestamp>| exits.get(label).is_none_or(|shown| *shown < end);
+        let _ = self.changed.wait_timeout_while(exits, EXIT_MESSAGE_DELAY, is_missing);
     }
 }
 
-fn show_output(mut output: mpsc::Receiver<Output>, raw: bool, paint: Paint, ends: &Ends) {
+fn show_output(mut output: mpsc::Receiver<Output>, raw: bool, paint: Paint, exits: &PrintedExits) {
     let mut prefixer = Prefixer::new(paint);
-    while let Some(piece) = output.blocking_recv() {
-        // A reader that has gone is no reason to end tasks; what they print goes on into files.
+    while let Some(chunk) = output.blocking_recv() {
+        // A closed pipe must not stop the tasks. Their output still goes to the log files.
         let _ = if !raw {
-            write(io::stdout(), &prefixer.take(&piece))
-        } else if piece.stream == Stream::Stderr {
-            write(io::stderr(), &piece.bytes)
+            write(io::stdout(), &prefixer.push(&chunk))
+        } else if chunk.stream == Stream::Stderr {
+            write(io::stderr(), &chunk.bytes)
         } else {
-            write(io::stdout(), &piece.bytes)
+            write(io::stdout(), &chunk.bytes)
         };
-        if let Some(end) = piece.end {
-            ends.note(&piece.label, end);
+        if let Some(end) = chunk.exited_at {
+            exits.record(&chunk.label, end);
         }
     }
 }
@@ -107,30 +109,30 @@ fn write(mut to: impl Write, bytes: &[u8]) -> io::Result<()> {
     to.flush()
 }
 
-/// Says something about all tasks: to scripts as a `note`.
-pub(super) fn say(stderr: Stderr, text: &str) {
+/// Prints a notice that is not about one task. With `--json`, it is a `note` event.
+pub(super) fn print_notice(stderr: Stderr, text: &str) {
     if stderr.is_json() {
-        write_document(&Line::note("", text));
+        write_json_event(&Line::note("", text));
     } else {
         stderr.notice(text);
     }
 }
 
-fn write_document(line: &Line) {
-    // It always can be written as JSON; a reader that has gone is no reason to end tasks.
-    let mut bytes = serde_json::to_vec(&document(line, now())).unwrap_or_default();
+fn write_json_event(line: &Line) {
+    // Serialization cannot fail, and a closed pipe must not stop the tasks.
+    let mut bytes = serde_json::to_vec(&json_event(line, now())).unwrap_or_default();
     bytes.push(b'\n');
     let _ = write(io::stderr(), &bytes);
 }
 
-fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, ends: &Ends) {
+fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, exits: &PrintedExits) {
     while let Some(line) = lines.blocking_recv() {
-        let Line { label, what, text } = &line;
-        if let What::Ended { end, .. } = what {
-            ends.wait(label, end.at);
+        let Line { label, kind, text } = &line;
+        if let StatusEventKind::Exited { exit, .. } = kind {
+            exits.wait(label, exit.at);
         }
         if json {
-            write_document(&line);
+            write_json_event(&line);
         } else if label.is_empty() {
             stderr.notice(text);
         } else {
@@ -139,43 +141,44 @@ fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, ends:
     }
 }
 
-/// Puts the task's name before every line. Lines stay whole: what has no end yet waits for it, and what never ends is cut.
+/// Prefixes each line with its task's name. Buffers a partial line until it is complete or reaches
+/// `MAX_LINE_BYTES`.
 struct Prefixer {
     paint: Paint,
-    open: BTreeMap<(Arc<str>, Stream), Vec<u8>>,
+    partial: BTreeMap<(Arc<str>, Stream), Vec<u8>>,
 }
 
 impl Prefixer {
     const fn new(paint: Paint) -> Self {
-        Self { paint, open: BTreeMap::new() }
+        Self { paint, partial: BTreeMap::new() }
     }
 
-    /// Returns what to write for a piece of output; an empty piece ends its stream.
-    fn take(&mut self, piece: &Output) -> Vec<u8> {
-        let prefix = self.paint.text(Tone::Dim, &format!("{} | ", piece.label));
-        let key = (piece.label.clone(), piece.stream);
-        let mut open = self.open.remove(&key).unwrap_or_default();
-        let mut written = Vec::with_capacity(piece.bytes.len() + 64);
-        let mut say = |line: &[u8]| {
+    /// Returns the bytes to print for a chunk of output. An empty chunk marks the end of its stream.
+    fn push(&mut self, chunk: &Output) -> Vec<u8> {
+        let prefix = self.paint.text(Tone::Dim, &format!("{} | ", chunk.label));
+        let key = (chunk.label.clone(), chunk.stream);
+        let mut partial = self.partial.remove(&key).unwrap_or_default();
+        let mut written = Vec::with_capacity(chunk.bytes.len() + 64);
+        let mut emit = |line: &[u8]| {
             written.extend_from_slice(prefix.as_bytes());
             written.extend_from_slice(line);
             if !line.ends_with(b"\n") {
                 written.push(b'\n');
             }
         };
-        for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
-            open.extend_from_slice(part);
-            if part.ends_with(b"\n") || open.len() >= MAX_LINE_BYTES {
-                say(&open);
-                open.clear();
+        for part in chunk.bytes.split_inclusive(|byte| *byte == b'\n') {
+            partial.extend_from_slice(part);
+            if part.ends_with(b"\n") || partial.len() >= MAX_LINE_BYTES {
+                emit(&partial);
+                partial.clear();
             }
         }
-        if piece.bytes.is_empty() && !open.is_empty() {
-            say(&open);
-            open.clear();
+        if chunk.bytes.is_empty() && !partial.is_empty() {
+            emit(&partial);
+            partial.clear();
         }
-        if !open.is_empty() {
-            self.open.insert(key, open);
+        if !partial.is_empty() {
+            self.partial.insert(key, partial);
         }
         written
     }
@@ -185,58 +188,62 @@ impl Prefixer {
 mod tests {
     use super::*;
 
-    fn taken(prefixer: &mut Prefixer, label: &str, bytes: &str) -> String {
-        let piece =
-            Output { label: label.into(), stream: Stream::Stdout, bytes: bytes.to_owned().into(), end: None };
-        String::from_utf8(prefixer.take(&piece)).expect("text")
+    fn push_text(prefixer: &mut Prefixer, label: &str, bytes: &str) -> String {
+        let chunk = Output {
+            label: label.into(),
+            stream: Stream::Stdout,
+            bytes: bytes.to_owned().into(),
+            exited_at: None,
+        };
+        String::from_utf8(prefixer.push(&chunk)).expect("text")
     }
 
     #[test]
-    fn every_line_is_whole_and_says_whose_it_is() {
+    fn lines_are_complete_and_prefixed() {
         let mut prefixer = Prefixer::new(Paint(false));
-        assert_eq!(taken(&mut prefixer, "web", "a\nb"), "web | a\n");
-        assert_eq!(taken(&mut prefixer, "db", "c\n"), "db | c\n");
-        assert_eq!(taken(&mut prefixer, "web", "b\n\n"), "web | bb\nweb | \n");
+        assert_eq!(push_text(&mut prefixer, "web", "a\nb"), "web | a\n");
+        assert_eq!(push_text(&mut prefixer, "db", "c\n"), "db | c\n");
+        assert_eq!(push_text(&mut prefixer, "web", "b\n\n"), "web | bb\nweb | \n");
     }
 
     #[test]
-    fn the_last_line_needs_no_end() {
+    fn last_line_is_flushed_without_a_newline() {
         let mut prefixer = Prefixer::new(Paint(false));
-        assert_eq!(taken(&mut prefixer, "web", "half"), "");
-        assert_eq!(taken(&mut prefixer, "web", ""), "web | half\n");
-        assert_eq!(taken(&mut prefixer, "web", ""), "");
-        assert!(prefixer.open.is_empty());
+        assert_eq!(push_text(&mut prefixer, "web", "half"), "");
+        assert_eq!(push_text(&mut prefixer, "web", ""), "web | half\n");
+        assert_eq!(push_text(&mut prefixer, "web", ""), "");
+        assert!(prefixer.partial.is_empty());
     }
 
     #[test]
-    fn an_end_waits_for_the_output_before_it_and_not_for_ever() {
-        let ends = Arc::new(Ends::default());
-        let noting = ends.clone();
+    fn exit_waits_for_preceding_output_with_a_timeout() {
+        let exits = Arc::new(PrintedExits::default());
+        let recorder = exits.clone();
         let label: Arc<str> = "web".into();
-        let began = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let thread = thread::spawn(move || {
             thread::sleep(std::time::Duration::from_millis(50));
-            noting.note(&label, Timestamp(7));
+            recorder.record(&label, Timestamp(7));
         });
-        ends.wait("web", Timestamp(7));
-        assert!(began.elapsed() >= std::time::Duration::from_millis(50), "it waited");
-        thread.join().expect("it ends");
-        let began = std::time::Instant::now();
-        ends.wait("web", Timestamp(7));
-        assert!(began.elapsed() < EXIT_MESSAGE_DELAY, "that is shown already");
-        ends.wait("web", Timestamp(8));
-        assert!(began.elapsed() >= EXIT_MESSAGE_DELAY, "nobody shows it");
+        exits.wait("web", Timestamp(7));
+        assert!(start.elapsed() >= std::time::Duration::from_millis(50), "it waited");
+        thread.join().expect("the thread finishes");
+        let start = std::time::Instant::now();
+        exits.wait("web", Timestamp(7));
+        assert!(start.elapsed() < EXIT_MESSAGE_DELAY, "output that is already printed is not waited for");
+        exits.wait("web", Timestamp(8));
+        assert!(start.elapsed() >= EXIT_MESSAGE_DELAY, "the wait times out");
     }
 
     #[test]
-    fn a_line_without_end_takes_no_more_memory_than_a_line_may() {
+    fn unterminated_line_uses_bounded_memory() {
         let mut prefixer = Prefixer::new(Paint(false));
         let long = "x".repeat(MAX_LINE_BYTES * 3);
         let mut written = 0;
         for _ in 0..10 {
-            written += taken(&mut prefixer, "web", &long).matches('x').count();
-            let open: usize = prefixer.open.values().map(Vec::len).sum();
-            assert!(open < MAX_LINE_BYTES * 4, "{open}");
+            written += push_text(&mut prefixer, "web", &long).matches('x').count();
+            let partial: usize = prefixer.partial.values().map(Vec::len).sum();
+            assert!(partial < MAX_LINE_BYTES * 4, "{partial}");
         }
         assert_eq!(written, long.len() * 10);
     }

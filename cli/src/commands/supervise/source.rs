@@ -8,30 +8,30 @@ use proto::model::Job;
 
 use crate::files::{self, Loaded};
 
-/// Where the jobs come from.
+/// The source of the jobs: files or a command.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     pub(super) files: Vec<PathBuf>,
-    pub(super) reading: files::Reading,
+    pub(super) reading: files::ReadOptions,
     pub(super) namespace: Option<String>,
-    /// What came from the command line never changes.
+    /// The job from `-- COMMAND`. It is never reloaded.
     pub(super) command: Option<Job>,
 }
 
 impl Source {
-    /// Reads the jobs, checked as a whole.
+    /// Loads the jobs and checks that they can run together on one host.
     pub(super) fn read(&self) -> Result<Loaded, Error> {
         let loaded = match &self.command {
-            Some(job) => Loaded::only(job.clone()),
+            Some(job) => Loaded::from_job(job.clone()),
             None => files::load(&self.files, &self.reading, self.namespace.as_deref())
-                .map_err(|error| files::or_command(error, &self.files, "supervise"))
-                .map_err(|error| files::no_harm(error, "nothing was started"))?,
+                .map_err(|error| files::with_command_hint(error, &self.files, "supervise"))
+                .map_err(|error| files::with_default_hint(error, "nothing was started"))?,
         };
-        let clashes = standalone::clashes(&loaded.jobs);
+        let clashes = standalone::port_conflicts(&loaded.jobs);
         if clashes.is_empty() {
             return Ok(loaded);
         }
-        let error = Error::new(Kind::Invalid, "these jobs cannot run together on one machine");
-        Err(error.details(clashes).hint("give one of them another port, or a free one: `{}`"))
+        let error = Error::new(Kind::Invalid, "these jobs cannot run together on one host");
+        Err(error.details(clashes).hint("give one of them another port, or a dynamic one with `{}`"))
     }
 }

@@ -1,4 +1,4 @@
-//! Waiting until what `up` started is of use.
+//! Waits until the services started by `up` are ready.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,49 +14,49 @@ use crate::address::Address;
 use crate::api_client::{Client, Servers, read, token};
 use crate::config::{self, agent};
 
-/// Time for the server and the agent to answer. A first start on a slow disk fits.
+/// Time for the server and the agent to respond. Long enough for a first start on a slow disk.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the servers to find each other before `up` reports which ones are missing.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a member's data directory calls the CA of its cluster.
+/// The name of the cluster's CA certificate in a data directory.
 pub const CA_FILE: &str = "ca.pem";
 
-/// How far what was started has come.
+/// The state that the services reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reached {
-    /// The node is up: jobs run on it.
+pub enum Readiness {
+    /// The node is up and can run jobs.
     Up,
-    /// The server waits for the others that make the cluster.
-    Alone,
-    /// The servers are there, and what this machine has does not let it ask them: the administrator's token was changed.
-    Unseen,
+    /// The server is waiting for the other servers to bootstrap the cluster.
+    Bootstrapping,
+    /// The servers reject this host's token because it was rotated, so the node's state is unknown.
+    Unknown,
 }
 
-/// Where the services of this machine are to be found, by their files.
-pub struct Place {
-    /// Servers, the own one alone where there is one.
+/// The address and credentials for checking this host's services, taken from their configuration.
+pub struct Probe {
+    /// The local server's address, or all server addresses on an agent-only host.
     pub address: String,
     /// The node's name.
     pub node: String,
     credential: Credential,
-    /// The CA that members of a cluster are believed by; there once this one has enrolled.
+    /// The CA certificate for verifying the servers. The file exists once this host has enrolled.
     ca: Option<PathBuf>,
-    forms: bool,
+    expects_peers: bool,
 }
 
-/// What lets this command in.
+/// The source of the token for the probe.
 enum Credential {
-    /// Kept by the server of this machine, which may be about to make it.
+    /// The local server's token file, which may not exist yet.
     File(PathBuf),
-    /// Derived from the cluster's key, which a machine without a server has.
+    /// A token derived from the cluster key, for an agent-only host.
     Derived(ClusterKey),
 }
 
-impl Place {
-    /// Returns the server of this machine.
+impl Probe {
+    /// Creates a probe that queries the local server.
     #[must_use]
-    pub fn own(server: &config::server::Config, agent: &agent::Config) -> Self {
+    pub fn local(server: &config::server::Config, agent: &agent::Config) -> Self {
         let mut listen = server.listen.value;
         if listen.ip().is_unspecified() {
             listen.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
@@ -66,78 +66,78 @@ impl Place {
             node: agent.name.value.clone(),
             credential: Credential::File(server.data_dir.value.join("token")),
             ca: server.key_file.value.as_ref().map(|_| server.data_dir.value.join(CA_FILE)),
-            forms: server.bootstrap_expect.value > 1,
+            expects_peers: server.bootstrap_expect.value > 1,
         }
     }
 
-    /// Returns the servers of a machine that has an agent only.
+    /// Creates a probe that queries the remote servers of an agent-only host.
     #[must_use]
-    pub fn elsewhere(agent: &agent::Config, key: ClusterKey) -> Self {
+    pub fn remote(agent: &agent::Config, key: ClusterKey) -> Self {
         let servers: Vec<String> = agent.servers.value.iter().map(Address::host_and_port).collect();
         Self {
             address: servers.join(","),
             node: agent.name.value.clone(),
             credential: Credential::Derived(key),
             ca: Some(agent.data_dir.value.join(CA_FILE)),
-            forms: false,
+            expects_peers: false,
         }
     }
 
-    /// Waits until the node is up, or, with a server that makes a cluster with others, until it is plain that these are not there yet.
+    /// Waits until the node is up, or until it is clear that the local server is still waiting for its peers.
     ///
     /// # Errors
-    /// [`Kind::Unavailable`] when the services do not come up in [`START_TIMEOUT`].
-    pub async fn wait(&self) -> Result<Reached, Error> {
-        let begun = boottime();
+    /// [`Kind::Unavailable`] if the services are not up within [`START_TIMEOUT`].
+    pub async fn wait(&self) -> Result<Readiness, Error> {
+        let start = boottime();
         loop {
-            let last = match self.look().await {
-                Ok(true) => return Ok(Reached::Up),
+            let last = match self.is_node_up().await {
+                Ok(true) => return Ok(Readiness::Up),
                 Ok(false) => format!("node {} is not up", self.node),
-                Err(error) if error.kind == Kind::Forbidden => return Ok(Reached::Unseen),
+                Err(error) if error.kind == Kind::Forbidden => return Ok(Readiness::Unknown),
                 Err(error) => error.message,
             };
-            let waited = boottime().since(begun);
-            if self.forms && waited >= BOOTSTRAP_TIMEOUT && self.waits_for_others().await {
-                return Ok(Reached::Alone);
+            let waited = boottime().since(start);
+            if self.expects_peers && waited >= BOOTSTRAP_TIMEOUT && self.is_bootstrapping().await {
+                return Ok(Readiness::Bootstrapping);
             }
             if waited >= START_TIMEOUT {
-                let message = format!("the services do not come up: {last}");
-                let hint = "`journalctl -u minijob-server -u minijob-agent` shows what they say";
+                let message = format!("the services did not start in time: {last}");
+                let hint = "check their logs with `journalctl -u minijob-server -u minijob-agent`";
                 return Err(Error::new(Kind::Unavailable, message).hint(hint));
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
     }
 
-    async fn look(&self) -> Result<bool, Error> {
+    async fn is_node_up(&self) -> Result<bool, Error> {
         let nodes = read::nodes(&self.servers()?, None).await?.view.items;
         Ok(nodes.iter().any(|node| node.name == self.node && node.liveness == Liveness::Up))
     }
 
-    /// Whether the own server answers and belongs to no cluster yet.
-    async fn waits_for_others(&self) -> bool {
+    /// Returns whether the local server responds but has not joined a cluster yet.
+    async fn is_bootstrapping(&self) -> bool {
         if self.ca.as_ref().is_some_and(|ca| !ca.exists()) {
-            // The CA is made with the cluster: nothing can be asked of a server before, but that it is there.
+            // The CA is created at bootstrap. Until then, only a TCP connection can be tested.
             return tokio::net::TcpStream::connect(&self.address).await.is_ok();
         }
         let call =
             |mut client: Client| async move { client.list_servers(v1::ListServersRequest::default()).await };
         let Ok(servers) = self.servers() else { return false };
-        let Ok(document) = servers.ask(call).await else { return false };
-        let list = read::understood::<ServerList>(document);
+        let Ok(document) = servers.call(call).await else { return false };
+        let list = read::parse_document::<ServerList>(document);
         list.is_ok_and(|list| list.view.items.iter().all(|server| !server.voter))
     }
 
     fn servers(&self) -> Result<Servers, Error> {
         let secret = match &self.credential {
             Credential::File(file) => {
-                token::given(None, Some(file))?.map(|token| token.secret).unwrap_or_default()
+                token::explicit(None, Some(file))?.map(|token| token.secret).unwrap_or_default()
             }
-            Credential::Derived(key) => server::api::Token::of_key(key).reveal().to_owned(),
+            Credential::Derived(key) => server::api::Token::from_key(key).reveal().to_owned(),
         };
         match &self.ca {
-            Some(ca) => Servers::trusting(&self.address, &secret, ca),
-            None => Servers::at(&self.address, &secret),
+            Some(ca) => Servers::with_token_and_ca(&self.address, &secret, ca),
+            None => Servers::with_token(&self.address, &secret),
         }
     }
 }

@@ -1,18 +1,18 @@
-//! Shows what an agent goes by, each value with its origin.
+//! Lists the agent's effective settings with their origins.
 
 use proto::units::{show_cpu, show_duration, show_size};
 
 use super::Config;
 use crate::address::Address;
 use crate::config::entry::{self, Entry};
-use crate::config::values::Amounts;
-use crate::config::{adopt, networks, registries, watch};
+use crate::config::values::ResourceAmounts;
+use crate::config::{networks, registrator, registries, watch};
 
 impl Config {
-    /// Returns all keys as they hold; a token is only said to be there.
+    /// Returns the effective value and origin of every key. The token's value is omitted.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
-        let plain = |text: &String| Some(entry::text(text).into_owned());
+        let plain = |text: &String| Some(entry::scalar(text).into_owned());
         let optional = |text: &Option<String>| entry::optional(text.as_deref());
         let mut entries = vec![
             Entry::new("name", &self.name, plain),
@@ -24,43 +24,43 @@ impl Config {
             Entry::new("token_file", &self.token_file, |path| path.as_deref().map(entry::path)),
             Entry::new("key_file", &self.key_file, |path| path.as_deref().map(entry::path)),
             Entry::new("advertise", &self.advertise, optional),
-            Entry::new("networks", &self.networks, networks::show),
+            Entry::new("networks", &self.networks, networks::to_yaml),
             Entry::new("http", &self.http, |http| {
                 entry::optional(http.map(|http| http.to_string()).as_deref())
             }),
             Entry::new("meta", &self.meta, |meta| {
-                let pairs = meta.iter().map(|(key, value)| (key.as_str(), entry::text(value).into_owned()));
+                let pairs = meta.iter().map(|(key, value)| (key.as_str(), entry::scalar(value).into_owned()));
                 Some(entry::mapping(pairs))
             })
-            .live(),
-            Entry::new("failure_domain", &self.failure_domain, optional).live(),
-            Entry::new("capacity", &self.capacity, shown).live(),
-            Entry::new("reserve", &self.reserve, shown).live(),
+            .reloadable(),
+            Entry::new("failure_domain", &self.failure_domain, optional).reloadable(),
+            Entry::new("capacity", &self.capacity, amounts_to_yaml).reloadable(),
+            Entry::new("reserve", &self.reserve, amounts_to_yaml).reloadable(),
             Entry::new("volumes", &self.volumes, |volumes| {
                 Some(entry::mapping(volumes.iter().map(|(name, path)| (name.as_str(), entry::path(path)))))
             })
-            .live(),
+            .reloadable(),
             Entry::new("allow_paths", &self.allow_paths, |paths| {
                 let paths: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
                 Some(entry::list(paths.iter().map(String::as_str)))
             })
-            .live(),
-            Entry::new("allow_root", &self.allow_root, |allow| Some(allow.to_string())).live(),
-            Entry::new("default_user", &self.default_user, optional).live(),
-            Entry::new("drain_on_shutdown", &self.drain_on_shutdown, |within| {
-                entry::optional(within.map(show_duration).as_deref())
+            .reloadable(),
+            Entry::new("allow_root", &self.allow_root, |allow| Some(allow.to_string())).reloadable(),
+            Entry::new("default_user", &self.default_user, optional).reloadable(),
+            Entry::new("drain_on_shutdown", &self.drain_on_shutdown, |timeout| {
+                entry::optional(timeout.map(show_duration).as_deref())
             })
-            .live(),
-            Entry::new("docker", &self.docker, |engine| {
-                let auth_file = engine.auth_file.iter().map(|file| ("auth_file", entry::path(file)));
-                let keep = ("keep_images", show_duration(engine.keep_images));
-                let socket = ("socket", entry::path(&engine.socket));
+            .reloadable(),
+            Entry::new("docker", &self.docker, |config| {
+                let auth_file = config.auth_file.iter().map(|file| ("auth_file", entry::path(file)));
+                let keep = ("keep_images", show_duration(config.keep_images));
+                let socket = ("socket", entry::path(&config.socket));
                 Some(entry::mapping([socket].into_iter().chain(auth_file).chain([keep])))
             }),
-            Entry::new("registries", &self.registries, registries::show),
-            Entry::new("adopt", &self.adopt, adopt::show),
-            Entry::new("watch", &self.watch, |units| watch::show(units)),
-            Entry::new("log_level", &self.log_level, plain).live(),
+            Entry::new("registries", &self.registries, registries::to_yaml),
+            Entry::new("registrator", &self.registrator, registrator::to_yaml),
+            Entry::new("watch", &self.watch, |units| watch::to_yaml(units)),
+            Entry::new("log_level", &self.log_level, plain).reloadable(),
             Entry::new("log_json", &self.log_json, |json| Some(json.to_string())),
         ];
         if self.token.value {
@@ -70,8 +70,8 @@ impl Config {
     }
 }
 
-/// Shows amounts; nothing said is nothing to show.
-fn shown(amounts: &Amounts) -> Option<String> {
+/// Formats the amounts as YAML. Returns `None` if neither is set.
+fn amounts_to_yaml(amounts: &ResourceAmounts) -> Option<String> {
     let cpu = amounts.cpu.map(|cpu| ("cpu", show_cpu(cpu)));
     let memory = amounts.memory.map(|memory| ("memory", show_size(memory)));
     (cpu.is_some() || memory.is_some()).then(|| entry::mapping(cpu.into_iter().chain(memory)))

@@ -4,14 +4,14 @@ use crate::config::{self, testing};
 const FULL: &str = "name: vm7\ndata_dir: /data\nservers: [10.0.0.1:4650, 10.0.0.2]\ntoken_file: /etc/t\nkey_file: /etc/k\nadvertise: 10.0.0.7\nnetworks: {private: eth1, public: 10.0.0.0/8}\n\
     http: 127.0.0.1:4651\nmeta: {rack: r1, note: \"a: b\"}\nfailure_domain: sm1\ncapacity: {cpu: 8}\nreserve: {cpu: 500m, memory: 512MiB}\n\
     volumes: {pgdata: /srv/pg}\nallow_paths: [/srv]\nallow_root: true\ndefault_user: web\ndrain_on_shutdown: 10m\ndocker: {socket: /run/d.sock, auth_file: /etc/r.json, keep_images: 3d}\n\
-    registries: {consul: {address: 127.0.0.1:18500, token_file: /etc/c}, consul_kv: {prefix: /s}, etcd: {endpoints: [a:1, b:2], api: v2}, skydns: {domain: cluster.local}, zookeeper: {endpoints: [z:1], prefix: /z}}\nadopt: {containers: true, internal: true, explicit: true, deregister: on_success, resync: 2m, tags: [a, '${container.name}'], ip: 10.0.0.7, ip_from_label: ip}\nwatch: {systemd: [nginx.service, cron]}\n\
+    registries: {consul: {address: 127.0.0.1:18500, token_file: /etc/c}, consul_kv: {prefix: /s}, etcd: {endpoints: [a:1, b:2], api: v2}, skydns: {domain: cluster.local}, zookeeper: {endpoints: [z:1], prefix: /z}}\nregistrator: {containers: true, internal: true, explicit: true, deregister: on_success, resync: 2m, tags: [a, '${container.name}'], ip: 10.0.0.7, ip_from_label: ip}\nwatch: {systemd: [nginx.service, cron]}\n\
     log_level: debug\nlog_json: true\n";
 
 #[test]
-fn what_is_printed_reads_back_as_the_same() {
+fn printed_config_round_trips() {
     for text in [FULL, ""] {
         let config = testing::agent(text, &[]).expect("valid");
-        let again = testing::agent(&config::print(&config.entries()), &[]).expect("valid");
+        let again = testing::agent(&config::render(&config.entries()), &[]).expect("valid");
         assert!(config::changes(&config.entries(), &again.entries()).is_empty(), "{again:?}");
     }
 }
@@ -39,7 +39,7 @@ fn every_key_has_a_flag_that_wins() {
         "--drain-on-shutdown=5m",
         "--docker-socket=/d.sock",
         "--consul=h:1",
-        "--adopt-containers",
+        "--register-containers",
         "--watch-unit=cron",
         "--log-level=warn",
         "--log-json",
@@ -49,16 +49,17 @@ fn every_key_has_a_flag_that_wins() {
         assert!(matches!(entry.origin, config::Origin::Flag(_)), "{entry:?}");
     }
     assert_eq!(config.volumes.value.len(), 2);
-    let engine = &config.docker.value;
-    assert_eq!((engine.socket.to_str(), engine.auth_file.is_some()), (Some("/d.sock"), true));
+    let config = &config.docker.value;
+    assert_eq!((config.socket.to_str(), config.auth_file.is_some()), (Some("/d.sock"), true));
 }
 
 #[test]
-fn only_what_the_agent_can_take_over_is_live() {
+fn only_reloadable_keys_apply_without_restart() {
     let before = testing::agent("", &[]).expect("valid");
     let after = testing::agent(FULL, &[]).expect("valid");
     let changes = config::changes(&before.entries(), &after.entries());
-    let live: Vec<&str> = changes.iter().filter(|change| change.live).map(|change| change.key).collect();
+    let reloadable: Vec<&str> =
+        changes.iter().filter(|change| change.reloadable).map(|change| change.key).collect();
     let expected = [
         "meta",
         "failure_domain",
@@ -71,12 +72,12 @@ fn only_what_the_agent_can_take_over_is_live() {
         "drain_on_shutdown",
         "log_level",
     ];
-    assert_eq!(live, expected);
-    assert!(changes.iter().any(|change| change.key == "servers" && !change.live));
+    assert_eq!(reloadable, expected);
+    assert!(changes.iter().any(|change| change.key == "servers" && !change.reloadable));
 }
 
 #[test]
-fn all_faults_come_at_once_each_with_its_line() {
+fn all_errors_are_reported_at_once() {
     let text = "nmae: x\nreserve: {memory: 512}\nvolumes: {UP: /a, b: rel}\nallow_paths: [/a/../b]\nregistries: {eureka: x}\n\
                 log_level: \"a=b=c\"\n";
     let error = testing::agent(text, &[]).expect_err("wrong");
@@ -89,6 +90,6 @@ fn all_faults_come_at_once_each_with_its_line() {
 fn a_token_is_never_shown() {
     let mut config = testing::agent("", &[]).expect("valid");
     config.token = Setting::default(true);
-    let shown = config::print(&config.entries());
+    let shown = config::render(&config.entries());
     assert!(shown.contains("# token: (not shown)"), "{shown}");
 }

@@ -1,4 +1,4 @@
-//! A server that answers by script and notes what it was asked.
+//! A gRPC server that returns scripted responses and records the requests.
 
 mod calls;
 mod script;
@@ -17,11 +17,11 @@ use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-pub use self::script::{End, Script, Trouble};
+pub use self::script::{Script, StreamEnd, WriteFault};
 
 pub const TOKEN: &str = "0123456789abcdef";
 
-/// A running server; it ends with the value.
+/// A running scripted server. Stops when dropped.
 pub struct Server {
     address: SocketAddr,
     script: Arc<Mutex<Script>>,
@@ -44,11 +44,11 @@ impl Server {
             runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
                 let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-                let service = ControlServer::with_interceptor(fake, authorised);
+                let service = ControlServer::with_interceptor(fake, check_token);
                 let serving =
                     tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
                 tokio::select! {
-                    served = serving => served.expect("it serves"),
+                    served = serving => served.expect("the server runs"),
                     () = token.cancelled() => {}
                 }
             });
@@ -57,7 +57,7 @@ impl Server {
         Self { address, script, stop, thread: Some(thread) }
     }
 
-    /// Shows one job, through these documents.
+    /// Starts a server with one job, whose status requests return `statuses` in order.
     pub fn with_job(statuses: Vec<JobStatus>) -> Self {
         let name = statuses[0].summary.name.clone();
         let statuses = BTreeMap::from([(name, statuses.into())]);
@@ -69,7 +69,7 @@ impl Server {
     }
 
     pub fn script(&self) -> MutexGuard<'_, Script> {
-        self.script.lock().expect("no panic")
+        self.script.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -82,17 +82,17 @@ impl Drop for Server {
     }
 }
 
-/// Returns an address where nobody listens.
+/// Returns an address on which nothing listens.
 pub fn dead_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     format!("http://{}", listener.local_addr().expect("an address"))
 }
 
-fn authorised(request: Request<()>) -> Result<Request<()>, Status> {
+fn check_token(request: Request<()>) -> Result<Request<()>, Status> {
     let given = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
     match given == Some(&format!("Bearer {TOKEN}")) {
         true => Ok(request),
-        false => Err(Error::new(Kind::Forbidden, "this token is not known here").into()),
+        false => Err(Error::new(Kind::Forbidden, "unknown token").into()),
     }
 }
 
@@ -101,43 +101,43 @@ struct Fake {
     stop: CancellationToken,
 }
 
-type Stream_<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Fake {
     fn script(&self) -> MutexGuard<'_, Script> {
-        self.script.lock().expect("no panic")
+        self.script.lock().expect("the lock is not poisoned")
     }
 
-    fn answer(
+    fn handle_read(
         &self,
         method: &'static str,
-        asked: &impl std::fmt::Debug,
+        request: &impl std::fmt::Debug,
     ) -> Result<Response<v1::Document>, Status> {
         let mut script = self.script();
-        script.asked.push(format!("{method} {asked:?}"));
+        script.requests.push(format!("{method} {request:?}"));
         match script.documents.get(method) {
             Some(value) => Ok(Response::new(document(value))),
-            None => Err(Error::new(Kind::NotFound, format!("nothing for {method}")).into()),
+            None => Err(Error::new(Kind::NotFound, format!("no scripted response for {method}")).into()),
         }
     }
 
-    async fn written(
+    async fn handle_write(
         &self,
         method: &'static str,
-        asked: &impl std::fmt::Debug,
+        request: &impl std::fmt::Debug,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        self.script().asked.push(format!("{method} {asked:?}"));
-        self.suffer().await?;
-        let usual = v1::WriteReply { changed: true, version: 2, revision: 11, ..Default::default() };
-        Ok(Response::new(self.script().write.clone().unwrap_or(usual)))
+        self.script().requests.push(format!("{method} {request:?}"));
+        self.inject_fault().await?;
+        let default_reply = v1::WriteReply { changed: true, version: 2, revision: 11, ..Default::default() };
+        Ok(Response::new(self.script().write.clone().unwrap_or(default_reply)))
     }
 
-    async fn suffer(&self) -> Result<(), Status> {
-        let trouble = self.script().trouble.pop_front();
-        match trouble {
+    async fn inject_fault(&self) -> Result<(), Status> {
+        let fault = self.script().faults.pop_front();
+        match fault {
             None => Ok(()),
-            Some(Trouble::Refuse(error)) => Err(error.into()),
-            Some(Trouble::Die) => {
+            Some(WriteFault::Reject(error)) => Err(error.into()),
+            Some(WriteFault::Crash) => {
                 self.stop.cancel();
                 std::future::pending().await
             }
@@ -146,18 +146,18 @@ impl Fake {
 }
 
 fn document(view: &impl Serialize) -> v1::Document {
-    v1::Document { json: serde_json::to_vec(view).expect("serialises").into() }
+    v1::Document { json: serde_json::to_vec(view).expect("serializes").into() }
 }
 
-fn streamed<T: Send + 'static>(items: Vec<T>, end: End) -> Stream_<T> {
+fn response_stream<T: Send + 'static>(items: Vec<T>, end: StreamEnd) -> ResponseStream<T> {
     use futures::StreamExt;
     let items = futures::stream::iter(items.into_iter().map(Ok));
     match end {
-        End::Done => Box::pin(items),
-        End::Break => {
-            let broken = Error::new(Kind::Unavailable, "the server ends");
+        StreamEnd::Done => Box::pin(items),
+        StreamEnd::Break => {
+            let broken = Error::new(Kind::Unavailable, "the server is shutting down");
             Box::pin(items.chain(futures::stream::iter([Err(broken.into())])))
         }
-        End::Stay => Box::pin(items.chain(futures::stream::pending())),
+        StreamEnd::KeepOpen => Box::pin(items.chain(futures::stream::pending())),
     }
 }

@@ -1,4 +1,4 @@
-//! What the server is to answer.
+//! The script that controls the test server.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,29 +6,30 @@ use proto::error::Error;
 use proto::view::{AllocView, JobStatus, JobSummary};
 use proto::wire::v1;
 
-/// What the server does, and what it was asked.
+/// Scripted responses and recorded requests.
 #[derive(Default)]
 pub struct Script {
     pub jobs: Vec<JobSummary>,
-    /// By name the documents in turn; the last one stays.
+    /// Status responses by job name, returned in order. The last response is repeated.
     pub statuses: BTreeMap<String, VecDeque<JobStatus>>,
     pub allocs: BTreeMap<String, AllocView>,
-    /// What happens to writes, in turn; then they succeed.
-    pub trouble: VecDeque<Trouble>,
-    /// What a write says; `changed`, version 1 and revision 10 unless set.
+    /// Faults to inject, one per write. Writes succeed once the queue is empty.
+    pub faults: VecDeque<WriteFault>,
+    /// The reply to `PutJob`. Defaults to `changed` with version 1 and revision 10.
     pub reply: Option<v1::PutJobReply>,
-    /// So many questions about a job are answered as by a server that has not heard of it.
+    /// The number of job status requests to answer with "not found", like a lagging server.
     pub lagging: usize,
-    /// Per connection what is streamed, then how it ends.
-    pub events: VecDeque<(Vec<serde_json::Value>, End)>,
-    pub logs: VecDeque<(Vec<v1::LogChunk>, End)>,
+    /// The items and the ending of each successive stream.
+    pub events: VecDeque<(Vec<serde_json::Value>, StreamEnd)>,
+    pub logs: VecDeque<(Vec<v1::LogChunk>, StreamEnd)>,
 
-    /// What reads of plans, histories, stories, nodes and servers are answered with, by the method's name.
+    /// Responses to the other read requests, by method name.
     pub documents: BTreeMap<&'static str, serde_json::Value>,
-    /// What writes beside `run` and `stop` are answered with; `changed`, version 2 and revision 11 unless set.
+    /// The reply to writes other than `PutJob` and `StopJob`. Defaults to `changed` with version 2 and
+    /// revision 11.
     pub write: Option<v1::WriteReply>,
-    /// What they and those reads asked, as text.
-    pub asked: Vec<String>,
+    /// The method name and `Debug` output of each request that was answered from `documents` or `write`.
+    pub requests: Vec<String>,
 
     pub puts: Vec<v1::PutJobRequest>,
     pub stops: Vec<v1::StopJobRequest>,
@@ -37,20 +38,19 @@ pub struct Script {
     pub list_requests: Vec<v1::ListJobsRequest>,
 }
 
-/// What happens to a write.
-pub enum Trouble {
-    /// It is refused.
-    Refuse(Error),
-    /// The server dies before it has answered; nobody knows whether the write was done.
-    Die,
+/// A fault to inject into a write request.
+pub enum WriteFault {
+    /// The server rejects the write.
+    Reject(Error),
+    /// The server dies before it replies, so the client cannot know whether the write was applied.
+    Crash,
 }
 
-/// How a stream ends.
-pub enum End {
-    /// There is nothing more.
+pub enum StreamEnd {
+    /// The stream ends normally.
     Done,
-    /// It breaks.
+    /// The stream ends with an error.
     Break,
-    /// It stays open.
-    Stay,
+    /// The stream stays open.
+    KeepOpen,
 }

@@ -7,119 +7,119 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::ids::{AllocId, Incarnation, Revision};
+use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::wire::{BadMessage, v1};
 
 use crate::spec::{self, Spec};
 
-/// A place in the history of a cluster's state. Only positions of one incarnation compare.
+/// A point in the history of the cluster state. Positions are comparable only within one cluster epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Which life of the cluster's state.
-    pub incarnation: Incarnation,
-    /// When its leader began to lead.
-    pub reign: Revision,
-    /// Its newest change.
+    /// The cluster epoch, which changes when the state is restored from a backup.
+    pub cluster_epoch: ClusterEpoch,
+    /// The revision at which the leader established its leadership.
+    pub leader_epoch: Revision,
+    /// The revision of the latest change.
     pub revision: Revision,
 }
 
 impl Position {
-    /// Returns whether this is of the same life as `other` and not older.
+    /// Returns whether this position is in the same cluster epoch as `other` and at least as new.
     #[must_use]
     pub fn is_not_older_than(self, other: Self) -> bool {
-        self.incarnation == other.incarnation && (self.reign, self.revision) >= (other.reign, other.revision)
+        self.cluster_epoch == other.cluster_epoch
+            && (self.leader_epoch, self.revision) >= (other.leader_epoch, other.revision)
     }
 }
 
-/// Servers that this agent does not belong to.
+/// The servers belong to a different cluster than this agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "these servers are cluster {theirs}, this agent belongs to {ours} and was not told that one became the other"
+    "the servers belong to cluster {theirs}, but this agent belongs to cluster {ours} and the servers were not restored from it"
 )]
-pub struct Foreign {
-    /// The incarnation of the servers.
-    pub theirs: Incarnation,
-    /// The incarnation that this agent knows.
-    pub ours: Incarnation,
+pub struct ForeignClusterError {
+    /// The cluster epoch of the servers.
+    pub theirs: ClusterEpoch,
+    /// The cluster epoch that this agent has stored.
+    pub ours: ClusterEpoch,
 }
 
-/// Decides whether to follow servers that answered a registration, and from which position on.
+/// Checks the position in a registration response and returns the newest position to remember.
 ///
 /// # Errors
-/// [`Foreign`] when they are another life of the state than the one known, and do not name that as the one before.
-pub fn greet(
+/// [`ForeignClusterError`] if the servers are in a different cluster epoch and `previous` is not the agent's
+/// epoch.
+pub fn accept_position(
     newest: Option<Position>,
     theirs: Position,
-    previous: Option<Incarnation>,
-) -> Result<Position, Foreign> {
+    previous: Option<ClusterEpoch>,
+) -> Result<Position, ForeignClusterError> {
     match newest {
         None => Ok(theirs),
         Some(ours) if theirs.is_not_older_than(ours) => Ok(theirs),
-        Some(ours) if theirs.incarnation == ours.incarnation => Ok(ours),
-        Some(ours) if previous == Some(ours.incarnation) => Ok(theirs),
-        Some(ours) => Err(Foreign { theirs: theirs.incarnation, ours: ours.incarnation }),
+        Some(ours) if theirs.cluster_epoch == ours.cluster_epoch => Ok(ours),
+        Some(ours) if previous == Some(ours.cluster_epoch) => Ok(theirs),
+        Some(ours) => Err(ForeignClusterError { theirs: theirs.cluster_epoch, ours: ours.cluster_epoch }),
     }
 }
 
-/// What servers want of one allocation.
+/// The status that the servers request for an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredStatus {
-    /// It should run.
+    /// Run the allocation with this spec.
     Run(Box<Spec>),
-    /// It should end.
+    /// Stop the allocation.
     Stop,
-    /// This version cannot read it.
+    /// This version of the agent cannot decode the assignment.
     Unreadable(BadMessage),
 }
 
-/// One message with assignments.
+/// A decoded assignment message: a complete set, one part of it, or an increment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// The state it was made from.
+pub struct AssignmentUpdate {
+    /// The position of the state from which the message was built.
     pub position: Position,
-    /// The set it builds on; none: it is complete.
+    /// The revision that an increment builds on. `None` for a complete set.
     pub base: Option<Revision>,
-    /// Whether it is one part of a complete set and more of them follow.
+    /// Whether more parts of this complete set follow.
     pub more: bool,
-    /// Orders by allocation.
-    pub orders: BTreeMap<AllocId, DesiredStatus>,
-    /// Ended allocations that servers know the end of.
+    pub desired: BTreeMap<AllocId, DesiredStatus>,
+    /// Terminal allocations whose final status the servers have recorded.
     pub released: BTreeSet<AllocId>,
 }
 
-/// What the agent has of one allocation.
+/// An allocation that exists on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// What it runs.
+pub struct LocalAlloc {
     pub spec: Arc<Spec>,
-    /// Whether it has ended.
     pub has_ended: bool,
 }
 
-/// What to do.
+/// An action for the agent to perform on one allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Begin it.
+    /// Start a new allocation.
     Start(AllocId, Box<Spec>),
-    /// Take over what may change while it runs.
+    /// Update a running allocation in place.
     Update(AllocId, Box<Spec>),
-    /// End it.
     Stop(AllocId),
-    /// Its end is known: keep its logs for a while, then remove it.
+    /// The servers have recorded the final status. Remove the allocation after its log retention.
     Release(AllocId),
-    /// Report it as stopped: it is not here, and servers wait for its end.
+    /// Report an allocation that does not exist on this node as stopped, because the servers are waiting for
+    /// it to stop.
     ReportAbsent(AllocId),
-    /// Report it as failed: this version of the agent cannot read what to run.
+    /// Report the allocation as failed, because this version of the agent cannot decode its spec.
     ReportUnreadable(AllocId, BadMessage),
-    /// Say in the log that servers use the number of something else; it goes on as it is.
+    /// The servers assigned this ID to a different slot. Log the conflict and leave the local allocation
+    /// unchanged.
     KeepConflicting(AllocId),
 }
 
-impl Wanted {
-    /// Returns whether the agent knows, with this message, everything that is wanted of it: from then on it may start things also
-    /// after a reboot.
+impl AssignmentUpdate {
+    /// Returns whether this message is the last part of a complete set. After a reboot, the agent starts no
+    /// task until it has received a complete set.
     #[must_use]
-    pub const fn completes(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.base.is_none() && !self.more
     }
 }
@@ -127,131 +127,142 @@ impl Wanted {
 /// The outcome of one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Do these, remember the position as the newest, and its revision as the set held.
-    Follow(Vec<Action>),
-    /// It was applied before.
+    /// Perform the actions, then store the position as the newest one and its revision as the base for
+    /// increments.
+    Apply(Vec<Action>),
+    /// The message was already applied.
     Duplicate,
-    /// It builds on another set, or is from an older state: ask for a complete set.
-    AskComplete,
-    /// It is of another life of the state than the one that was greeted.
+    /// The message has the wrong base or an outdated position. Request a complete set.
+    Resync,
+    /// The message is from a different cluster epoch than the one accepted at registration.
     Ignore,
 }
 
-/// Decides what a message means for what the agent holds.
+/// Decides how an assignment message affects the local allocations.
 ///
-/// `newest` is the newest position seen and survives restarts; `base` is the revision of the last message of this session
-/// that was followed, none before the first.
+/// `newest` is the newest position that the agent has seen, and persists across restarts. `base` is the
+/// revision of the last message applied in this session, or `None` before the first one.
 #[must_use]
 pub fn decide(
     newest: Position,
     base: Option<Revision>,
-    held: &BTreeMap<AllocId, Held>,
-    wanted: Wanted,
+    local: &BTreeMap<AllocId, LocalAlloc>,
+    update: AssignmentUpdate,
 ) -> Decision {
-    if wanted.position.incarnation != newest.incarnation {
+    if update.position.cluster_epoch != newest.cluster_epoch {
         return Decision::Ignore;
     }
-    if let Some(builds_on) = wanted.base {
-        if base.is_some_and(|base| wanted.position.revision <= base) {
+    if let Some(builds_on) = update.base {
+        if base.is_some_and(|base| update.position.revision <= base) {
             return Decision::Duplicate;
         }
         if base != Some(builds_on) {
-            return Decision::AskComplete;
+            return Decision::Resync;
         }
     }
-    if !wanted.position.is_not_older_than(newest) {
-        return Decision::AskComplete;
+    if !update.position.is_not_older_than(newest) {
+        return Decision::Resync;
     }
-    let mut actions: Vec<Action> = wanted
-        .orders
+    let mut actions: Vec<Action> = update
+        .desired
         .into_iter()
-        .filter_map(|(id, order)| follow(id, order, held.get(&id), wanted.released.contains(&id)))
+        .filter_map(|(id, status)| action_for(id, status, local.get(&id), update.released.contains(&id)))
         .collect();
-    let may_forget = |id: &&AllocId| held.get(*id).is_some_and(|held| held.has_ended);
-    actions.extend(wanted.released.iter().filter(may_forget).map(|id| Action::Release(*id)));
-    Decision::Follow(actions)
+    let may_release = |id: &&AllocId| local.get(*id).is_some_and(|local| local.has_ended);
+    actions.extend(update.released.iter().filter(may_release).map(|id| Action::Release(*id)));
+    Decision::Apply(actions)
 }
 
-fn follow(id: AllocId, order: DesiredStatus, held: Option<&Held>, is_released: bool) -> Option<Action> {
-    match (order, held) {
-        // Known to have ended: an order that crossed the report of the end means nothing any more.
+fn action_for(
+    id: AllocId,
+    status: DesiredStatus,
+    local: Option<&LocalAlloc>,
+    is_released: bool,
+) -> Option<Action> {
+    match (status, local) {
+        // The allocation is already terminal. The assignment was sent before the servers received its final
+        // status.
         (_, None) if is_released => None,
         (DesiredStatus::Run(spec), None) => Some(Action::Start(id, spec)),
-        (DesiredStatus::Run(spec), Some(held)) if !held.spec.same_slot(&spec) => {
+        (DesiredStatus::Run(spec), Some(local)) if !local.spec.same_slot(&spec) => {
             Some(Action::KeepConflicting(id))
         }
-        (DesiredStatus::Run(spec), Some(held)) => {
-            (!held.has_ended && *held.spec != *spec).then_some(Action::Update(id, spec))
+        (DesiredStatus::Run(spec), Some(local)) => {
+            (!local.has_ended && *local.spec != *spec).then_some(Action::Update(id, spec))
         }
         (DesiredStatus::Stop, None) => Some(Action::ReportAbsent(id)),
-        (DesiredStatus::Stop, Some(held)) => (!held.has_ended).then_some(Action::Stop(id)),
-        (DesiredStatus::Unreadable(fault), None) => Some(Action::ReportUnreadable(id, fault)),
+        (DesiredStatus::Stop, Some(local)) => (!local.has_ended).then_some(Action::Stop(id)),
+        (DesiredStatus::Unreadable(error), None) => Some(Action::ReportUnreadable(id, error)),
         (DesiredStatus::Unreadable(_), Some(_)) => None,
     }
 }
 
-/// Reads a complete set.
+/// Decodes a complete set. An invalid assignment becomes [`DesiredStatus::Unreadable`] and does not affect
+/// the others.
 ///
 /// # Errors
-/// [`BadMessage`] when it has no position; an assignment that cannot be read is [`DesiredStatus::Unreadable`] and costs only itself.
-pub fn complete_from_wire(set: v1::CompleteSet) -> Result<Wanted, BadMessage> {
+/// [`BadMessage`] if the position is missing.
+pub fn complete_from_wire(set: v1::CompleteSet) -> Result<AssignmentUpdate, BadMessage> {
     let more = set.more;
-    let whole = wanted(set.position, None, set.assignments, set.released)?;
-    Ok(Wanted { more, ..whole })
+    let whole = update_from_wire(set.position, None, set.assignments, set.released)?;
+    Ok(AssignmentUpdate { more, ..whole })
 }
 
-/// Reads an increment, see [`complete_from_wire`].
+/// Decodes an increment in the same way as [`complete_from_wire`].
 ///
 /// # Errors
-/// [`BadMessage`] when it has no position.
-pub fn increment_from_wire(increment: v1::Increment) -> Result<Wanted, BadMessage> {
+/// [`BadMessage`] if the position is missing.
+pub fn increment_from_wire(increment: v1::Increment) -> Result<AssignmentUpdate, BadMessage> {
     let base = Some(Revision(increment.base));
-    wanted(increment.position, base, increment.assignments, increment.released)
+    update_from_wire(increment.position, base, increment.assignments, increment.released)
 }
 
-fn wanted(
+fn update_from_wire(
     position: Option<v1::Position>,
     base: Option<Revision>,
     assignments: Vec<v1::Assignment>,
     released: Vec<u64>,
-) -> Result<Wanted, BadMessage> {
-    let order = |assignment: v1::Assignment| match (v1::Order::try_from(assignment.order), assignment.spec) {
-        (Ok(v1::Order::Stop), _) => DesiredStatus::Stop,
-        (Ok(v1::Order::Run), Some(spec)) => match spec::from_wire(spec) {
+) -> Result<AssignmentUpdate, BadMessage> {
+    let status = |assignment: v1::Assignment| match (
+        v1::DesiredStatus::try_from(assignment.desired_status),
+        assignment.spec,
+    ) {
+        (Ok(v1::DesiredStatus::Stop), _) => DesiredStatus::Stop,
+        (Ok(v1::DesiredStatus::Run), Some(spec)) => match spec::from_wire(spec) {
             Ok(spec) => DesiredStatus::Run(Box::new(spec)),
-            Err(fault) => DesiredStatus::Unreadable(fault),
+            Err(error) => DesiredStatus::Unreadable(error),
         },
-        (Ok(v1::Order::Run), None) => DesiredStatus::Unreadable(BadMessage { field: "spec" }),
+        (Ok(v1::DesiredStatus::Run), None) => DesiredStatus::Unreadable(BadMessage { field: "spec" }),
         _ => DesiredStatus::Unreadable(BadMessage { field: "order" }),
     };
-    Ok(Wanted {
+    Ok(AssignmentUpdate {
         position: position_from_wire(position)?,
         base,
         more: false,
-        orders: assignments.into_iter().map(|one| (AllocId(one.alloc_id), order(one))).collect(),
+        desired: assignments.into_iter().map(|item| (AllocId(item.alloc_id), status(item))).collect(),
         released: released.into_iter().map(AllocId).collect(),
     })
 }
 
-/// Reads a position.
+/// Decodes a position.
 ///
 /// # Errors
-/// [`BadMessage`] when there is none, or it is of no cluster.
+/// [`BadMessage`] if the position is missing or its cluster epoch is zero.
 pub fn position_from_wire(position: Option<v1::Position>) -> Result<Position, BadMessage> {
-    let position = position.filter(|at| at.incarnation != 0).ok_or(BadMessage { field: "position" })?;
+    let position = position.filter(|at| at.cluster_epoch != 0).ok_or(BadMessage { field: "position" })?;
     Ok(Position {
-        incarnation: Incarnation(position.incarnation),
-        reign: Revision(position.reign),
+        cluster_epoch: ClusterEpoch(position.cluster_epoch),
+        leader_epoch: Revision(position.leader_epoch),
         revision: Revision(position.revision),
     })
 }
 
-/// Writes a position.
+/// Encodes a position as a protobuf message.
 #[must_use]
 pub fn position_to_wire(position: Position) -> v1::Position {
     v1::Position {
-        incarnation: position.incarnation.0,
-        reign: position.reign.0,
+        cluster_epoch: position.cluster_epoch.0,
+        leader_epoch: position.leader_epoch.0,
         revision: position.revision.0,
     }
 }

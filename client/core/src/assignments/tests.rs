@@ -4,167 +4,173 @@ use proto::model::JobType;
 use super::*;
 use crate::testing::spec;
 
-const OURS: Incarnation = Incarnation(77);
+const OURS: ClusterEpoch = ClusterEpoch(77);
 
-fn position(reign: u64, revision: u64) -> Position {
-    Position { incarnation: OURS, reign: Revision(reign), revision: Revision(revision) }
+fn position(leader_epoch: u64, revision: u64) -> Position {
+    Position { cluster_epoch: OURS, leader_epoch: Revision(leader_epoch), revision: Revision(revision) }
 }
 
 fn run() -> DesiredStatus {
     DesiredStatus::Run(Box::new(spec(JobType::Service, &["web"])))
 }
 
-fn held(ids: &[(u64, bool)]) -> BTreeMap<AllocId, Held> {
+fn local_allocs(ids: &[(u64, bool)]) -> BTreeMap<AllocId, LocalAlloc> {
     ids.iter()
         .map(|(id, has_ended)| {
-            (AllocId(*id), Held { spec: Arc::new(spec(JobType::Service, &["web"])), has_ended: *has_ended })
+            (
+                AllocId(*id),
+                LocalAlloc { spec: Arc::new(spec(JobType::Service, &["web"])), has_ended: *has_ended },
+            )
         })
         .collect()
 }
 
-fn complete(at: Position, orders: Vec<(u64, DesiredStatus)>) -> Wanted {
-    let orders = orders.into_iter().map(|(id, order)| (AllocId(id), order)).collect();
-    Wanted { position: at, base: None, more: false, orders, released: BTreeSet::new() }
+fn complete(at: Position, desired: Vec<(u64, DesiredStatus)>) -> AssignmentUpdate {
+    let desired = desired.into_iter().map(|(id, status)| (AllocId(id), status)).collect();
+    AssignmentUpdate { position: at, base: None, more: false, desired, released: BTreeSet::new() }
 }
 
-fn increment(at: Position, base: u64, orders: Vec<(u64, DesiredStatus)>) -> Wanted {
-    Wanted { base: Some(Revision(base)), ..complete(at, orders) }
+fn increment(at: Position, base: u64, desired: Vec<(u64, DesiredStatus)>) -> AssignmentUpdate {
+    AssignmentUpdate { base: Some(Revision(base)), ..complete(at, desired) }
 }
 
 #[test]
-fn what_a_complete_set_does_not_name_goes_on() {
+fn allocation_missing_from_complete_set_keeps_running() {
     let set = complete(position(1, 9), vec![]);
-    assert_eq!(decide(position(1, 5), None, &held(&[(1, false), (2, false)]), set), Decision::Follow(vec![]));
+    assert_eq!(
+        decide(position(1, 5), None, &local_allocs(&[(1, false), (2, false)]), set),
+        Decision::Apply(vec![])
+    );
 }
 
 #[test]
-fn a_stop_order_from_an_older_state_is_not_obeyed() {
+fn stop_from_older_position_is_ignored() {
     for old in [position(1, 4), position(0, 900)] {
         let set = complete(old, vec![(1, DesiredStatus::Stop)]);
-        assert_eq!(decide(position(1, 5), None, &held(&[(1, false)]), set), Decision::AskComplete);
+        assert_eq!(decide(position(1, 5), None, &local_allocs(&[(1, false)]), set), Decision::Resync);
     }
 }
 
 #[test]
-fn a_stop_order_from_a_state_as_new_as_the_newest_is_obeyed() {
+fn stop_from_current_or_newer_position_is_applied() {
     for at in [position(1, 5), position(1, 6), position(2, 0)] {
         let set = complete(at, vec![(1, DesiredStatus::Stop)]);
-        let decision = decide(position(1, 5), None, &held(&[(1, false)]), set);
-        assert_eq!(decision, Decision::Follow(vec![Action::Stop(AllocId(1))]));
+        let decision = decide(position(1, 5), None, &local_allocs(&[(1, false)]), set);
+        assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(1))]));
     }
 }
 
 #[test]
-fn an_older_state_starts_nothing_either() {
+fn start_from_older_position_is_ignored() {
     let set = complete(position(1, 4), vec![(1, run())]);
-    assert_eq!(decide(position(1, 5), None, &held(&[]), set), Decision::AskComplete);
+    assert_eq!(decide(position(1, 5), None, &local_allocs(&[]), set), Decision::Resync);
 }
 
 #[test]
-fn an_increment_on_another_set_asks_for_a_complete_one() {
+fn increment_with_wrong_base_requests_resync() {
     let newest = position(1, 5);
     for base in [None, Some(Revision(4)), Some(Revision(7))] {
         let message = increment(position(1, 8), 5, vec![(1, run())]);
-        let decision = decide(newest, base.filter(|base| base.0 != 5), &held(&[]), message);
-        assert_eq!(decision, Decision::AskComplete, "{base:?}");
+        let decision = decide(newest, base.filter(|base| base.0 != 5), &local_allocs(&[]), message);
+        assert_eq!(decision, Decision::Resync, "{base:?}");
     }
     let message = increment(position(1, 8), 5, vec![(1, run())]);
-    assert!(matches!(decide(newest, Some(Revision(5)), &held(&[]), message), Decision::Follow(_)));
+    assert!(matches!(decide(newest, Some(Revision(5)), &local_allocs(&[]), message), Decision::Apply(_)));
 }
 
 #[test]
 fn duplicates_are_harmless() {
     let message = increment(position(1, 8), 5, vec![(1, run()), (2, DesiredStatus::Stop)]);
-    assert_eq!(decide(position(1, 8), Some(Revision(8)), &held(&[]), message), Decision::Duplicate);
+    assert_eq!(decide(position(1, 8), Some(Revision(8)), &local_allocs(&[]), message), Decision::Duplicate);
     let set = complete(position(1, 8), vec![(1, run()), (2, DesiredStatus::Stop)]);
-    let holding = held(&[(1, false), (2, true)]);
-    assert_eq!(decide(position(1, 8), Some(Revision(8)), &holding, set), Decision::Follow(vec![]));
+    let existing = local_allocs(&[(1, false), (2, true)]);
+    assert_eq!(decide(position(1, 8), Some(Revision(8)), &existing, set), Decision::Apply(vec![]));
 }
 
 #[test]
-fn an_order_to_stop_what_is_not_here_is_answered() {
+fn stop_of_unknown_allocation_reports_it_absent() {
     let set = complete(position(1, 8), vec![(3, DesiredStatus::Stop)]);
-    let decision = decide(position(1, 8), None, &held(&[]), set);
-    assert_eq!(decision, Decision::Follow(vec![Action::ReportAbsent(AllocId(3))]));
+    let decision = decide(position(1, 8), None, &local_allocs(&[]), set);
+    assert_eq!(decision, Decision::Apply(vec![Action::ReportAbsent(AllocId(3))]));
 }
 
 #[test]
-fn only_what_has_ended_is_released() {
+fn only_terminal_allocations_are_released() {
     let mut set = complete(position(1, 8), vec![]);
     set.released = [1, 2, 3].map(AllocId).into();
-    let decision = decide(position(1, 8), None, &held(&[(1, true), (2, false)]), set);
-    assert_eq!(decision, Decision::Follow(vec![Action::Release(AllocId(1))]));
+    let decision = decide(position(1, 8), None, &local_allocs(&[(1, true), (2, false)]), set);
+    assert_eq!(decision, Decision::Apply(vec![Action::Release(AllocId(1))]));
 }
 
 #[test]
-fn a_number_used_twice_never_touches_what_runs() {
+fn conflicting_id_leaves_running_allocation_unchanged() {
     let mut other = spec(JobType::Service, &["web"]);
     other.job = "another".into();
     let set = complete(position(1, 8), vec![(1, DesiredStatus::Run(Box::new(other)))]);
-    let decision = decide(position(1, 8), None, &held(&[(1, false)]), set);
-    assert_eq!(decision, Decision::Follow(vec![Action::KeepConflicting(AllocId(1))]));
+    let decision = decide(position(1, 8), None, &local_allocs(&[(1, false)]), set);
+    assert_eq!(decision, Decision::Apply(vec![Action::KeepConflicting(AllocId(1))]));
 }
 
 #[test]
-fn one_unreadable_assignment_costs_only_itself() {
+fn unreadable_assignment_does_not_affect_others() {
     let set = v1::CompleteSet {
         position: Some(position_to_wire(position(1, 8))),
         assignments: vec![
-            v1::Assignment { alloc_id: 1, order: 99, spec: None },
-            v1::Assignment { alloc_id: 2, order: v1::Order::Stop.into(), spec: None },
+            v1::Assignment { alloc_id: 1, desired_status: 99, spec: None },
+            v1::Assignment { alloc_id: 2, desired_status: v1::DesiredStatus::Stop.into(), spec: None },
         ],
         released: vec![],
         more: false,
     };
-    let wanted = complete_from_wire(set).expect("it has a position");
-    let decision = decide(position(1, 8), None, &held(&[(1, false), (2, false)]), wanted);
-    assert_eq!(decision, Decision::Follow(vec![Action::Stop(AllocId(2))]));
+    let update = complete_from_wire(set).expect("the set has a position");
+    let decision = decide(position(1, 8), None, &local_allocs(&[(1, false), (2, false)]), update);
+    assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(2))]));
 }
 
 #[test]
-fn a_new_life_of_the_state_is_followed_only_when_it_names_the_one_known() {
-    let theirs = Position { incarnation: Incarnation(88), ..position(1, 1) };
-    assert_eq!(greet(None, theirs, None), Ok(theirs));
-    assert_eq!(greet(Some(position(9, 9)), theirs, Some(OURS)), Ok(theirs));
-    for previous in [None, Some(Incarnation(66))] {
-        let refused = greet(Some(position(9, 9)), theirs, previous);
-        assert_eq!(refused, Err(Foreign { theirs: Incarnation(88), ours: OURS }));
+fn new_cluster_epoch_must_name_the_previous_one() {
+    let theirs = Position { cluster_epoch: ClusterEpoch(88), ..position(1, 1) };
+    assert_eq!(accept_position(None, theirs, None), Ok(theirs));
+    assert_eq!(accept_position(Some(position(9, 9)), theirs, Some(OURS)), Ok(theirs));
+    for previous in [None, Some(ClusterEpoch(66))] {
+        let rejected = accept_position(Some(position(9, 9)), theirs, previous);
+        assert_eq!(rejected, Err(ForeignClusterError { theirs: ClusterEpoch(88), ours: OURS }));
     }
 }
 
 #[test]
-fn a_lagging_server_does_not_make_the_agent_forget_what_it_saw() {
-    assert_eq!(greet(Some(position(9, 9)), position(1, 1), None), Ok(position(9, 9)));
+fn lagging_server_does_not_lower_newest_position() {
+    assert_eq!(accept_position(Some(position(9, 9)), position(1, 1), None), Ok(position(9, 9)));
 }
 
 proptest! {
     #[test]
-    fn nothing_is_ever_stopped_without_an_order_that_is_new_enough(
+    fn stops_require_a_current_stop_request(
         newest in (0u64..4, 0u64..6),
         at in (0u64..4, 0u64..6),
         base in proptest::option::of(0u64..6),
         builds_on in proptest::option::of(0u64..6),
-        orders in proptest::collection::btree_map(0u64..6, any::<bool>(), 0..6),
-        holding in proptest::collection::btree_map(0u64..6, any::<bool>(), 0..6),
-        same_life in any::<bool>(),
+        desired in proptest::collection::btree_map(0u64..6, any::<bool>(), 0..6),
+        existing in proptest::collection::btree_map(0u64..6, any::<bool>(), 0..6),
+        same_epoch in any::<bool>(),
     ) {
         let newest = position(newest.0, newest.1);
         let mut at = position(at.0, at.1);
-        if !same_life {
-            at.incarnation = Incarnation(1);
+        if !same_epoch {
+            at.cluster_epoch = ClusterEpoch(1);
         }
         let named: Vec<_> =
-            orders.iter().map(|(id, stop)| (*id, if *stop { DesiredStatus::Stop } else { run() })).collect();
-        let wanted = Wanted { base: builds_on.map(Revision), ..complete(at, named) };
-        let holding: Vec<_> = holding.into_iter().collect();
-        let decision = decide(newest, base.map(Revision), &held(&holding), wanted);
-        if let Decision::Follow(actions) = decision {
+            desired.iter().map(|(id, stop)| (*id, if *stop { DesiredStatus::Stop } else { run() })).collect();
+        let update = AssignmentUpdate { base: builds_on.map(Revision), ..complete(at, named) };
+        let existing: Vec<_> = existing.into_iter().collect();
+        let decision = decide(newest, base.map(Revision), &local_allocs(&existing), update);
+        if let Decision::Apply(actions) = decision {
             prop_assert!(at.is_not_older_than(newest));
             prop_assert!(builds_on.is_none() || builds_on == base);
             for action in actions {
                 if let Action::Stop(id) = action {
-                    prop_assert_eq!(orders.get(&id.0), Some(&true));
-                    prop_assert!(holding.contains(&(id.0, false)));
+                    prop_assert_eq!(desired.get(&id.0), Some(&true));
+                    prop_assert!(existing.contains(&(id.0, false)));
                 }
             }
         }

@@ -6,42 +6,41 @@
 
 use std::time::Duration;
 
-use proto::model::{Check, CheckRestart, Checked, Group, Initial, Probe, Verdict};
+use proto::model::{Check, CheckRestart, CheckResult, CheckStatus, Group, Initial, Probe};
 use proto::time::BootTime;
 
 use crate::task_machine::Now;
 
 /// How often Docker is asked for the result of a container's own health check.
-const OWN_HEALTH_EVERY: Duration = Duration::from_secs(5);
+const DOCKER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay before the first health check of a task. It is short so that a fast task becomes healthy quickly.
-const CHECK_FIRST: Duration = Duration::from_millis(50);
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
 
 /// Check failures of a starting task are reported only after this time, because early failures are normal.
 const CHECK_REPORT_AFTER: Duration = Duration::from_secs(5);
 
-/// A check of a task, as its group has it.
+/// A health check of a task, together with the settings of its service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
-    /// The check.
+pub struct TaskCheck {
     pub check: Check,
-    /// The service that it belongs to, by its place in the group; none: the whole task.
+    /// The index of the check's service in the group. `None` if the check applies to the whole task.
     pub service: Option<usize>,
-    /// The port of the group that it asks, if it asks one.
+    /// The name of the port to probe, if any.
     pub port: Option<String>,
-    /// When the task is restarted for it.
+    /// The policy for restarting the task when this check fails.
     pub restart: Option<CheckRestart>,
 }
 
-/// Returns what is asked of a task. `has_own`: it is a container with a health check of its own, which counts whether a service names it or
-/// not.
+/// Returns the health checks of a task. `has_docker_check` means that the container defines a Docker health
+/// check, which is included even if no service refers to it.
 #[must_use]
-pub fn questions(group: &Group, task: &str, has_own: bool) -> Vec<Question> {
+pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<TaskCheck> {
     let of_task = group.services.iter().enumerate().filter(|(_, service)| service.task == task);
-    let mut all: Vec<Question> = of_task
+    let mut all: Vec<TaskCheck> = of_task
         .flat_map(|(index, service)| {
             let (port, restart) = (service.port.clone(), service.check_restart);
-            service.checks.iter().map(move |check| Question {
+            service.checks.iter().map(move |check| TaskCheck {
                 check: check.clone(),
                 service: Some(index),
                 port: port.clone(),
@@ -49,147 +48,152 @@ pub fn questions(group: &Group, task: &str, has_own: bool) -> Vec<Question> {
             })
         })
         .collect();
-    if has_own && !all.iter().any(|one| one.check.probe == Probe::Docker) {
-        let check = Check { interval: OWN_HEALTH_EVERY, ..Check::new(Probe::Docker) };
-        all.push(Question { check, service: None, port: None, restart: None });
+    if has_docker_check && !all.iter().any(|item| item.check.probe == Probe::Docker) {
+        let check = Check { interval: DOCKER_HEALTH_INTERVAL, ..Check::new(Probe::Docker) };
+        all.push(TaskCheck { check, service: None, port: None, restart: None });
     }
     all
 }
 
-/// What is known of one check of one try of its task.
+/// The state of one health check during one attempt of its task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckState {
-    /// What it says.
-    pub verdict: Verdict,
-    /// The last bad answer, as long as no good one has followed.
-    pub why: String,
-    /// When it is asked next.
+    pub status: CheckStatus,
+    /// The output of the last failure. Cleared by a success.
+    pub message: String,
+    /// When the check runs next.
     pub next_at: BootTime,
-    /// Since when this is asked.
+    /// When checking began.
     since: BootTime,
-    /// By how much the first regular question comes sooner: what began together is not asked together for ever.
-    lead: Duration,
-    /// Pause before the next early question.
-    pause: Duration,
-    /// From when on the next bad answer counts.
+    /// Shortens the first regular interval, so that checks that started together do not stay synchronized.
+    offset: Duration,
+    /// The current delay between early checks.
+    backoff: Duration,
+    /// Failures before this time are not counted.
     counts_from: BootTime,
-    good_in_a_row: u32,
-    bad_in_a_row: u32,
-    /// Bad answers in a row that count for a restart.
-    bad_for_restart: u32,
+    consecutive_successes: u32,
+    consecutive_failures: u32,
+    /// Consecutive failures that count toward a restart.
+    restart_failures: u32,
 }
 
-/// What follows from an answer beside the new state.
+/// The action that a check result requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consequence {
-    /// Nothing.
+pub enum CheckAction {
     None,
-    /// The task is to be restarted.
+    /// Restart the task.
     Restart,
 }
 
 impl CheckState {
-    /// Begins to ask. `is_new`: the try has just been started; else the agent found it running, and knows nothing yet. `share` of 0 to 1
-    /// spreads the first questions of many that begin at once.
+    /// Creates the initial state. `is_new` is true if the attempt just started, and false if the agent
+    /// recovered a running task whose health is unknown. `jitter` (0 to 1) spreads out checks that start at
+    /// the same time.
     #[must_use]
-    pub fn begin(check: &Check, is_new: bool, share: f64, now: BootTime) -> Self {
-        let verdict = match (is_new, check.initial) {
-            (false, _) => Verdict::Unknown,
-            (true, Initial::Critical) => Verdict::Starting,
-            (true, Initial::Passing) => Verdict::Passing,
+    pub fn new(check: &Check, is_new: bool, jitter: f64, now: BootTime) -> Self {
+        let status = match (is_new, check.initial) {
+            (false, _) => CheckStatus::Unknown,
+            (true, Initial::Critical) => CheckStatus::Starting,
+            (true, Initial::Passing) => CheckStatus::Passing,
         };
-        let share = share.clamp(0.0, 1.0);
-        let first = if is_new { CHECK_FIRST } else { check.interval.min(CHECK_FIRST * 10) };
+        let jitter = jitter.clamp(0.0, 1.0);
+        let first = if is_new { FIRST_CHECK_DELAY } else { check.interval.min(FIRST_CHECK_DELAY * 10) };
         Self {
-            verdict,
-            why: String::new(),
-            next_at: now.plus(first / 2 + first.mul_f64(share / 2.0)),
-            lead: check.interval.mul_f64(share / 2.0),
+            status,
+            message: String::new(),
+            next_at: now.plus(first / 2 + first.mul_f64(jitter / 2.0)),
+            offset: check.interval.mul_f64(jitter / 2.0),
             since: now,
-            pause: CHECK_FIRST,
+            backoff: FIRST_CHECK_DELAY,
             counts_from: now.plus(check.interval),
-            good_in_a_row: 0,
-            bad_in_a_row: 0,
-            bad_for_restart: 0,
+            consecutive_successes: 0,
+            consecutive_failures: 0,
+            restart_failures: 0,
         }
     }
 
-    /// Takes in the answer to a question that was asked at `asked`: none is a good one, else why it is bad.
+    /// Records the result of a check that ran at `checked_at`. `failure` is the failure output, or `None` on
+    /// success.
     #[must_use]
-    pub fn answered(
+    pub fn record(
         mut self,
         check: &Check,
         restart: Option<CheckRestart>,
-        bad: Option<String>,
-        asked: BootTime,
-    ) -> (Self, Consequence) {
-        let Some(why) = bad else {
-            self.good_in_a_row = self.good_in_a_row.saturating_add(1);
-            (self.bad_in_a_row, self.bad_for_restart) = (0, 0);
-            let lead = std::mem::take(&mut self.lead);
-            (self.counts_from, self.next_at) = (asked, asked.plus(check.interval - lead));
-            self.why.clear();
-            if self.good_in_a_row >= check.success {
-                self.verdict = Verdict::Passing;
+        failure: Option<String>,
+        checked_at: BootTime,
+    ) -> (Self, CheckAction) {
+        let Some(message) = failure else {
+            self.consecutive_successes = self.consecutive_successes.saturating_add(1);
+            (self.consecutive_failures, self.restart_failures) = (0, 0);
+            let lead = std::mem::take(&mut self.offset);
+            (self.counts_from, self.next_at) = (checked_at, checked_at.plus(check.interval - lead));
+            self.message.clear();
+            if self.consecutive_successes >= check.success {
+                self.status = CheckStatus::Passing;
             }
-            return (self, Consequence::None);
+            return (self, CheckAction::None);
         };
-        self.good_in_a_row = 0;
-        self.why = why;
-        let counts = asked >= self.counts_from;
+        self.consecutive_successes = 0;
+        self.message = message;
+        let counts = checked_at >= self.counts_from;
         if counts {
-            self.counts_from = asked.plus(check.interval);
-            self.bad_in_a_row = self.bad_in_a_row.saturating_add(1);
-            let is_over = restart.is_some_and(|restart| asked.since(self.since) >= restart.grace);
-            self.bad_for_restart = self.bad_for_restart.saturating_add(u32::from(is_over));
+            self.counts_from = checked_at.plus(check.interval);
+            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+            let past_grace = restart.is_some_and(|restart| checked_at.since(self.since) >= restart.grace);
+            self.restart_failures = self.restart_failures.saturating_add(u32::from(past_grace));
         }
-        if self.bad_in_a_row >= check.failures {
-            self.verdict = Verdict::Failing;
+        if self.consecutive_failures >= check.failures {
+            self.status = CheckStatus::Failing;
         }
-        self.next_at = self.after_bad(check, asked);
-        let is_due = restart.is_some_and(|restart| self.bad_for_restart >= restart.limit);
-        (self, if is_due { Consequence::Restart } else { Consequence::None })
+        self.next_at = self.next_after_failure(check, checked_at);
+        let is_due = restart.is_some_and(|restart| self.restart_failures >= restart.limit);
+        (self, if is_due { CheckAction::Restart } else { CheckAction::None })
     }
 
-    /// Nobody could say: whoever was to be asked for the answer is away. Or it does not count yet, and `early` is why it would be bad.
+    /// Schedules the next check without counting a result. Used when the result is unavailable, or when a
+    /// failure does not count yet; `early` is the output of such a failure.
     #[must_use]
-    pub fn unanswered(mut self, check: &Check, early: Option<String>, asked: BootTime) -> Self {
-        self.why = early.unwrap_or(self.why);
-        self.next_at = self.after_bad(check, asked);
+    pub fn skip(mut self, check: &Check, early: Option<String>, checked_at: BootTime) -> Self {
+        self.message = early.unwrap_or(self.message);
+        self.next_at = self.next_after_failure(check, checked_at);
         self
     }
 
-    /// Returns when to ask again after a bad answer.
-    fn after_bad(&mut self, check: &Check, asked: BootTime) -> BootTime {
-        if !matches!(self.verdict, Verdict::Starting | Verdict::Unknown) {
-            return asked.plus(check.interval);
+    /// Returns the time of the next check after a failure.
+    fn next_after_failure(&mut self, check: &Check, checked_at: BootTime) -> BootTime {
+        if !matches!(self.status, CheckStatus::Starting | CheckStatus::Unknown) {
+            return checked_at.plus(check.interval);
         }
-        self.pause = (self.pause * 2).min(check.interval);
-        asked.plus(self.pause)
+        self.backoff = (self.backoff * 2).min(check.interval);
+        checked_at.plus(self.backoff)
     }
 
-    /// Returns why it does not pass, as far as that is worth telling: what has just started answers badly at first.
+    /// Returns the failure message to report. It is empty while the check passes and during the first seconds
+    /// of an attempt, when failures are expected.
     #[must_use]
-    pub fn told(&self, now: BootTime) -> &str {
-        let is_early = self.verdict == Verdict::Starting && now.since(self.since) < CHECK_REPORT_AFTER;
-        if self.verdict == Verdict::Passing || is_early { "" } else { &self.why }
+    pub fn reported_message(&self, now: BootTime) -> &str {
+        let is_early = self.status == CheckStatus::Starting && now.since(self.since) < CHECK_REPORT_AFTER;
+        if self.status == CheckStatus::Passing || is_early { "" } else { &self.message }
     }
 }
 
-/// Puts together what all checks of a task say: the worst counts. `before` is what was said last: the words for the same verdict stay, so
-/// that a check whose bad answers differ is told once.
+/// Combines the checks of a task into one result, using the worst status. Returns `None` if there are no
+/// checks.
+///
+/// `before` is the previous result. Its message is kept while the status stays the same, so a check with
+/// varying output is reported only once.
 #[must_use]
-pub fn overall<'s>(
+pub fn aggregate<'s>(
     states: impl Iterator<Item = &'s CheckState>,
-    before: Option<&Checked>,
+    before: Option<&CheckResult>,
     now: Now,
-) -> Option<Checked> {
-    let worst = states.min_by_key(|state| state.verdict)?;
-    let why = worst.told(now.boot);
-    match before.filter(|before| before.verdict == worst.verdict) {
-        Some(before) if !before.why.is_empty() => Some(before.clone()),
-        Some(before) => Some(Checked { why: why.to_owned(), ..before.clone() }),
-        None => Some(Checked { verdict: worst.verdict, since: now.wall, why: why.to_owned() }),
+) -> Option<CheckResult> {
+    let worst = states.min_by_key(|state| state.status)?;
+    let message = worst.reported_message(now.boot);
+    match before.filter(|before| before.status == worst.status) {
+        Some(before) if !before.message.is_empty() => Some(before.clone()),
+        Some(before) => Some(CheckResult { message: message.to_owned(), ..before.clone() }),
+        None => Some(CheckResult { status: worst.status, since: now.wall, message: message.to_owned() }),
     }
 }
 

@@ -10,153 +10,166 @@ fn tcp() -> Check {
     Check::new(Probe::Tcp)
 }
 
-fn bad() -> Option<String> {
+fn failure() -> Option<String> {
     Some("tcp: connection refused".to_owned())
 }
 
-/// Asks whenever it is due for so many seconds; `answers` says for a time in ms since the start whether the answer is a good one. Returns
-/// the last state, how often it was asked, and after how many ms it was to be restarted.
+/// Simulates a check for `seconds`. `passes_at` maps milliseconds since the start to the result. Returns the
+/// final state, the number of checks run, and the time of the restart in milliseconds, if any.
 fn run(
     check: &Check,
     restart: Option<CheckRestart>,
     seconds: u64,
-    answers: impl Fn(u64) -> bool,
+    passes_at: impl Fn(u64) -> bool,
 ) -> (CheckState, u32, Option<u64>) {
-    let mut state = CheckState::begin(check, true, 0.5, START);
-    for asked in 0..u32::MAX {
+    let mut state = CheckState::new(check, true, 0.5, START);
+    for runs in 0..u32::MAX {
         let now = state.next_at;
         let after = now.since(START).as_millis() as u64;
         if after > seconds * 1000 {
-            return (state, asked, None);
+            return (state, runs, None);
         }
-        let why = (!answers(after)).then(|| bad().expect("it is one"));
-        let (next, consequence) = state.answered(check, restart, why, now);
+        let message = (!passes_at(after)).then(|| failure().expect("a failure"));
+        let (next, action) = state.record(check, restart, message, now);
         state = next;
-        if consequence == Consequence::Restart {
-            return (state, asked, Some(after));
+        if action == CheckAction::Restart {
+            return (state, runs, Some(after));
         }
     }
-    unreachable!("time passes")
+    unreachable!("simulated time always advances")
 }
 
 #[test]
-fn what_starts_soon_is_known_to_be_well_soon() {
+fn fast_task_becomes_healthy_quickly() {
     let check = tcp();
-    let mut state = CheckState::begin(&check, true, 0.5, START);
-    assert_eq!(state.verdict, Verdict::Starting);
-    while state.verdict == Verdict::Starting {
-        let asked = state.next_at;
-        let why = bad().filter(|_| asked < START.plus(Duration::from_millis(700)));
-        state = state.answered(&check, None, why, asked).0;
-        assert!(asked < START.plus(Duration::from_millis(1500)));
+    let mut state = CheckState::new(&check, true, 0.5, START);
+    assert_eq!(state.status, CheckStatus::Starting);
+    while state.status == CheckStatus::Starting {
+        let checked_at = state.next_at;
+        let message = failure().filter(|_| checked_at < START.plus(Duration::from_millis(700)));
+        state = state.record(&check, None, message, checked_at).0;
+        assert!(checked_at < START.plus(Duration::from_millis(1500)));
     }
-    assert_eq!((state.verdict, state.why.as_str()), (Verdict::Passing, ""));
+    assert_eq!((state.status, state.message.as_str()), (CheckStatus::Passing, ""));
 }
 
 #[test]
-fn early_questions_are_few_and_do_not_count() {
-    let (state, asked, _) = run(&tcp(), None, 25, |_| false);
-    assert_eq!((state.verdict, asked), (Verdict::Starting, 9));
+fn early_checks_back_off_and_do_not_count() {
+    let (state, runs, _) = run(&tcp(), None, 25, |_| false);
+    assert_eq!((state.status, runs), (CheckStatus::Starting, 9));
     let (state, ..) = run(&tcp(), None, 35, |_| false);
-    assert_eq!(state.verdict, Verdict::Failing, "three of them, each 10s after the one before");
+    assert_eq!(state.status, CheckStatus::Failing, "three failures, 10s apart");
 }
 
 #[test]
-fn it_fails_after_so_many_bad_answers_in_a_row_and_passes_again_after_so_many_good_ones() {
+fn status_follows_failure_and_success_thresholds() {
     let check = Check { failures: 3, success: 2, ..tcp() };
     let passes = |seconds, from: u64, to: u64| {
-        run(&check, None, seconds, |after| !(from..to).contains(&after)).0.verdict == Verdict::Passing
+        run(&check, None, seconds, |after| !(from..to).contains(&after)).0.status == CheckStatus::Passing
     };
-    assert!(passes(100, 50_000, 65_000), "one or two bad answers are none");
+    assert!(passes(100, 50_000, 65_000), "two failures are below the threshold");
     assert!(!passes(100, 50_000, 200_000));
     assert!(!passes(100, 50_000, 95_000) && passes(130, 50_000, 95_000));
 }
 
 #[test]
-fn a_restart_is_due_after_its_limit_and_never_within_the_grace() {
+fn restart_requires_limit_failures_after_grace() {
     let restart = Some(CheckRestart { limit: 2, grace: Duration::from_secs(60) });
-    let never_well = run(&tcp(), restart, 200, |_| false).2.expect("a restart");
-    assert!((70_000..=95_000).contains(&never_well), "{never_well}");
-    let once_well = run(&tcp(), restart, 200, |after| after < 100_000).2.expect("a restart");
-    assert!((110_000..=120_000).contains(&once_well), "{once_well}");
+    let never_healthy = run(&tcp(), restart, 200, |_| false).2.expect("a restart");
+    assert!((70_000..=95_000).contains(&never_healthy), "{never_healthy}");
+    let once_healthy = run(&tcp(), restart, 200, |after| after < 100_000).2.expect("a restart");
+    assert!((110_000..=120_000).contains(&once_healthy), "{once_healthy}");
     assert_eq!(run(&tcp(), None, 200, |_| false).2, None);
 }
 
 #[test]
-fn an_agent_that_comes_back_says_nothing_before_it_knows() {
+fn recovered_task_is_unknown_until_checked() {
     let check = tcp();
-    let state = CheckState::begin(&check, false, 1.0, START);
-    assert_eq!(state.verdict, Verdict::Unknown);
-    let asked = state.next_at;
-    let (after_bad, _) = state.clone().answered(&check, None, bad(), asked);
-    assert_eq!(after_bad.verdict, Verdict::Unknown, "one bad answer is none, as ever");
-    assert_eq!(state.answered(&check, None, None, asked).0.verdict, Verdict::Passing);
+    let state = CheckState::new(&check, false, 1.0, START);
+    assert_eq!(state.status, CheckStatus::Unknown);
+    let checked_at = state.next_at;
+    let (after_failure, _) = state.clone().record(&check, None, failure(), checked_at);
+    assert_eq!(after_failure.status, CheckStatus::Unknown, "one failure is below the threshold");
+    assert_eq!(state.record(&check, None, None, checked_at).0.status, CheckStatus::Passing);
 }
 
 #[test]
-fn whoever_cannot_be_asked_changes_nothing_and_is_not_asked_without_end() {
+fn skipped_checks_keep_status_and_back_off() {
     let check = tcp();
-    let mut state = CheckState::begin(&check, true, 0.0, START);
-    let mut asked = 0;
+    let mut state = CheckState::new(&check, true, 0.0, START);
+    let mut runs = 0;
     while state.next_at < START.plus(Duration::from_secs(60)) {
         let at = state.next_at;
-        state = state.unanswered(&check, None, at);
-        asked += 1;
+        state = state.skip(&check, None, at);
+        runs += 1;
     }
-    assert_eq!(state.verdict, Verdict::Starting);
-    assert!(asked < 15, "{asked}");
+    assert_eq!(state.status, CheckStatus::Starting);
+    assert!(runs < 15, "{runs}");
 }
 
 #[test]
-fn all_checks_of_a_task_are_asked_and_its_container_once() {
+fn task_checks_include_docker_check_once() {
     let mut group = Group::new(JobType::Service, [("web".to_owned(), Task::new("/web"))]);
-    assert_eq!(questions(&group, "web", false), []);
-    let own = questions(&group, "web", true);
+    assert_eq!(task_checks(&group, "web", false), []);
+    let own = task_checks(&group, "web", true);
     assert_eq!((own.len(), &own[0].check.probe), (1, &Probe::Docker));
-    let service = |task: &str, probe| Service { checks: vec![Check::new(probe)], ..Service::of(task) };
+    let service = |task: &str, probe| Service { checks: vec![Check::new(probe)], ..Service::new(task) };
     group.services =
         vec![service("web", Probe::Docker), service("web", Probe::Tcp), service("db", Probe::Tcp)];
-    let asked: Vec<Probe> = questions(&group, "web", true).into_iter().map(|one| one.check.probe).collect();
-    assert_eq!(asked, [Probe::Docker, Probe::Tcp]);
+    let probes: Vec<Probe> =
+        task_checks(&group, "web", true).into_iter().map(|item| item.check.probe).collect();
+    assert_eq!(probes, [Probe::Docker, Probe::Tcp]);
 }
 
 #[test]
-fn the_worst_check_speaks_for_the_task_and_says_it_once() {
+fn aggregate_uses_worst_check_and_keeps_first_message() {
     let now = |seconds| Now { boot: START.plus(Duration::from_secs(seconds)), wall: Timestamp(seconds) };
-    let state = |verdict, why: &str| CheckState {
-        verdict,
-        why: why.to_owned(),
-        ..CheckState::begin(&tcp(), true, 0.0, START)
+    let state = |status, message: &str| CheckState {
+        status,
+        message: message.to_owned(),
+        ..CheckState::new(&tcp(), true, 0.0, START)
     };
-    let (good, failing) = (state(Verdict::Passing, ""), state(Verdict::Failing, "at 12:01"));
-    let said = overall([&good, &failing].into_iter(), None, now(60)).expect("checks");
-    assert_eq!((said.verdict, said.since, said.why.as_str()), (Verdict::Failing, Timestamp(60), "at 12:01"));
-    let later = state(Verdict::Failing, "at 12:02");
-    assert_eq!(overall([&later].into_iter(), Some(&said), now(70)), Some(said.clone()), "the same news");
-    let well = overall([&good].into_iter(), Some(&said), now(80)).expect("checks");
-    assert_eq!((well.verdict, well.since, well.why.as_str()), (Verdict::Passing, Timestamp(80), ""));
+    let (good, failing) = (state(CheckStatus::Passing, ""), state(CheckStatus::Failing, "at 12:01"));
+    let result = aggregate([&good, &failing].into_iter(), None, now(60)).expect("checks");
+    assert_eq!(
+        (result.status, result.since, result.message.as_str()),
+        (CheckStatus::Failing, Timestamp(60), "at 12:01")
+    );
+    let later = state(CheckStatus::Failing, "at 12:02");
+    assert_eq!(
+        aggregate([&later].into_iter(), Some(&result), now(70)),
+        Some(result.clone()),
+        "the result is unchanged"
+    );
+    let healthy = aggregate([&good].into_iter(), Some(&result), now(80)).expect("checks");
+    assert_eq!(
+        (healthy.status, healthy.since, healthy.message.as_str()),
+        (CheckStatus::Passing, Timestamp(80), "")
+    );
 
-    let starting = state(Verdict::Starting, "tcp: connection refused");
-    let early = overall([&starting].into_iter(), None, now(1)).expect("checks");
-    assert_eq!(early.why, "", "at first nobody answers");
-    let late = overall([&starting].into_iter(), Some(&early), now(6)).expect("checks");
-    assert_eq!((late.since, late.why.as_str()), (early.since, "tcp: connection refused"));
-    assert_eq!(overall(std::iter::empty(), None, now(1)), None);
+    let starting = state(CheckStatus::Starting, "tcp: connection refused");
+    let early = aggregate([&starting].into_iter(), None, now(1)).expect("checks");
+    assert_eq!(early.message, "", "early failures are not reported");
+    let late = aggregate([&starting].into_iter(), Some(&early), now(6)).expect("checks");
+    assert_eq!((late.since, late.message.as_str()), (early.since, "tcp: connection refused"));
+    assert_eq!(aggregate(std::iter::empty(), None, now(1)), None);
 }
 
-/// What a check says by its documentation, from all that was answered.
-fn by_the_book(check: &Check, answers: &[(BootTime, bool)]) -> Verdict {
-    let mut verdict = if check.initial == Initial::Passing { Verdict::Passing } else { Verdict::Starting };
-    for end in 1..=answers.len() {
-        let (run, last) = (&answers[..end], answers[end - 1].1);
+/// Reference model: computes the documented status from the full history of results.
+fn expected_status(check: &Check, results: &[(BootTime, bool)]) -> CheckStatus {
+    let mut status =
+        if check.initial == Initial::Passing { CheckStatus::Passing } else { CheckStatus::Starting };
+    for end in 1..=results.len() {
+        let (run, last) = (&results[..end], results[end - 1].1);
         let in_a_row = run.iter().rev().take_while(|(_, good)| *good == last);
         let mut times: Vec<BootTime> = in_a_row.map(|(at, _)| *at).collect();
         times.reverse();
         if last {
-            verdict = if times.len() >= check.success as usize { Verdict::Passing } else { verdict };
+            status = if times.len() >= check.success as usize { CheckStatus::Passing } else { status };
             continue;
         }
-        // Bad answers count once per interval: from the first, or from the start where no good one came before.
+        // Failures count once per interval, measured from the first failure, or from the start if the check
+        // has never passed.
         let is_first_row = times.len() == end;
         let mut from = if is_first_row { START.plus(check.interval) } else { times[0] };
         let mut count = 0;
@@ -165,31 +178,31 @@ fn by_the_book(check: &Check, answers: &[(BootTime, bool)]) -> Verdict {
                 (count, from) = (count + 1, at.plus(check.interval));
             }
         }
-        verdict = if count >= check.failures { Verdict::Failing } else { verdict };
+        status = if count >= check.failures { CheckStatus::Failing } else { status };
     }
-    verdict
+    status
 }
 
 proptest! {
     #[test]
-    fn it_says_what_is_documented(
-        answers in proptest::collection::vec((any::<bool>(), 0u64..3000), 0..60),
+    fn matches_reference_model(
+        results in proptest::collection::vec((any::<bool>(), 0u64..3000), 0..60),
         (success, failures, interval) in (1u32..4, 1u32..4, 1u64..20),
         passing in any::<bool>(),
-        share in 0.0f64..1.0,
+        jitter in 0.0f64..1.0,
     ) {
         let initial = if passing { Initial::Passing } else { Initial::Critical };
         let check = Check { success, failures, interval: Duration::from_secs(interval), initial, ..tcp() };
-        let mut state = CheckState::begin(&check, true, share, START);
+        let mut state = CheckState::new(&check, true, jitter, START);
         let mut history = Vec::new();
-        for (good, late) in answers {
-            // A busy agent asks later than it meant to, never sooner.
-            let asked = state.next_at.plus(Duration::from_millis(late));
-            history.push((asked, good));
-            state = state.answered(&check, None, if good { None } else { bad() }, asked).0;
-            prop_assert_eq!(state.verdict, by_the_book(&check, &history));
-            prop_assert!(state.next_at > asked, "it would be asked without end");
-            prop_assert!(state.next_at <= asked.plus(check.interval), "it would not be looked after");
+        for (good, late) in results {
+            // A busy agent may run a check late, but never early.
+            let checked_at = state.next_at.plus(Duration::from_millis(late));
+            history.push((checked_at, good));
+            state = state.record(&check, None, if good { None } else { failure() }, checked_at).0;
+            prop_assert_eq!(state.status, expected_status(&check, &history));
+            prop_assert!(state.next_at > checked_at, "the check would run in a busy loop");
+            prop_assert!(state.next_at <= checked_at.plus(check.interval), "the next check is more than one interval away");
         }
     }
 }

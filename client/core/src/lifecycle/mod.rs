@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{After, Checked, Condition, Group, Lifecycle, Task};
+use proto::model::{After, CheckResult, Condition, Group, Lifecycle, Task};
 use proto::time::{BootTime, Timestamp};
 
 use crate::alloc_lifecycle::AllocLifecycle;
@@ -35,149 +35,156 @@ const POSTSTOP_MAX: Duration = Duration::from_secs(300);
 /// allocations.
 pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(1);
 
-/// What is due.
+/// The tasks to start or stop now, and the updated lifecycle flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// To be remembered; saved with the turns, or by itself when it has changed and there are none.
-    pub course: AllocLifecycle,
-    /// [`TaskEvent::Start`] or [`TaskEvent::Stop`], in the order of the tasks' names. None for a task that was told already.
-    pub turns: Vec<(String, TaskEvent)>,
-    /// When to decide again though nothing else has happened.
+    /// The updated flags. Persist them together with the commands, or alone if only the flags changed.
+    pub flags: AllocLifecycle,
+    /// [`TaskEvent::Start`] and [`TaskEvent::Stop`] events, sorted by task name. A task never receives the
+    /// same command twice.
+    pub commands: Vec<(String, TaskEvent)>,
+    /// When to decide again if no event arrives first.
     pub wake_at: Option<BootTime>,
 }
 
-/// Decides whose turn it is. A second call for the tasks as they are after their turns has none.
+/// Decides which tasks to start and stop. Calling it again after applying the commands returns no further
+/// commands.
 #[must_use]
 pub fn decide(
     group: &Group,
     states: &BTreeMap<String, TaskState>,
-    course: AllocLifecycle,
+    flags: AllocLifecycle,
     now: Now,
 ) -> Decision {
     let tasks = Tasks { group, states };
-    let mut course = course;
-    let must_end = tasks.must_end(course);
+    let mut flags = flags;
+    let must_end = tasks.must_end(flags);
     let mut wake_at = None;
-    if let Some(until) = run_until(&tasks, &mut course, now)
+    if let Some(until) = run_deadline(&tasks, &mut flags, now)
         && !must_end
         && !tasks.main_have_ended()
     {
-        course.timed_out = now.boot >= until;
-        wake_at = (!course.timed_out).then_some(until);
+        flags.timed_out = now.boot >= until;
+        wake_at = (!flags.timed_out).then_some(until);
     }
-    let has_last = group.tasks.values().any(|task| task.lifecycle == Lifecycle::Poststop);
-    if has_last && tasks.all_ended(|task| task.lifecycle != Lifecycle::Poststop) {
-        course.poststop_since.get_or_insert(now.boot);
+    let has_poststop = group.tasks.values().any(|task| task.lifecycle == Lifecycle::Poststop);
+    if has_poststop && tasks.all_ended(|task| task.lifecycle != Lifecycle::Poststop) {
+        flags.poststop_since.get_or_insert(now.boot);
     }
-    let stage = Stage::of(&tasks, course);
-    let mut turns = Vec::new();
+    let stage = Stage::new(&tasks, flags);
+    let mut commands = Vec::new();
     for (name, task, state) in tasks.iter() {
-        let deadline = course.poststop_since.filter(|_| task.lifecycle == Lifecycle::Poststop);
+        let deadline = flags.poststop_since.filter(|_| task.lifecycle == Lifecycle::Poststop);
         let deadline = deadline.map(|since| since.plus(task.stop_timeout).plus(POSTSTOP_MAX));
         match state.phase {
             Phase::Ended(_) => continue,
-            Phase::Stopping if state.unwell.is_none() => continue,
-            _ if deadline.is_some_and(|at| now.boot >= at) => turns.push((name.clone(), TaskEvent::Stop)),
+            Phase::Stopping if state.check_failure.is_none() => continue,
+            _ if deadline.is_some_and(|at| now.boot >= at) => commands.push((name.clone(), TaskEvent::Stop)),
             Phase::Waiting => {
-                let turn = stage.first_turn(task.lifecycle);
-                let held = if turn == Some(TaskEvent::Start) { tasks.held(task, now) } else { Held::No };
-                if let Held::Until(at) = held {
+                let command = stage.command_for_waiting(task.lifecycle);
+                let wait = if command == Some(TaskEvent::Start) {
+                    tasks.dependency_wait(task, now)
+                } else {
+                    Wait::No
+                };
+                if let Wait::Until(at) = wait {
                     wake_at = wake_at.into_iter().chain([at]).min();
                 }
-                turns.extend(turn.filter(|_| held == Held::No).map(|turn| (name.clone(), turn)));
+                commands.extend(command.filter(|_| wait == Wait::No).map(|command| (name.clone(), command)));
             }
-            phase if stage.is_over_for(task.lifecycle, phase) => turns.push((name.clone(), TaskEvent::Stop)),
+            phase if stage.must_stop(task.lifecycle, phase) => commands.push((name.clone(), TaskEvent::Stop)),
             _ => {}
         }
         wake_at = wake_at.into_iter().chain(deadline.filter(|at| now.boot < *at)).min();
     }
-    Decision { course, turns, wake_at }
+    Decision { flags, commands, wake_at }
 }
 
-/// Returns whether an event is to be stepped before it is decided whose turn it is: news that a task runs, from which no other
-/// start can follow. A start is not on disk, so that an agent that comes back takes what has run for days for just being started.
+/// Returns whether the event must be applied before deciding which tasks start and stop.
+///
+/// This holds for `Started`, which cannot itself start an attempt. Successful starts are not persisted, so a
+/// restarted agent would otherwise treat a long-running task as still starting.
 #[must_use]
 pub const fn comes_first(event: &TaskEvent) -> bool {
     matches!(event, TaskEvent::Started { .. })
 }
 
-/// Returns whether nothing of the allocation runs any more and nothing will.
+/// Returns whether all tasks of the allocation have ended permanently.
 #[must_use]
 pub fn has_ended(states: &BTreeMap<String, TaskState>) -> bool {
     states.values().all(|state| matches!(state.phase, Phase::Ended(_)))
 }
 
-/// How far an allocation is.
-#[allow(clippy::struct_excessive_bools, reason = "each is one condition of the picture above")]
+/// The progress of an allocation through its lifecycle.
+#[allow(clippy::struct_excessive_bools, reason = "each is one condition of the module's diagram")]
 struct Stage {
     must_end: bool,
-    /// The machine goes down.
-    halts: bool,
-    /// Everything that comes before the main tasks has done what it was to do.
-    is_prepared: bool,
+    node_shutdown: bool,
+    /// All prestart tasks have completed and all prestart sidecars have started.
+    prestart_done: bool,
     main_have_started: bool,
-    /// Nothing is left but sidecars and poststop tasks.
+    /// Only sidecars and poststop tasks remain.
     work_has_ended: bool,
-    /// Nothing is left but poststop tasks.
-    is_cleared: bool,
-    /// Whether any task but a poststop task was ever asked for: there may be something to clean up.
-    has_begun: bool,
+    only_poststop_left: bool,
+    /// Whether a task other than a poststop task was ever attempted, so that cleanup may be needed.
+    any_attempted: bool,
 }
 
 impl Stage {
-    fn of(tasks: &Tasks<'_>, course: AllocLifecycle) -> Self {
-        let is_prepared = tasks.iter().all(|(_, task, state)| match task.lifecycle {
+    fn new(tasks: &Tasks<'_>, flags: AllocLifecycle) -> Self {
+        let prestart_done = tasks.iter().all(|(_, task, state)| match task.lifecycle {
             Lifecycle::Prestart { sidecar: false } => state.phase == Phase::Ended(Outcome::Complete),
             Lifecycle::Prestart { sidecar: true } => state.has_started(),
             _ => true,
         });
-        let is_last = |task: &Task| task.lifecycle == Lifecycle::Poststop;
+        let is_poststop = |task: &Task| task.lifecycle == Lifecycle::Poststop;
         Self {
-            must_end: tasks.must_end(course),
-            halts: course.halts,
-            is_prepared,
+            must_end: tasks.must_end(flags),
+            node_shutdown: flags.node_shutdown,
+            prestart_done,
             main_have_started: tasks.main_have_started(),
-            work_has_ended: tasks.all_ended(|task| !is_last(task) && !task.lifecycle.is_sidecar()),
-            is_cleared: tasks.all_ended(|task| !is_last(task)),
-            has_begun: tasks.iter().any(|(_, task, state)| !is_last(task) && state.attempt > 0),
+            work_has_ended: tasks.all_ended(|task| !is_poststop(task) && !task.lifecycle.is_sidecar()),
+            only_poststop_left: tasks.all_ended(|task| !is_poststop(task)),
+            any_attempted: tasks.iter().any(|(_, task, state)| !is_poststop(task) && state.attempt > 0),
         }
     }
 
-    /// What becomes of a task that has waited so far.
-    fn first_turn(&self, lifecycle: Lifecycle) -> Option<TaskEvent> {
+    /// Returns the command for a waiting task, or `None` if it keeps waiting.
+    fn command_for_waiting(&self, lifecycle: Lifecycle) -> Option<TaskEvent> {
         let starts = match lifecycle {
-            Lifecycle::Poststop if !self.is_cleared || self.halts => return None,
+            Lifecycle::Poststop if !self.only_poststop_left || self.node_shutdown => return None,
             Lifecycle::Poststop => {
-                return Some(if self.has_begun { TaskEvent::Start } else { TaskEvent::Stop });
+                return Some(if self.any_attempted { TaskEvent::Start } else { TaskEvent::Stop });
             }
             _ if self.must_end => return Some(TaskEvent::Stop),
             Lifecycle::Poststart { sidecar: true } if self.work_has_ended => return Some(TaskEvent::Stop),
             Lifecycle::Prestart { .. } => true,
-            Lifecycle::Main => self.is_prepared,
+            Lifecycle::Main => self.prestart_done,
             Lifecycle::Poststart { .. } => self.main_have_started,
         };
         starts.then_some(TaskEvent::Start)
     }
 
-    /// Whether a task that has begun must end.
-    fn is_over_for(&self, lifecycle: Lifecycle, phase: Phase) -> bool {
+    /// Returns whether a task that is past `Waiting` must stop.
+    fn must_stop(&self, lifecycle: Lifecycle, phase: Phase) -> bool {
         match lifecycle {
-            Lifecycle::Poststop => self.halts,
-            // One that does not run is not started only to be stopped: from then on nothing starts but poststop tasks.
+            Lifecycle::Poststop => self.node_shutdown,
+            // Once the allocation must end, a sidecar that is not running is stopped at once instead of
+            // restarted.
             _ if lifecycle.is_sidecar() => self.work_has_ended || (self.must_end && phase != Phase::Running),
             _ => self.must_end,
         }
     }
 }
 
-/// Whether a task waits for others.
+/// Whether a task must wait for its dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Held {
+enum Wait {
     No,
-    /// Until then, if nothing happens meanwhile.
+    /// The dependencies will be met at this time unless an event intervenes.
     Until(BootTime),
-    /// Until something happens.
-    Open,
+    /// The task must wait for an event.
+    Indefinite,
 }
 
 /// The tasks of an allocation, each with its state.
@@ -212,71 +219,72 @@ impl<'a> Tasks<'a> {
             .all(|(_, _, state)| matches!(state.phase, Phase::Ended(_)))
     }
 
-    /// Returns what a task still waits for: [`Held::No`] when all of it is so. What has come so far holds nobody back by a later end.
-    fn held(self, task: &Task, now: Now) -> Held {
-        let one = |after: &After| {
-            let Some(state) = self.states.get(&after.task) else { return Held::No };
+    /// Returns the longest wait among the task's `after` dependencies, or [`Wait::No`] if all are met.
+    fn dependency_wait(self, task: &Task, now: Now) -> Wait {
+        let wait_for = |after: &After| {
+            let Some(state) = self.states.get(&after.task) else { return Wait::No };
             let is_met = match after.condition {
                 Condition::Started => state.has_started(),
                 Condition::Completed => state.phase == Phase::Ended(Outcome::Complete),
-                Condition::Healthy if state.phase == Phase::Running && state.checked.is_some() => {
-                    state.checked.as_ref().is_some_and(Checked::passes)
+                Condition::Healthy if state.phase == Phase::Running && state.health.is_some() => {
+                    state.health.as_ref().is_some_and(CheckResult::is_passing)
                 }
-                // Without checks it is well when it has run for a moment.
+                // A task without health checks is healthy once it has run for `HEALTHY_AFTER`.
                 Condition::Healthy => {
-                    let well_at = state.started_at.filter(|_| state.phase == Phase::Running);
-                    let Some(well_at) = well_at.map(|at| in_boot(at, now).plus(HEALTHY_AFTER)) else {
+                    let healthy_at = state.started_at.filter(|_| state.phase == Phase::Running);
+                    let Some(healthy_at) = healthy_at.map(|at| to_boot_time(at, now).plus(HEALTHY_AFTER))
+                    else {
                         return if state.phase == Phase::Ended(Outcome::Complete) {
-                            Held::No
+                            Wait::No
                         } else {
-                            Held::Open
+                            Wait::Indefinite
                         };
                     };
-                    return if now.boot >= well_at { Held::No } else { Held::Until(well_at) };
+                    return if now.boot >= healthy_at { Wait::No } else { Wait::Until(healthy_at) };
                 }
             };
-            if is_met { Held::No } else { Held::Open }
+            if is_met { Wait::No } else { Wait::Indefinite }
         };
-        task.after.iter().map(one).max().unwrap_or(Held::No)
+        task.after.iter().map(wait_for).max().unwrap_or(Wait::No)
     }
 
-    /// Whether it must end before its main tasks have ended by themselves.
-    pub(super) fn must_end(self, course: AllocLifecycle) -> bool {
-        course.stop_ordered
-            || course.halts
-            || course.timed_out
+    /// Returns whether the allocation must stop without waiting for its main tasks to exit.
+    pub(super) fn must_end(self, flags: AllocLifecycle) -> bool {
+        flags.stop_requested
+            || flags.node_shutdown
+            || flags.timed_out
             || self.iter().any(|(_, task, state)| ends_siblings(task, state))
     }
 }
 
-/// Whether the end of this task is the end of its siblings.
+/// Returns whether this task has ended in a way that stops the other tasks.
 fn ends_siblings(task: &Task, state: &TaskState) -> bool {
     let Phase::Ended(outcome) = state.phase else { return false };
     match task.lifecycle {
         Lifecycle::Poststop => false,
-        _ if decides(task) => true,
+        _ if is_critical(task) => true,
         _ if outcome == Outcome::Failed => !task.fails_alone(),
-        // Somebody else stopped what the main tasks wait for.
+        // A prestart task was stopped externally, so the main tasks can never start.
         Lifecycle::Prestart { .. } => outcome == Outcome::Stopped,
         _ => false,
     }
 }
 
-/// Whether the allocation ends as this task does. A hook that runs to its end and succeeds has done its part, critical or not.
-pub(super) fn decides(task: &Task) -> bool {
+/// Returns whether the allocation ends when this task does. `critical` has no such effect on one-shot hooks.
+pub(super) fn is_critical(task: &Task) -> bool {
     task.critical && (task.lifecycle == Lifecycle::Main || task.lifecycle.is_sidecar())
 }
 
-/// Remembers the first start of a main task where it matters; returns until when they may run.
-fn run_until(tasks: &Tasks<'_>, course: &mut AllocLifecycle, now: Now) -> Option<BootTime> {
-    let most = tasks.group.max_run?;
+/// Returns the `max_run` deadline, if there is one, and records the first start of a main task in `flags`.
+fn run_deadline(tasks: &Tasks<'_>, flags: &mut AllocLifecycle, now: Now) -> Option<BootTime> {
+    let max_run = tasks.group.max_run?;
     let first = || tasks.main().filter_map(|state| state.started_at).min();
-    course.main_started = course.main_started.or_else(|| first().map(|at| in_boot(at, now)));
-    Some(course.main_started?.plus(most))
+    flags.main_started = flags.main_started.or_else(|| first().map(|at| to_boot_time(at, now)));
+    Some(flags.main_started?.plus(max_run))
 }
 
-/// A start is told in wall time, also one that the agent was not there to see.
-pub(super) fn in_boot(at: Timestamp, now: Now) -> BootTime {
+/// Converts a wall-clock time to boot time. Start times are reported as wall-clock times.
+pub(super) fn to_boot_time(at: Timestamp, now: Now) -> BootTime {
     BootTime(now.boot.0.saturating_sub(now.wall.0.saturating_sub(at.0)))
 }
 

@@ -2,11 +2,11 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proto::ids::AllocId;
-use proto::model::{EndReason, JobType, OnExhausted, Restart, RestartOn};
+use proto::model::{ExitReason, JobType, OnExhausted, Restart, RestartOn};
 use proto::time::Timestamp;
 
 use super::*;
-use crate::task_machine::{self, AttemptEnd, Effect, Rules};
+use crate::task_machine::{self, AttemptExit, Effect, TaskPolicy};
 
 const MAIN: Lifecycle = Lifecycle::Main;
 const PRESTART: Lifecycle = Lifecycle::Prestart { sidecar: false };
@@ -15,23 +15,23 @@ const POSTSTART: Lifecycle = Lifecycle::Poststart { sidecar: false };
 const POSTSTART_SIDECAR: Lifecycle = Lifecycle::Poststart { sidecar: true };
 const POSTSTOP: Lifecycle = Lifecycle::Poststop;
 
-/// An attempt as the driver has it.
+/// The state of an attempt in the fake driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Held {
-    Runs { told: bool },
-    Ended(EndReason),
+enum FakeAttempt {
+    Running { stopping: bool },
+    Ended(ExitReason),
 }
 
-/// One allocation with a driver that does what it is told at once, and an agent that can be killed. It checks, at every start
-/// and every stop, that the picture of the module holds.
-struct World {
+/// Simulates one allocation with an instant driver and an agent that can crash. Every start and stop is
+/// checked against the order in the module documentation.
+struct Simulation {
     kind: JobType,
     group: Group,
     states: BTreeMap<String, TaskState>,
-    course: AllocLifecycle,
-    /// What is on disk.
+    flags: AllocLifecycle,
+    /// The persisted state.
     saved: (BTreeMap<String, TaskState>, AllocLifecycle),
-    held: BTreeMap<(String, u32), Held>,
+    attempts: BTreeMap<(String, u32), FakeAttempt>,
     /// Tasks in the order in which the driver started them.
     starts: Vec<String>,
     started_ms: BTreeMap<String, u64>,
@@ -39,16 +39,16 @@ struct World {
     now_ms: u64,
 }
 
-impl World {
+impl Simulation {
     fn new(kind: JobType, tasks: &[(&str, Lifecycle)]) -> Self {
         let task = |lifecycle| Task { lifecycle, ..Task::new("/bin/true") };
         let tasks = tasks.iter().map(|(name, lifecycle)| ((*name).to_owned(), task(*lifecycle)));
         let mut group = Group::new(kind, tasks);
         group.restart = Restart { jitter_percent: 0, ..Restart::SERVICE };
-        Self::of(kind, group)
+        Self::from_group(kind, group)
     }
 
-    fn of(kind: JobType, group: Group) -> Self {
+    fn from_group(kind: JobType, group: Group) -> Self {
         let states: BTreeMap<_, _> =
             group.tasks.keys().map(|name| (name.clone(), TaskState::default())).collect();
         Self {
@@ -56,8 +56,8 @@ impl World {
             group,
             saved: (states.clone(), AllocLifecycle::default()),
             states,
-            course: AllocLifecycle::default(),
-            held: BTreeMap::new(),
+            flags: AllocLifecycle::default(),
+            attempts: BTreeMap::new(),
             starts: Vec::new(),
             started_ms: BTreeMap::new(),
             wake_at: None,
@@ -69,98 +69,102 @@ impl World {
         Now { boot: BootTime(self.now_ms), wall: Timestamp(1_000_000 + self.now_ms) }
     }
 
-    /// Begins, or goes on after the agent was killed.
-    fn begin(&mut self) {
-        let mut known: Vec<(String, TaskEvent)> =
-            self.states.iter().filter_map(|(name, state)| self.found(name, state)).collect();
-        known.sort_by_key(|(_, event)| !comes_first(event));
-        self.happen(known);
+    /// Starts the allocation, or recovers it after an agent crash.
+    fn start(&mut self) {
+        let mut events: Vec<(String, TaskEvent)> =
+            self.states.iter().filter_map(|(name, state)| self.recovery_event(name, state)).collect();
+        events.sort_by_key(|(_, event)| !comes_first(event));
+        self.handle(events);
     }
 
-    fn found(&self, name: &str, state: &TaskState) -> Option<(String, TaskEvent)> {
+    fn recovery_event(&self, name: &str, state: &TaskState) -> Option<(String, TaskEvent)> {
         let attempt = state.attempt;
-        let event = match (state.phase, self.held.get(&(name.to_owned(), attempt))) {
+        let event = match (state.phase, self.attempts.get(&(name.to_owned(), attempt))) {
             (Phase::Waiting | Phase::Ended(_), _) => return None,
             (Phase::Backoff(_), _) | (_, None) => TaskEvent::Unknown { attempt },
-            (_, Some(Held::Runs { .. })) => TaskEvent::Started { attempt, pid: 9, at: self.now().wall },
-            (_, Some(Held::Ended(reason))) => self.ended(attempt, reason.clone()),
+            (_, Some(FakeAttempt::Running { .. })) => {
+                TaskEvent::Started { attempt, pid: 9, at: self.now().wall }
+            }
+            (_, Some(FakeAttempt::Ended(reason))) => self.ended(attempt, reason.clone()),
         };
         Some((name.to_owned(), event))
     }
 
-    fn ended(&self, attempt: u32, reason: EndReason) -> TaskEvent {
+    fn ended(&self, attempt: u32, reason: ExitReason) -> TaskEvent {
         let (at, ran) = (self.now().wall, Duration::from_millis(5));
-        TaskEvent::Ended(AttemptEnd { attempt, reason, at, ran, tail: String::new() })
+        TaskEvent::Exited(AttemptExit { attempt, reason, at, ran, tail: String::new() })
     }
 
-    /// The agent dies and comes back: it has what is on disk.
+    /// Simulates an agent crash and restart. Only the persisted state survives.
     fn kill(&mut self) {
-        (self.states, self.course) = self.saved.clone();
-        self.begin();
+        (self.states, self.flags) = self.saved.clone();
+        self.start();
     }
 
     fn save(&mut self) {
-        self.saved = (self.states.clone(), self.course);
+        self.saved = (self.states.clone(), self.flags);
     }
 
-    fn happen(&mut self, events: Vec<(String, TaskEvent)>) {
+    fn handle(&mut self, events: Vec<(String, TaskEvent)>) {
         let mut events = std::collections::VecDeque::from(events);
         loop {
             if events.front().is_some_and(|(_, event)| comes_first(event)) {
-                let (task, event) = events.pop_front().expect("it is there");
+                let (task, event) = events.pop_front().expect("the queue is not empty");
                 self.step(&task, event);
                 continue;
             }
-            let decision = decide(&self.group, &self.states, self.course, self.now());
-            (self.course, self.wake_at) = (decision.course, decision.wake_at);
-            if decision.turns.is_empty() && events.is_empty() {
-                let again = decide(&self.group, &self.states, self.course, self.now());
-                assert_eq!((again.course, again.turns), (self.course, Vec::new()), "it decides once");
+            let decision = decide(&self.group, &self.states, self.flags, self.now());
+            (self.flags, self.wake_at) = (decision.flags, decision.wake_at);
+            if decision.commands.is_empty() && events.is_empty() {
+                let again = decide(&self.group, &self.states, self.flags, self.now());
+                assert_eq!((again.flags, again.commands), (self.flags, Vec::new()), "decide is idempotent");
                 return self.save();
             }
-            let due = if decision.turns.is_empty() {
+            let due = if decision.commands.is_empty() {
                 events.pop_front().into_iter().collect()
             } else {
-                decision.turns
+                decision.commands
             };
             for (task, event) in due {
-                if let Some(news) = self.step(&task, event) {
-                    events.push_front((task, news));
+                if let Some(follow_up) = self.step(&task, event) {
+                    events.push_front((task, follow_up));
                 }
             }
         }
     }
 
     fn step(&mut self, task: &str, event: TaskEvent) -> Option<TaskEvent> {
-        let timed_out = self.course.timed_out;
-        let rules = Rules::of(AllocId(5), task, self.kind, &self.group, timed_out).expect("it is there");
+        let timed_out = self.flags.timed_out;
+        let rules = TaskPolicy::for_task(AllocId(5), task, self.kind, &self.group, timed_out)
+            .expect("the task exists");
         let state = self.states[task].clone();
         let (next, effects) = task_machine::step(state, event, rules, self.now());
         self.states.insert(task.to_owned(), next);
-        effects.into_iter().fold(None, |news, effect| self.perform(task, effect).or(news))
+        effects.into_iter().fold(None, |follow_up, effect| self.perform(task, effect).or(follow_up))
     }
 
     fn perform(&mut self, task: &str, effect: Effect) -> Option<TaskEvent> {
         match effect {
             Effect::Save => self.save(),
             Effect::Start(attempt) => {
-                if !self.held.contains_key(&(task.to_owned(), attempt)) {
+                if !self.attempts.contains_key(&(task.to_owned(), attempt)) {
                     self.check_start(task);
-                    self.held.insert((task.to_owned(), attempt), Held::Runs { told: false });
+                    self.attempts
+                        .insert((task.to_owned(), attempt), FakeAttempt::Running { stopping: false });
                     self.starts.push(task.to_owned());
                 }
                 return Some(TaskEvent::Started { attempt, pid: 9, at: self.now().wall });
             }
             Effect::Stop(attempt) => {
                 self.check_stop(task);
-                match self.held.get_mut(&(task.to_owned(), attempt)) {
+                match self.attempts.get_mut(&(task.to_owned(), attempt)) {
                     None => return Some(TaskEvent::Unknown { attempt }),
-                    Some(Held::Runs { told }) => *told = true,
-                    Some(Held::Ended(_)) => {}
+                    Some(FakeAttempt::Running { stopping }) => *stopping = true,
+                    Some(FakeAttempt::Ended(_)) => {}
                 }
             }
             Effect::Forget(attempt) => {
-                self.held.remove(&(task.to_owned(), attempt));
+                self.attempts.remove(&(task.to_owned(), attempt));
             }
             Effect::Timer(_) | Effect::Report => {}
         }
@@ -172,21 +176,21 @@ impl World {
     }
 
     fn runs(&self, of: impl Fn(Lifecycle) -> bool) -> bool {
-        self.held
-            .iter()
-            .any(|((task, _), held)| matches!(held, Held::Runs { .. }) && of(self.lifecycle(task)))
+        self.attempts.iter().any(|((task, _), attempt)| {
+            matches!(attempt, FakeAttempt::Running { .. }) && of(self.lifecycle(task))
+        })
     }
 
     fn check_start(&mut self, task: &str) {
         let before = self.started_ms.insert(task.to_owned(), self.now_ms);
-        assert!(before.is_none_or(|before| self.now_ms >= before + 100), "{task} spins");
+        assert!(before.is_none_or(|before| self.now_ms >= before + 100), "{task} restarts too quickly");
         let lifecycle = self.lifecycle(task);
         if lifecycle == POSTSTOP {
-            assert!(!self.runs(|one| one != POSTSTOP), "{task} starts beside what it comes after");
+            assert!(!self.runs(|item| item != POSTSTOP), "{task} starts while other tasks are running");
             return;
         }
-        assert!(!self.course.stop_ordered, "{task} starts though a stop was ordered");
-        assert!(!self.course.timed_out, "{task} starts after its time");
+        assert!(!self.flags.stop_requested, "{task} starts after a stop was requested");
+        assert!(!self.flags.timed_out, "{task} starts after the timeout");
         for (name, state) in &self.states {
             match (lifecycle, self.lifecycle(name)) {
                 (MAIN, PRESTART) => assert_eq!(state.phase, Phase::Ended(Outcome::Complete), "{name}"),
@@ -200,47 +204,47 @@ impl World {
 
     fn check_stop(&self, task: &str) {
         if self.lifecycle(task).is_sidecar() {
-            let work = |one: Lifecycle| one != POSTSTOP && !one.is_sidecar();
-            assert!(!self.runs(work), "the sidecar {task} is stopped before the work has ended");
+            let work = |item: Lifecycle| item != POSTSTOP && !item.is_sidecar();
+            assert!(!self.runs(work), "sidecar {task} is stopped before the main tasks and hooks have ended");
         }
     }
 
-    /// Time passes; what was told to stop ends, and what waits for a timer wakes.
-    fn pass(&mut self, ms: u64) {
+    /// Advances the clock. Stopping attempts exit and backoff timers fire.
+    fn advance(&mut self, ms: u64) {
         self.now_ms += ms;
-        let told: Vec<(String, u32)> = self
-            .held
+        let stopping: Vec<(String, u32)> = self
+            .attempts
             .iter()
-            .filter(|(_, held)| **held == Held::Runs { told: true })
+            .filter(|(_, attempt)| **attempt == FakeAttempt::Running { stopping: true })
             .map(|(id, _)| id.clone())
             .collect();
-        for (task, attempt) in told {
-            self.end(&task, attempt, EndReason::Stopped);
+        for (task, attempt) in stopping {
+            self.end(&task, attempt, ExitReason::Stopped);
         }
         let waits = |(name, state): (&String, &TaskState)| {
             matches!(state.phase, Phase::Backoff(_)).then(|| (name.clone(), TaskEvent::Timer))
         };
         let timers = self.states.iter().filter_map(waits).collect();
-        self.happen(timers);
+        self.handle(timers);
     }
 
-    fn end(&mut self, task: &str, attempt: u32, reason: EndReason) {
-        self.held.insert((task.to_owned(), attempt), Held::Ended(reason.clone()));
+    fn end(&mut self, task: &str, attempt: u32, reason: ExitReason) {
+        self.attempts.insert((task.to_owned(), attempt), FakeAttempt::Ended(reason.clone()));
         let event = self.ended(attempt, reason);
-        self.happen(vec![(task.to_owned(), event)]);
+        self.handle(vec![(task.to_owned(), event)]);
     }
 
-    /// The running attempt of a task ends by itself, if there is one.
+    /// Makes the task's running attempt, if any, exit with `code`.
     fn exit(&mut self, task: &str, code: i32) {
         let attempt = self.states[task].attempt;
-        if matches!(self.held.get(&(task.to_owned(), attempt)), Some(Held::Runs { .. })) {
-            self.end(task, attempt, EndReason::Exit(code));
+        if matches!(self.attempts.get(&(task.to_owned(), attempt)), Some(FakeAttempt::Running { .. })) {
+            self.end(task, attempt, ExitReason::Exit(code));
         }
     }
 
     fn stop(&mut self) {
-        self.course.stop_ordered = true;
-        self.happen(Vec::new());
+        self.flags.stop_requested = true;
+        self.handle(Vec::new());
     }
 
     fn phase(&self, task: &str) -> Phase {
@@ -254,13 +258,13 @@ impl World {
         }
     }
 
-    fn reason(&self, task: &str) -> Option<EndReason> {
-        self.states[task].last_end.as_ref().map(|end| end.reason.clone())
+    fn reason(&self, task: &str) -> Option<ExitReason> {
+        self.states[task].last_exit.as_ref().map(|end| end.reason.clone())
     }
 }
 
-fn shop() -> World {
-    let mut world = World::new(
+fn shop() -> Simulation {
+    let mut sim = Simulation::new(
         JobType::Batch,
         &[
             ("clean", POSTSTOP),
@@ -271,150 +275,150 @@ fn shop() -> World {
             ("work", MAIN),
         ],
     );
-    world.begin();
-    world
+    sim.start();
+    sim
 }
 
 #[test]
 fn prestart_finishes_before_main_starts_and_poststart_follows() {
-    let mut world = shop();
-    assert_eq!(world.starts, ["migrate", "proxy"]);
-    world.exit("migrate", 0);
-    assert_eq!(world.starts, ["migrate", "proxy", "work", "notify", "shipper"]);
-    world.exit("notify", 0);
-    assert_eq!(world.outcome("notify"), Some(Outcome::Complete), "a hook runs once");
+    let mut sim = shop();
+    assert_eq!(sim.starts, ["migrate", "proxy"]);
+    sim.exit("migrate", 0);
+    assert_eq!(sim.starts, ["migrate", "proxy", "work", "notify", "shipper"]);
+    sim.exit("notify", 0);
+    assert_eq!(sim.outcome("notify"), Some(Outcome::Complete), "a hook runs once");
 }
 
 #[test]
-fn when_the_work_is_done_sidecars_are_stopped_and_then_poststop_runs() {
-    let mut world = shop();
-    world.exit("migrate", 0);
-    world.exit("notify", 0);
-    world.exit("work", 0);
-    assert_eq!((world.phase("proxy"), world.phase("shipper")), (Phase::Stopping, Phase::Stopping));
-    assert_eq!(world.phase("clean"), Phase::Waiting);
-    world.pass(10);
-    assert_eq!(world.starts.last().map(String::as_str), Some("clean"));
-    world.exit("clean", 0);
-    assert!(has_ended(&world.states));
+fn sidecars_stop_after_main_tasks_then_poststop_runs() {
+    let mut sim = shop();
+    sim.exit("migrate", 0);
+    sim.exit("notify", 0);
+    sim.exit("work", 0);
+    assert_eq!((sim.phase("proxy"), sim.phase("shipper")), (Phase::Stopping, Phase::Stopping));
+    assert_eq!(sim.phase("clean"), Phase::Waiting);
+    sim.advance(10);
+    assert_eq!(sim.starts.last().map(String::as_str), Some("clean"));
+    sim.exit("clean", 0);
+    assert!(has_ended(&sim.states));
 }
 
 #[test]
-fn a_prestart_that_fails_is_tried_again_and_used_up_it_fails_the_allocation() {
-    let mut world = shop();
+fn prestart_that_exhausts_retries_fails_the_allocation() {
+    let mut sim = shop();
     for _ in 0..4 {
-        assert_eq!(world.phase("work"), Phase::Waiting);
-        world.exit("migrate", 1);
-        world.pass(30_000);
+        assert_eq!(sim.phase("work"), Phase::Waiting);
+        sim.exit("migrate", 1);
+        sim.advance(30_000);
     }
-    assert_eq!(world.outcome("migrate"), Some(Outcome::Failed));
-    assert_eq!(world.outcome("work"), Some(Outcome::Stopped), "it never started");
-    world.pass(10);
-    assert_eq!(world.phase("clean"), Phase::Running, "poststop runs even then");
+    assert_eq!(sim.outcome("migrate"), Some(Outcome::Failed));
+    assert_eq!(sim.outcome("work"), Some(Outcome::Stopped), "it never started");
+    sim.advance(10);
+    assert_eq!(sim.phase("clean"), Phase::Running, "poststop runs even then");
 }
 
 #[test]
 fn a_stop_ends_main_tasks_first_then_sidecars_then_runs_poststop() {
-    let mut world = shop();
-    world.exit("migrate", 0);
-    world.stop();
-    assert_eq!((world.phase("work"), world.phase("proxy")), (Phase::Stopping, Phase::Running));
-    world.pass(10);
-    assert_eq!((world.outcome("work"), world.phase("proxy")), (Some(Outcome::Stopped), Phase::Stopping));
-    assert_eq!(world.phase("clean"), Phase::Waiting);
-    world.pass(10);
-    assert_eq!(world.phase("clean"), Phase::Running);
+    let mut sim = shop();
+    sim.exit("migrate", 0);
+    sim.stop();
+    assert_eq!((sim.phase("work"), sim.phase("proxy")), (Phase::Stopping, Phase::Running));
+    sim.advance(10);
+    assert_eq!((sim.outcome("work"), sim.phase("proxy")), (Some(Outcome::Stopped), Phase::Stopping));
+    assert_eq!(sim.phase("clean"), Phase::Waiting);
+    sim.advance(10);
+    assert_eq!(sim.phase("clean"), Phase::Running);
 }
 
 #[test]
-fn a_stop_before_anything_began_starts_nothing() {
-    let mut world = World::new(JobType::Service, &[("clean", POSTSTOP), ("web", MAIN)]);
-    world.course.stop_ordered = true;
-    world.begin();
-    assert!(world.starts.is_empty() && has_ended(&world.states));
+fn stop_before_first_start_starts_nothing() {
+    let mut sim = Simulation::new(JobType::Service, &[("clean", POSTSTOP), ("web", MAIN)]);
+    sim.flags.stop_requested = true;
+    sim.start();
+    assert!(sim.starts.is_empty() && has_ended(&sim.states));
 }
 
 #[test]
-fn a_poststop_that_hangs_is_stopped_when_its_time_is_over() {
-    let mut world = World::new(JobType::Service, &[("clean", POSTSTOP), ("web", MAIN)]);
-    world.begin();
-    world.stop();
-    world.pass(10);
-    let until = world.now_ms - 10 + (POSTSTOP_MAX + Task::DEFAULT_STOP_TIMEOUT).as_millis() as u64;
-    let until = world.wake_at.map_or(until, |at| at.0);
-    world.kill();
-    assert_eq!(world.wake_at, Some(BootTime(until)), "a death of the agent gives it no more time");
-    world.pass(until - world.now_ms);
-    assert_eq!(world.phase("clean"), Phase::Stopping);
-    world.pass(10);
-    assert!(has_ended(&world.states));
+fn hanging_poststop_is_stopped_at_its_deadline() {
+    let mut sim = Simulation::new(JobType::Service, &[("clean", POSTSTOP), ("web", MAIN)]);
+    sim.start();
+    sim.stop();
+    sim.advance(10);
+    let until = sim.now_ms - 10 + (POSTSTOP_MAX + Task::DEFAULT_STOP_TIMEOUT).as_millis() as u64;
+    let until = sim.wake_at.map_or(until, |at| at.0);
+    sim.kill();
+    assert_eq!(sim.wake_at, Some(BootTime(until)), "an agent crash does not extend the deadline");
+    sim.advance(until - sim.now_ms);
+    assert_eq!(sim.phase("clean"), Phase::Stopping);
+    sim.advance(10);
+    assert!(has_ended(&sim.states));
 }
 
 #[test]
-fn a_critical_task_that_ends_for_good_takes_its_siblings_with_it() {
-    let mut world = World::new(JobType::Batch, &[("a", MAIN), ("b", MAIN)]);
-    world.group.tasks.get_mut("a").expect("it is there").critical = true;
-    world.begin();
-    world.exit("a", 3);
-    assert_eq!(world.phase("b"), Phase::Running, "between two tries nothing has ended for good");
-    world.pass(30_000);
-    world.exit("a", 0);
-    assert_eq!(world.phase("b"), Phase::Stopping);
+fn critical_task_exit_stops_its_siblings() {
+    let mut sim = Simulation::new(JobType::Batch, &[("a", MAIN), ("b", MAIN)]);
+    sim.group.tasks.get_mut("a").expect("the task exists").critical = true;
+    sim.start();
+    sim.exit("a", 3);
+    assert_eq!(sim.phase("b"), Phase::Running, "a task in backoff has not ended");
+    sim.advance(30_000);
+    sim.exit("a", 0);
+    assert_eq!(sim.phase("b"), Phase::Stopping);
 }
 
 #[test]
-fn a_main_task_that_is_done_leaves_its_siblings_alone() {
-    let mut world = World::new(JobType::Batch, &[("a", MAIN), ("b", MAIN)]);
-    world.begin();
-    world.exit("a", 0);
-    assert_eq!((world.outcome("a"), world.phase("b")), (Some(Outcome::Complete), Phase::Running));
+fn completed_main_task_leaves_siblings_running() {
+    let mut sim = Simulation::new(JobType::Batch, &[("a", MAIN), ("b", MAIN)]);
+    sim.start();
+    sim.exit("a", 0);
+    assert_eq!((sim.outcome("a"), sim.phase("b")), (Some(Outcome::Complete), Phase::Running));
 }
 
 #[test]
-fn a_sidecar_that_exits_starts_again_also_beside_a_batch() {
-    let mut world = World::new(JobType::Batch, &[("proxy", PRESTART_SIDECAR), ("work", MAIN)]);
-    world.begin();
-    world.exit("proxy", 0);
-    assert!(matches!(world.phase("proxy"), Phase::Backoff(_)));
-    world.pass(2_000);
-    assert_eq!((world.phase("proxy"), world.phase("work")), (Phase::Running, Phase::Running));
+fn sidecar_restarts_in_a_batch_job() {
+    let mut sim = Simulation::new(JobType::Batch, &[("proxy", PRESTART_SIDECAR), ("work", MAIN)]);
+    sim.start();
+    sim.exit("proxy", 0);
+    assert!(matches!(sim.phase("proxy"), Phase::Backoff(_)));
+    sim.advance(2_000);
+    assert_eq!((sim.phase("proxy"), sim.phase("work")), (Phase::Running, Phase::Running));
 }
 
 #[test]
-fn what_runs_longer_than_max_run_has_failed_by_timeout() {
+fn exceeding_max_run_fails_with_timeout() {
     for killed in [false, true] {
-        let mut world = World::new(JobType::Batch, &[("proxy", PRESTART_SIDECAR), ("work", MAIN)]);
-        world.group.max_run = Some(Duration::from_secs(60));
-        world.begin();
-        world.pass(20_000);
+        let mut sim = Simulation::new(JobType::Batch, &[("proxy", PRESTART_SIDECAR), ("work", MAIN)]);
+        sim.group.max_run = Some(Duration::from_secs(60));
+        sim.start();
+        sim.advance(20_000);
         if killed {
-            world.kill();
+            sim.kill();
         }
-        assert_eq!(world.wake_at, Some(BootTime(61_000)));
-        world.exit("work", 1);
-        world.pass(39_000);
-        assert_eq!(world.phase("work"), Phase::Running, "a second try gets no time of its own");
-        world.pass(1_000);
-        assert_eq!(world.phase("work"), Phase::Stopping);
+        assert_eq!(sim.wake_at, Some(BootTime(61_000)));
+        sim.exit("work", 1);
+        sim.advance(39_000);
+        assert_eq!(sim.phase("work"), Phase::Running, "a restart does not reset max_run");
+        sim.advance(1_000);
+        assert_eq!(sim.phase("work"), Phase::Stopping);
         if killed {
-            world.kill();
+            sim.kill();
         }
-        world.pass(10);
-        assert_eq!(world.outcome("work"), Some(Outcome::Failed));
-        assert_eq!(world.reason("work"), Some(EndReason::Timeout));
-        world.pass(10);
-        assert_eq!(world.outcome("proxy"), Some(Outcome::Stopped));
+        sim.advance(10);
+        assert_eq!(sim.outcome("work"), Some(Outcome::Failed));
+        assert_eq!(sim.reason("work"), Some(ExitReason::Timeout));
+        sim.advance(10);
+        assert_eq!(sim.outcome("proxy"), Some(Outcome::Stopped));
     }
 }
 
 #[test]
-fn restart_on_decides_which_ends_are_tried_again() {
+fn restart_on_selects_which_exits_restart() {
     let ended = |on, code| {
-        let mut world = World::new(JobType::Service, &[("web", MAIN)]);
-        world.group.restart.on = on;
-        world.begin();
-        world.exit("web", code);
-        world.outcome("web")
+        let mut sim = Simulation::new(JobType::Service, &[("web", MAIN)]);
+        sim.group.restart.on = on;
+        sim.start();
+        sim.exit("web", code);
+        sim.outcome("web")
     };
     assert_eq!((ended(RestartOn::Any, 0), ended(RestartOn::Any, 1)), (None, None));
     assert_eq!((ended(RestartOn::Failure, 0), ended(RestartOn::Failure, 1)), (Some(Outcome::Complete), None));
@@ -422,24 +426,24 @@ fn restart_on_decides_which_ends_are_tried_again() {
     assert_eq!(ended(RestartOn::Never, 1), Some(Outcome::Failed));
 }
 
-/// What happens to a random allocation.
+/// A random event applied to the simulation.
 #[derive(Clone, Debug)]
-enum Chance {
+enum Op {
     Exit(prop::sample::Index, i32),
-    Pass(u64),
+    Advance(u64),
     Kill,
     Stop,
 }
 
-fn chances() -> impl Strategy<Value = Vec<Chance>> {
-    let one = prop_oneof![
+fn ops() -> impl Strategy<Value = Vec<Op>> {
+    let item = prop_oneof![
         6 => (any::<prop::sample::Index>(), prop_oneof![2 => Just(0), 1 => Just(1)])
-            .prop_map(|(task, code)| Chance::Exit(task, code)),
-        4 => prop_oneof![0u64..300, 0u64..60_000].prop_map(Chance::Pass),
-        2 => Just(Chance::Kill),
-        1 => Just(Chance::Stop),
+            .prop_map(|(task, code)| Op::Exit(task, code)),
+        4 => prop_oneof![0u64..300, 0u64..60_000].prop_map(Op::Advance),
+        2 => Just(Op::Kill),
+        1 => Just(Op::Stop),
     ];
-    proptest::collection::vec(one, 0..50)
+    proptest::collection::vec(item, 0..50)
 }
 
 fn groups() -> impl Strategy<Value = (JobType, Group)> {
@@ -469,91 +473,91 @@ fn groups() -> impl Strategy<Value = (JobType, Group)> {
 
 proptest! {
     #[test]
-    fn whatever_happens_the_order_holds_and_a_stop_ends_it_all((kind, group) in groups(), script in chances()) {
-        let mut world = World::of(kind, group);
-        world.begin();
-        let names: Vec<String> = world.group.tasks.keys().cloned().collect();
-        for one in script {
-            match one {
-                Chance::Exit(task, code) => world.exit(&names[task.index(names.len())].clone(), code),
-                Chance::Pass(ms) => world.pass(ms),
-                Chance::Kill => world.kill(),
-                Chance::Stop => world.stop(),
+    fn order_always_holds_and_stop_ends_all_tasks((kind, group) in groups(), script in ops()) {
+        let mut sim = Simulation::from_group(kind, group);
+        sim.start();
+        let names: Vec<String> = sim.group.tasks.keys().cloned().collect();
+        for item in script {
+            match item {
+                Op::Exit(task, code) => sim.exit(&names[task.index(names.len())].clone(), code),
+                Op::Advance(ms) => sim.advance(ms),
+                Op::Kill => sim.kill(),
+                Op::Stop => sim.stop(),
             }
         }
-        world.stop();
+        sim.stop();
         for _ in 0..8 {
-            world.pass(10);
+            sim.advance(10);
         }
-        world.pass((POSTSTOP_MAX + Task::DEFAULT_STOP_TIMEOUT).as_millis() as u64);
-        world.pass(10);
-        prop_assert!(has_ended(&world.states), "{:?}", world.states);
-        prop_assert!(world.held.is_empty(), "an end was lost: {:?}", world.held);
-        let swept = |name: &String, task: &Task| task.lifecycle != POSTSTOP || world.starts.contains(name);
-        prop_assert!(world.starts.is_empty() || world.group.tasks.iter().all(|(name, task)| swept(name, task)), "poststop did not run");
+        sim.advance((POSTSTOP_MAX + Task::DEFAULT_STOP_TIMEOUT).as_millis() as u64);
+        sim.advance(10);
+        prop_assert!(has_ended(&sim.states), "{:?}", sim.states);
+        prop_assert!(sim.attempts.is_empty(), "an exit was lost: {:?}", sim.attempts);
+        let poststop_ran = |name: &String, task: &Task| task.lifecycle != POSTSTOP || sim.starts.contains(name);
+        prop_assert!(sim.starts.is_empty() || sim.group.tasks.iter().all(|(name, task)| poststop_ran(name, task)), "poststop did not run");
     }
 
     #[test]
-    fn what_is_left_alone_never_hangs_without_a_timer((kind, group) in groups(), script in chances()) {
-        let mut world = World::of(kind, group);
-        world.begin();
-        let names: Vec<String> = world.group.tasks.keys().cloned().collect();
-        for one in script {
-            match one {
-                Chance::Exit(task, code) => world.exit(&names[task.index(names.len())].clone(), code),
-                Chance::Pass(ms) => world.pass(ms),
-                Chance::Kill | Chance::Stop => world.kill(),
+    fn allocation_never_hangs_without_a_timer((kind, group) in groups(), script in ops()) {
+        let mut sim = Simulation::from_group(kind, group);
+        sim.start();
+        let names: Vec<String> = sim.group.tasks.keys().cloned().collect();
+        for item in script {
+            match item {
+                Op::Exit(task, code) => sim.exit(&names[task.index(names.len())].clone(), code),
+                Op::Advance(ms) => sim.advance(ms),
+                Op::Kill | Op::Stop => sim.kill(),
             }
-            let runs = world.runs(|_| true);
-            let waits = world.states.values().any(|state| matches!(state.phase, Phase::Backoff(_)));
-            prop_assert!(runs || waits || has_ended(&world.states), "{:?}", world.states);
+            let runs = sim.runs(|_| true);
+            let waits = sim.states.values().any(|state| matches!(state.phase, Phase::Backoff(_)));
+            prop_assert!(runs || waits || has_ended(&sim.states), "{:?}", sim.states);
         }
     }
 }
 
-/// A group whose tasks wait for others, `NAME: [(OTHER, CONDITION)]`.
-fn ordered(tasks: &[(&str, &[(&str, Condition)])]) -> World {
+/// Builds a group with task dependencies, given as `NAME: [(DEPENDENCY, CONDITION)]`.
+fn with_dependencies(tasks: &[(&str, &[(&str, Condition)])]) -> Simulation {
     let after =
         |(task, condition): &(&str, Condition)| After { task: (*task).to_owned(), condition: *condition };
-    let mut world =
-        World::new(JobType::Service, &tasks.iter().map(|(name, _)| (*name, MAIN)).collect::<Vec<_>>());
+    let mut sim =
+        Simulation::new(JobType::Service, &tasks.iter().map(|(name, _)| (*name, MAIN)).collect::<Vec<_>>());
     for (name, others) in tasks {
-        world.group.tasks.get_mut(*name).expect("it is there").after = others.iter().map(after).collect();
+        sim.group.tasks.get_mut(*name).expect("the task exists").after = others.iter().map(after).collect();
     }
-    world
+    sim
 }
 
 #[test]
-fn a_task_starts_when_what_it_waits_for_is_so() {
-    let mut world = ordered(&[
+fn task_starts_when_its_dependencies_are_met() {
+    let mut sim = with_dependencies(&[
         ("db", &[]),
         ("migrate", &[("db", Condition::Healthy)]),
         ("proxy", &[("db", Condition::Started)]),
         ("web", &[("migrate", Condition::Completed)]),
     ]);
     let once = Restart { on: RestartOn::Never, on_exhausted: OnExhausted::Fail, ..Restart::SERVICE };
-    world.group.tasks.get_mut("migrate").expect("it is there").restart = Some(once);
-    world.begin();
-    assert_eq!(world.starts, ["db", "proxy"]);
-    assert_eq!(world.wake_at, Some(BootTime(1_000 + HEALTHY_AFTER.as_millis() as u64)));
-    world.pass(1_000);
-    assert_eq!(world.starts, ["db", "proxy", "migrate"]);
-    world.exit("migrate", 0);
-    assert_eq!(world.starts.last().map(String::as_str), Some("web"));
-    world.exit("db", 1);
-    assert_eq!(world.phase("web"), Phase::Running, "who had its turn goes on");
+    sim.group.tasks.get_mut("migrate").expect("the task exists").restart = Some(once);
+    sim.start();
+    assert_eq!(sim.starts, ["db", "proxy"]);
+    assert_eq!(sim.wake_at, Some(BootTime(1_000 + HEALTHY_AFTER.as_millis() as u64)));
+    sim.advance(1_000);
+    assert_eq!(sim.starts, ["db", "proxy", "migrate"]);
+    sim.exit("migrate", 0);
+    assert_eq!(sim.starts.last().map(String::as_str), Some("web"));
+    sim.exit("db", 1);
+    assert_eq!(sim.phase("web"), Phase::Running, "a started task outlives its dependency");
 }
 
 #[test]
-fn a_task_that_fails_alone_ends_nothing_but_itself() {
-    let mut world = ordered(&[("db", &[]), ("job", &[]), ("web", &[("job", Condition::Completed)])]);
+fn task_that_fails_alone_does_not_stop_others() {
+    let mut sim = with_dependencies(&[("db", &[]), ("job", &[]), ("web", &[("job", Condition::Completed)])]);
     let once = Restart { on: RestartOn::Never, on_exhausted: OnExhausted::Fail, ..Restart::SERVICE };
-    world.group.tasks.get_mut("job").expect("it is there").restart = Some(once);
-    world.begin();
-    world.exit("job", 1);
-    assert_eq!(world.outcome("job"), Some(Outcome::Failed));
-    assert_eq!((world.phase("db"), world.phase("web")), (Phase::Running, Phase::Waiting));
-    world.stop();
-    world.pass(10);
-    assert!(has_ended(&world.states));
+    sim.group.tasks.get_mut("job").expect("the task exists").restart = Some(once);
+    sim.start();
+    sim.exit("job", 1);
+    assert_eq!(sim.outcome("job"), Some(Outcome::Failed));
+    assert_eq!((sim.phase("db"), sim.phase("web")), (Phase::Running, Phase::Waiting));
+    sim.stop();
+    sim.advance(10);
+    assert!(has_ended(&sim.states));
 }

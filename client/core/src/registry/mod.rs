@@ -11,151 +11,147 @@ use std::collections::BTreeMap;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::service::Address;
-use proto::model::{Addition, OnDown, Probe, Service, Verdict};
+use proto::model::{CheckStatus, OnDown, Probe, Service, ServiceOverlay};
 use proto::time::BootTime;
 use registrator::Check;
 
 use crate::alloc_lifecycle::AllocLifecycle;
-use crate::checks::{CheckState, Question};
-use crate::lifecycle::{HEALTHY_AFTER, Tasks, in_boot};
+use crate::checks::{CheckState, TaskCheck};
+use crate::lifecycle::{HEALTHY_AFTER, Tasks, to_boot_time};
 use crate::spec::Spec;
 use crate::task_machine::{Now, Phase, TaskState};
 
-/// One service of one task that runs, as registries should show it.
+/// The desired registration of one service of a running task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Unique among all that is registered at a machine.
+    /// The service ID, which is unique on the node.
     pub id: String,
-    /// What it is.
-    pub facts: Facts,
-    /// What each of its checks says, in the order of [`Facts::checks`].
-    pub says: Vec<Says>,
-    /// Who asks it.
-    pub asks: Asks,
-    /// In which registries it is shown, by their names; none: in all.
+    pub service: ServiceInfo,
+    /// The health of each check, in the order of [`ServiceInfo::checks`].
+    pub health: Vec<CheckHealth>,
+    pub checker: Checker,
+    /// The names of the registries to register in. Empty means all registries.
     pub only_in: Vec<String>,
 }
 
 impl Entry {
-    /// Returns whether the registry of a name shows it.
+    /// Returns whether the entry belongs in the named registry.
     #[must_use]
     pub fn is_for(&self, registry: &str) -> bool {
         self.only_in.is_empty() || self.only_in.iter().any(|name| name == registry)
     }
 }
 
-/// Who asks a service whether it is well.
+/// The component that runs the health checks of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asks {
-    /// The agent, which tells the registry; without the agent nobody is sent there.
+pub enum Checker {
+    /// The agent runs the checks and reports the results. The service gets no traffic if the agent stops
+    /// reporting.
     Agent,
-    /// The registry itself, where anything is asked: somebody else started it, and it lives and ends without the agent.
+    /// The registry runs the check, if there is one. Used for unmanaged containers, which do not depend on
+    /// the agent.
     Registry(Option<Box<Check>>),
 }
 
-/// What a registry shows of a service beside its health.
+/// The registered attributes of a service, excluding its health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
-    /// What others call it.
+pub struct ServiceInfo {
     pub name: String,
-    /// Words for who reads the registry.
     pub tags: Vec<String>,
-    /// Texts by name, among them [`NODE`] and what else says where it comes from.
+    /// Metadata, including [`NODE`] and the other keys that identify the service's origin.
     pub meta: BTreeMap<String, String>,
-    /// A name or an address, without brackets.
+    /// A host name or IP address. IPv6 addresses have no brackets.
     pub address: String,
-    /// The port of the node; 0: it listens on nothing.
+    /// The registered port, or 0 if the service has none.
     pub port: u16,
-    /// What the agent asks of it, in words.
+    /// The display names of the checks that the agent runs.
     pub checks: Vec<String>,
 }
 
-impl Facts {
-    /// Returns them with what the running task adds: tags after the others, each once, and texts over the others.
+impl ServiceInfo {
+    /// Returns a copy with the tags and metadata that the task added at run time. New tags are appended
+    /// without duplicates, and new metadata overrides existing keys.
     #[must_use]
-    pub fn with(&self, addition: &Addition) -> Self {
-        let mut facts = self.clone();
+    pub fn with(&self, addition: &ServiceOverlay) -> Self {
+        let mut merged = self.clone();
         let new = addition.tags.iter().filter(|tag| !self.tags.contains(tag));
-        facts.tags.extend(new.cloned());
-        facts.meta.extend(addition.meta.clone());
-        facts
+        merged.tags.extend(new.cloned());
+        merged.meta.extend(addition.meta.clone());
+        merged
     }
 }
 
-/// What a check says of a service.
+/// The health that one check reports to a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Says {
-    /// The agent has just come back and has not asked yet: what was said last holds.
+pub enum CheckHealth {
+    /// The agent restarted and has not run the check yet. The registry keeps the last reported status.
     Unknown,
-    /// All is well.
     Passing,
-    /// Nobody is to be sent there; why, as far as that is known.
+    /// The service must not receive traffic. Holds the reason, if known.
     Critical(String),
-    /// Nothing is asked: it is well when it has run until then.
+    /// The service has no checks and counts as passing from this time on.
     PassingFrom(BootTime),
 }
 
-/// The key of `meta` that says whose an entry is: what carries another node's id is never touched, nor is what has none.
+/// The metadata key for the owning node's ID. Entries with another node's ID, or without this key, are never
+/// modified.
 pub const NODE: &str = "minijob_node";
 
-/// The key of `meta` that says which task an entry is of.
+/// The metadata key for the name of the entry's task.
 pub const TASK: &str = "minijob_task";
 
-/// What stands in the place of a check where there is none.
-const NOBODY_ASKS: &str = "runs";
+/// The name of the placeholder check for a service without checks.
+const PLACEHOLDER_CHECK: &str = "runs";
 
-/// Why a service is shown to nobody.
-const NOT_PUBLIC: &str = "its node has no public address: agent.yml says it by `networks: {public: eth0}`";
+/// The check output for a service with `address: public` on a node without a public address.
+const NO_PUBLIC_ADDRESS: &str =
+    "the node has no public address; set one in agent.yml, for example `networks: {public: eth0}`";
 
-/// Why a service is shown to nobody.
-const NO_ADDRESS: &str =
-    "its container has no address of its own: it has none with `network: shared`, `host` or `none`";
+/// The check output for a service with `address: container` whose container has no address.
+const NO_CONTAINER_ADDRESS: &str =
+    "the container has no IP address; containers with `network: shared`, `host` or `none` do not get one";
 
-/// The node that announces.
+/// The node that registers the services.
 #[derive(Clone, Copy, Debug)]
-pub struct Here<'a> {
-    /// Its id.
+pub struct LocalNode<'a> {
     pub node: NodeId,
-    /// Where others reach its tasks.
+    /// The address at which the node's tasks are reachable.
     pub address: &'a str,
-    /// Where they do from outside; none: its agent.yml names no such address.
+    /// The public address from agent.yml, if one is configured.
     pub public: Option<&'a str>,
 }
 
-/// What the agent knows of an allocation.
+/// The allocation state from which registry entries are computed.
 #[derive(Clone, Copy, Debug)]
-pub struct Known<'a> {
-    /// Which.
+pub struct AllocView<'a> {
     pub alloc: AllocId,
-    /// What it runs.
     pub spec: &'a Spec,
-    /// Its tasks.
     pub tasks: &'a BTreeMap<String, TaskState>,
-    /// What is remembered of it as a whole.
-    pub course: AllocLifecycle,
-    /// The addresses of its containers, by task, where a service is shown there.
+    pub flags: AllocLifecycle,
+    /// Container addresses by task name, for services that are registered at their container's address.
     pub containers: &'a BTreeMap<String, String>,
 }
 
-/// What is asked of a task, and what it has said.
-pub type Asked<'a> = Vec<(&'a Question, &'a CheckState)>;
+/// The checks of a task, each with its current state.
+pub type CheckStates<'a> = Vec<(&'a TaskCheck, &'a CheckState)>;
 
-/// Returns how every id of a node begins. Two agents of one machine may have the same Consul, and allocations of two clusters the same number.
+/// Returns the prefix of all service IDs of a node. It keeps IDs distinct when agents of different clusters
+/// share one Consul agent.
 #[must_use]
 pub fn prefix(node: NodeId) -> String {
     format!("_minijob-{node}-")
 }
 
-/// Returns what is to be shown of an allocation now. What must end offers nothing any more, a sidecar that ends last neither: what is behind it
-/// is told to end first.
+/// Returns the entries that an allocation should currently have. A stopping allocation has none. That
+/// includes its sidecars, which stop last, because the tasks behind them stop first.
 pub fn entries<'a>(
-    here: Here<'_>,
-    known: Known<'_>,
-    asked: impl Fn(&str) -> Asked<'a>,
+    local_node: LocalNode<'_>,
+    view: AllocView<'_>,
+    checks_of: impl Fn(&str) -> CheckStates<'a>,
     now: Now,
 ) -> Vec<Entry> {
-    let Known { spec, tasks, course, .. } = known;
-    if (Tasks { group: &spec.group, states: tasks }).must_end(course) {
+    let AllocView { spec, tasks, flags, .. } = view;
+    if (Tasks { group: &spec.group, states: tasks }).must_end(flags) {
         return Vec::new();
     }
     let services = spec.group.services.iter().enumerate();
@@ -164,94 +160,107 @@ pub fn entries<'a>(
         match task.phase {
             Phase::Running => {}
             Phase::Backoff(_) if service.on_down == OnDown::Critical => {
-                return Some(entry(here, known, service, down(service)));
+                return Some(entry(local_node, view, service, health_in_backoff(service)));
             }
             _ => return None,
         }
-        let mut says = says(index, &asked(&service.task));
-        if says.is_empty() {
-            // Nobody asks it.
-            let started = task.started_at.map_or(now.boot, |at| in_boot(at, now));
-            says.push((NOBODY_ASKS.into(), Says::PassingFrom(started.plus(HEALTHY_AFTER))));
+        let mut health = service_health(index, &checks_of(&service.task));
+        if health.is_empty() {
+            // The service has no checks.
+            let started = task.started_at.map_or(now.boot, |at| to_boot_time(at, now));
+            health.push((PLACEHOLDER_CHECK.into(), CheckHealth::PassingFrom(started.plus(HEALTHY_AFTER))));
         }
-        Some(entry(here, known, service, says))
+        Some(entry(local_node, view, service, health))
     });
     running.collect()
 }
 
-fn entry(here: Here<'_>, known: Known<'_>, service: &Service, says: Vec<(String, Says)>) -> Entry {
-    let Known { alloc, spec, .. } = known;
+fn entry(
+    local_node: LocalNode<'_>,
+    view: AllocView<'_>,
+    service: &Service,
+    health: Vec<(String, CheckHealth)>,
+) -> Entry {
+    let AllocView { alloc, spec, .. } = view;
     let name = spec.group.service_name(&spec.job, service);
     let port = service.port.as_ref();
-    let only = || port.and_then(|port| spec.group.ports.get(port)?.address);
+    let bound_address = || port.and_then(|port| spec.group.ports.get(port)?.address);
     let address = match service.address {
-        Address::Private => only().map(|address| address.to_string()),
-        Address::Public => here.public.map(str::to_owned),
+        Address::Private => bound_address().map(|address| address.to_string()),
+        Address::Public => local_node.public.map(str::to_owned),
         Address::At(address) => Some(address.to_string()),
         Address::Node => None,
-        Address::Container => known.containers.get(&service.task).cloned(),
+        Address::Container => view.containers.get(&service.task).cloned(),
     };
-    // Nobody is sent to an address by which they do not get here.
-    let unreached = match service.address {
-        Address::Public if address.is_none() => Some(NOT_PUBLIC),
-        Address::Container if address.is_none() => Some(NO_ADDRESS),
+    // Mark the service critical if its address is unavailable, so that no traffic goes to the fallback
+    // address.
+    let unreachable_reason = match service.address {
+        Address::Public if address.is_none() => Some(NO_PUBLIC_ADDRESS),
+        Address::Container if address.is_none() => Some(NO_CONTAINER_ADDRESS),
         _ => None,
     };
-    let says = match unreached {
-        Some(why) => says.into_iter().map(|(name, _)| (name, Says::Critical(why.into()))).collect(),
-        None => says,
+    let health = match unreachable_reason {
+        Some(message) => {
+            health.into_iter().map(|(name, _)| (name, CheckHealth::Critical(message.into()))).collect()
+        }
+        None => health,
     };
-    let outside = port.and_then(|port| spec.ports.get(port)).copied().unwrap_or(0);
-    let inside = || port.and_then(|port| spec.group.ports.get(port)?.to);
-    let number = if service.address == Address::Container { inside().unwrap_or(outside) } else { outside };
-    let own = [
-        (NODE, here.node.to_string()),
+    let host_port = port.and_then(|port| spec.ports.get(port)).copied().unwrap_or(0);
+    let container_port = || port.and_then(|port| spec.group.ports.get(port)?.to);
+    let number =
+        if service.address == Address::Container { container_port().unwrap_or(host_port) } else { host_port };
+    let origin = [
+        (NODE, local_node.node.to_string()),
         ("minijob_alloc", alloc.to_string()),
         ("minijob_job", spec.job.clone()),
         ("minijob_namespace", spec.namespace.clone()),
         ("minijob_group", spec.group_name.clone()),
         (TASK, service.task.clone()),
     ];
-    let own = own.into_iter().map(|(key, text)| (key.to_owned(), text));
-    let (checks, says) = says.into_iter().unzip();
+    let origin = origin.into_iter().map(|(key, text)| (key.to_owned(), text));
+    let (checks, health) = health.into_iter().unzip();
     Entry {
-        id: format!("{}{alloc}-{name}-{}", prefix(here.node), port.map_or("none", String::as_str)),
-        facts: Facts {
+        id: format!("{}{alloc}-{name}-{}", prefix(local_node.node), port.map_or("none", String::as_str)),
+        service: ServiceInfo {
             name,
             tags: service.tags.clone(),
-            meta: service.meta.clone().into_iter().chain(own).collect(),
-            address: address.unwrap_or_else(|| here.address.trim_matches(['[', ']']).to_owned()),
+            meta: service.meta.clone().into_iter().chain(origin).collect(),
+            address: address.unwrap_or_else(|| local_node.address.trim_matches(['[', ']']).to_owned()),
             port: number,
             checks,
         },
-        says,
-        asks: Asks::Agent,
-        only_in: service.announce_in.clone(),
+        health,
+        checker: Checker::Agent,
+        only_in: service.register_in.clone(),
     }
 }
 
-/// Returns what its checks say while its task is down between two tries.
-fn down(service: &Service) -> Vec<(String, Says)> {
-    let critical = |name: String| (name, Says::Critical("its task has ended and is started again".into()));
+/// Returns critical results for all checks of a service whose task is waiting to restart.
+fn health_in_backoff(service: &Service) -> Vec<(String, CheckHealth)> {
+    let critical =
+        |name: String| (name, CheckHealth::Critical("the task exited and is waiting to restart".into()));
     match service.checks.is_empty() {
-        true => vec![critical(NOBODY_ASKS.into())],
+        true => vec![critical(PLACEHOLDER_CHECK.into())],
         false => service.checks.iter().map(|check| critical(check.probe.to_string())).collect(),
     }
 }
 
-/// Returns what is asked of a service: its own checks, and what a container says of itself, because that counts for the whole task.
-fn says(service: usize, asked: &[(&Question, &CheckState)]) -> Vec<(String, Says)> {
-    let is_own = |question: &Question| question.service == Some(service);
-    let is_docker = |question: &Question| question.check.probe == Probe::Docker;
-    let own = asked.iter().filter(|(question, _)| is_own(question));
-    let has_docker = own.clone().any(|(question, _)| is_docker(question));
-    let of_task = asked.iter().find(|(question, _)| is_docker(question) && !has_docker);
-    let says = |state: &CheckState| match state.verdict {
-        Verdict::Unknown => Says::Unknown,
-        Verdict::Passing => Says::Passing,
-        Verdict::Starting | Verdict::Failing => Says::Critical(state.why.clone()),
+/// Returns the health of a service's checks, plus the container's Docker health check, which applies to the
+/// whole task.
+fn service_health(service: usize, checks: &[(&TaskCheck, &CheckState)]) -> Vec<(String, CheckHealth)> {
+    let is_own = |task_check: &TaskCheck| task_check.service == Some(service);
+    let is_docker = |task_check: &TaskCheck| task_check.check.probe == Probe::Docker;
+    let own = checks.iter().filter(|(task_check, _)| is_own(task_check));
+    let has_docker = own.clone().any(|(task_check, _)| is_docker(task_check));
+    let of_task = checks.iter().find(|(task_check, _)| is_docker(task_check) && !has_docker);
+    let health = |state: &CheckState| match state.status {
+        CheckStatus::Unknown => CheckHealth::Unknown,
+        CheckStatus::Passing => CheckHealth::Passing,
+        CheckStatus::Starting | CheckStatus::Failing => CheckHealth::Critical(state.message.clone()),
     };
-    own.chain(of_task).map(|(question, state)| (question.check.probe.to_string(), says(state))).collect()
+    own.chain(of_task)
+        .map(|(task_check, state)| (task_check.check.probe.to_string(), health(state)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -3,56 +3,57 @@ use proto::model::Backoff;
 
 use super::*;
 
-const STEADY: Restart = Restart { jitter_percent: 0, ..Restart::SERVICE };
+const NO_JITTER: Restart = Restart { jitter_percent: 0, ..Restart::SERVICE };
 
-/// Runs a task that lives for `ran` every time, from time 0, and returns when it was started and whether it gave up.
-fn starts(policy: &Restart, lives: &[u64]) -> (Vec<u64>, bool) {
-    let mut tries = RestartTracker::default();
+/// Simulates a task whose attempts run for `run_times` milliseconds. Returns the start times and whether the
+/// attempts were exhausted.
+fn starts(policy: &Restart, run_times: &[u64]) -> (Vec<u64>, bool) {
+    let mut tracker = RestartTracker::default();
     let mut now = 0;
     let mut starts = vec![0];
-    for (n, ran) in lives.iter().enumerate() {
+    for (n, ran) in run_times.iter().enumerate() {
         now += ran;
         let ran = Duration::from_millis(*ran);
-        match decide(policy, tries, ran, BootTime(now), seed(AllocId(7), "web", n as u32)) {
-            Verdict::Again { at, tries: next } => {
-                tries = next;
+        match decide(policy, tracker, ran, BootTime(now), seed(AllocId(7), "web", n as u32)) {
+            RestartDecision::Restart { at, tracker: next } => {
+                tracker = next;
                 now = at.0;
                 starts.push(now);
             }
-            Verdict::Exhausted => return (starts, true),
+            RestartDecision::Exhausted => return (starts, true),
         }
     }
     (starts, false)
 }
 
 #[test]
-fn three_attempts_are_four_starts_one_two_and_four_seconds_apart() {
-    let (starts, exhausted) = starts(&STEADY, &[0; 10]);
+fn three_restarts_back_off_exponentially() {
+    let (starts, exhausted) = starts(&NO_JITTER, &[0; 10]);
     assert_eq!(starts, [0, 1000, 3000, 7000]);
     assert!(exhausted);
 }
 
 #[test]
-fn try_two_of_four_is_the_first_restart() {
-    let Verdict::Again { tries, .. } =
-        decide(&STEADY, RestartTracker::default(), Duration::ZERO, BootTime(5), 0)
+fn first_restart_is_attempt_two_of_four() {
+    let RestartDecision::Restart { tracker, .. } =
+        decide(&NO_JITTER, RestartTracker::default(), Duration::ZERO, BootTime(5), 0)
     else {
-        panic!("the first end is never the last");
+        panic!("the first exit must lead to a restart");
     };
-    assert_eq!((tries.window_try(), window_tries(&STEADY)), (2, Some(4)));
+    assert_eq!((tracker.restart_attempt(), max_attempts(&NO_JITTER)), (2, Some(4)));
 }
 
 #[test]
-fn minus_one_never_gives_up_and_keeps_the_longest_delay() {
-    let policy = Restart { attempts: None, ..STEADY };
+fn unlimited_attempts_continue_at_max_delay() {
+    let policy = Restart { attempts: None, ..NO_JITTER };
     let (starts, exhausted) = starts(&policy, &[0; 50]);
     assert!(!exhausted);
     assert_eq!(starts.last().map(|last| last - starts[starts.len() - 2]), Some(30_000));
 }
 
 #[test]
-fn a_window_that_never_ends_counts_all_restarts() {
-    let policy = Restart { interval: Interval::Forever, attempts: Some(2), ..STEADY };
+fn infinite_window_counts_all_restarts() {
+    let policy = Restart { interval: Interval::Forever, attempts: Some(2), ..NO_JITTER };
     let hour = 3_600_000;
     let (starts, exhausted) = starts(&policy, &[hour; 5]);
     assert_eq!(starts.len(), 3);
@@ -60,56 +61,58 @@ fn a_window_that_never_ends_counts_all_restarts() {
 }
 
 #[test]
-fn a_new_window_gives_new_tries() {
-    let policy = Restart { attempts: Some(1), interval: Interval::Window(Duration::from_secs(10)), ..STEADY };
+fn new_window_resets_attempts() {
+    let policy =
+        Restart { attempts: Some(1), interval: Interval::Window(Duration::from_secs(10)), ..NO_JITTER };
     let (starts, exhausted) = starts(&policy, &[11_000; 20]);
     assert!(!exhausted, "one restart per 12 s is allowed: {starts:?}");
 }
 
 #[test]
-fn the_series_starts_over_after_a_good_run() {
-    let policy = Restart { attempts: None, ..STEADY };
+fn backoff_resets_after_a_long_run() {
+    let policy = Restart { attempts: None, ..NO_JITTER };
     let (starts, _) = starts(&policy, &[0, 0, 0, 30_000, 0]);
     assert_eq!(starts, [0, 1000, 3000, 7000, 38_000, 40_000]);
 }
 
 #[test]
-fn stay_waits_for_the_end_of_the_window_and_tries_again() {
+fn stay_retries_after_the_window_ends() {
     let policy = Restart {
         attempts: Some(1),
         interval: Interval::Window(Duration::from_secs(60)),
         on_exhausted: OnExhausted::Stay,
-        ..STEADY
+        ..NO_JITTER
     };
     let (starts, exhausted) = starts(&policy, &[0; 4]);
     assert!(!exhausted);
-    // The window began at 1 s with the first restart; the try after it is the first of the next.
+    // The first restart opens the window at 1 s. The start at 61 s is attempt 1 of the next window.
     assert_eq!(starts, [0, 1000, 61_000, 65_000, 125_000]);
 }
 
 #[test]
 fn no_attempts_means_no_restart() {
-    let policy = Restart { attempts: Some(0), ..STEADY };
+    let policy = Restart { attempts: Some(0), ..NO_JITTER };
     assert_eq!(starts(&policy, &[0]), (vec![0], true));
 }
 
 #[test]
-fn a_reboot_gives_no_extra_tries() {
-    let tries = RestartTracker { window_start: Some(BootTime(9_000_000)), used: 3, series: 3 }.after_reboot();
-    assert_eq!(decide(&STEADY, tries, Duration::ZERO, BootTime(20_000), 0), Verdict::Exhausted);
+fn reboot_grants_no_extra_attempts() {
+    let tracker =
+        RestartTracker { window_start: Some(BootTime(9_000_000)), used: 3, backoff_step: 3 }.after_reboot();
+    assert_eq!(decide(&NO_JITTER, tracker, Duration::ZERO, BootTime(20_000), 0), RestartDecision::Exhausted);
 }
 
 #[test]
-fn a_hundred_tasks_do_not_start_in_step() {
+fn jitter_spreads_restarts_of_many_tasks() {
     let policy = Restart::SERVICE;
     let delays: std::collections::BTreeSet<Duration> =
         (0..100).map(|alloc| delay(&policy, 4, seed(AllocId(alloc), "web", 1))).collect();
     assert!(delays.len() > 80, "only {} different delays", delays.len());
 }
 
-/// The policy written down again in the plainest way: it keeps every restart since the beginning and searches them.
+/// A reference model of the policy that stores every restart and scans the whole history.
 struct Naive {
-    /// (when, whether it was one of those that `stay` waited for)
+    /// Each restart time, and whether `stay` delayed it until the end of a window.
     starts: Vec<(u64, bool)>,
     in_a_row: u32,
 }
@@ -129,7 +132,7 @@ impl Naive {
             Interval::Window(length) => length.as_millis() as u64,
             Interval::Forever => u64::MAX,
         };
-        // Walk through history: a window opens at a restart, all restarts within its length belong to it.
+        // Replay the history. A restart opens a window, which contains all restarts within its length.
         let mut window: Option<(u64, u32)> = None;
         for (start, waited) in &self.starts {
             window = match window {
@@ -174,24 +177,24 @@ fn policies() -> impl Strategy<Value = Restart> {
 
 proptest! {
     #[test]
-    fn it_decides_as_the_plainest_reading_of_the_policy_does(
+    fn matches_reference_model(
         policy in policies(),
-        lives in proptest::collection::vec(prop_oneof![Just(0u64), 0u64..100_000], 1..40),
+        run_times in proptest::collection::vec(prop_oneof![Just(0u64), 0u64..100_000], 1..40),
     ) {
         let mut naive = Naive { starts: Vec::new(), in_a_row: 0 };
-        let mut tries = RestartTracker::default();
+        let mut tracker = RestartTracker::default();
         let mut now = 0u64;
-        for (n, ran) in lives.iter().enumerate() {
+        for (n, ran) in run_times.iter().enumerate() {
             now += ran;
             let seed = seed(AllocId(3), "t", n as u32);
             let expected = naive.next(&policy, now, *ran, seed);
-            match decide(&policy, tries, Duration::from_millis(*ran), BootTime(now), seed) {
-                Verdict::Again { at, tries: next } => {
+            match decide(&policy, tracker, Duration::from_millis(*ran), BootTime(now), seed) {
+                RestartDecision::Restart { at, tracker: next } => {
                     prop_assert_eq!(Some(at.0), expected);
-                    tries = next;
+                    tracker = next;
                     now = at.0;
                 }
-                Verdict::Exhausted => {
+                RestartDecision::Exhausted => {
                     prop_assert_eq!(None, expected);
                     return Ok(());
                 }
@@ -200,24 +203,24 @@ proptest! {
     }
 
     #[test]
-    fn two_starts_are_never_less_than_100_ms_apart(
+    fn starts_are_at_least_100_ms_apart(
         policy in policies(),
-        lives in proptest::collection::vec(0u64..50, 1..40),
+        run_times in proptest::collection::vec(0u64..50, 1..40),
     ) {
-        let (starts, _) = starts(&policy, &lives);
+        let (starts, _) = starts(&policy, &run_times);
         for pair in starts.windows(2) {
             prop_assert!(pair[1] - pair[0] >= 100, "{} ms apart", pair[1] - pair[0]);
         }
     }
 
     #[test]
-    fn a_window_never_holds_more_restarts_than_it_allows(
+    fn window_never_exceeds_its_restart_limit(
         mut policy in policies(),
-        lives in proptest::collection::vec(0u64..5_000, 1..60),
+        run_times in proptest::collection::vec(0u64..5_000, 1..60),
     ) {
         policy.attempts = policy.attempts.or(Some(2));
         policy.on_exhausted = OnExhausted::Move;
-        let (starts, _) = starts(&policy, &lives);
+        let (starts, _) = starts(&policy, &run_times);
         let length = match policy.interval {
             Interval::Window(length) => length.as_millis() as u64,
             Interval::Forever => u64::MAX,

@@ -12,71 +12,74 @@ use proto::model::Group;
 use super::slots::Slot;
 use crate::spec::Spec;
 
-/// An allocation that is here.
+/// An allocation that exists in the supervisor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
-    /// What it runs.
+pub struct LocalAlloc {
     pub spec: Arc<Spec>,
-    /// Whether it has ended.
     pub has_ended: bool,
-    /// Whether it was told to end, or ended in an earlier life of the supervisor: its end says nothing about the work.
-    pub is_dismissed: bool,
+    /// Whether the allocation was asked to stop, or ended before this supervisor process started. Its result
+    /// then does not count, and its slot is filled again.
+    pub is_retired: bool,
 }
 
-/// One thing to do.
+/// One reconciliation step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Begin an allocation for the slot.
+    /// Start an allocation for the slot.
     Start(Slot),
-    /// Give this one the new description of its slot; its tasks run on.
+    /// Update the allocation in place to the slot's new spec, without restarting its tasks.
     Update(AllocId, Slot),
-    /// Tell it to end.
     Stop(AllocId),
-    /// Forget it: it has ended, and nobody needs to know how.
+    /// Remove a terminal allocation whose result is no longer needed.
     Release(AllocId),
 }
 
-/// Returns what to do, stops first.
+/// Returns the steps to take, with stops before starts.
 ///
-/// What was described differently is stopped, and started anew when nothing of it is left: two of one slot never run at once.
-/// Where only restart, reschedule and logs differ it runs on. What ended by itself stays ended until its description changes.
+/// An allocation whose spec changed is stopped, and its replacement starts only after it has ended, so a slot
+/// never runs twice. Changes to restart, reschedule and log settings are applied in place. An allocation that
+/// ended on its own runs again only when its spec changes.
 #[must_use]
-pub fn steps(wanted: &BTreeMap<Slot, Spec>, held: &BTreeMap<AllocId, Held>) -> Vec<Step> {
+pub fn steps(desired: &BTreeMap<Slot, Spec>, local: &BTreeMap<AllocId, LocalAlloc>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut filled = BTreeSet::new();
-    for (id, held) in held {
-        let slot = Slot::of(&held.spec);
-        let work = wanted.get(&slot);
-        let is_same = work.is_some_and(|work| is_same(work, &held.spec));
-        let may_stay = is_same || (!held.has_ended && work.is_some_and(|work| may_become(&held.spec, work)));
-        if may_stay && !held.is_dismissed {
+    for (id, local) in local {
+        let slot = Slot::of(&local.spec);
+        let desired_spec = desired.get(&slot);
+        let is_same = desired_spec.is_some_and(|desired_spec| is_same(desired_spec, &local.spec));
+        let may_stay = is_same
+            || (!local.has_ended
+                && desired_spec.is_some_and(|desired_spec| can_update_in_place(&local.spec, desired_spec)));
+        if may_stay && !local.is_retired {
             if !is_same {
                 steps.push(Step::Update(*id, slot.clone()));
             }
             filled.insert(slot);
-        } else if held.has_ended {
+        } else if local.has_ended {
             steps.push(Step::Release(*id));
         } else {
-            if !held.is_dismissed {
+            if !local.is_retired {
                 steps.push(Step::Stop(*id));
             }
             filled.insert(slot);
         }
     }
-    let open = wanted.keys().filter(|slot| !filled.contains(slot));
+    let open = desired.keys().filter(|slot| !filled.contains(slot));
     steps.extend(open.cloned().map(Step::Start));
     steps
 }
 
-/// Whether both describe the same, whichever ports were chosen, however often the files were read and however many there are.
-fn is_same(work: &Spec, held: &Spec) -> bool {
-    let group = Group { count: held.group.count, ..work.group.clone() };
-    work.kind == held.kind && work.meta == held.meta && group == held.group
+/// Returns whether two specs are equal, ignoring assigned ports, job version and group count.
+fn is_same(desired_spec: &Spec, local: &Spec) -> bool {
+    let group = Group { count: local.group.count, ..desired_spec.group.clone() };
+    desired_spec.kind == local.kind && desired_spec.meta == local.meta && group == local.group
 }
 
-/// Whether what runs may take over the new description as it runs.
-fn may_become(held: &Spec, work: &Spec) -> bool {
-    work.kind == held.kind && work.meta == held.meta && held.group.same_work(&work.group)
+/// Returns whether a running allocation can be updated in place to the desired spec.
+fn can_update_in_place(local: &Spec, desired_spec: &Spec) -> bool {
+    desired_spec.kind == local.kind
+        && desired_spec.meta == local.meta
+        && local.group.can_update_in_place(&desired_spec.group)
 }
 
 #[cfg(test)]
@@ -89,112 +92,116 @@ mod tests {
     use super::super::slots::tests::job;
     use super::*;
 
-    fn wanted(jobs: &[Job]) -> BTreeMap<Slot, Spec> {
+    fn desired_specs(jobs: &[Job]) -> BTreeMap<Slot, Spec> {
         slots(jobs, JobVersion(2))
     }
 
-    /// One running allocation per slot, numbered from 1, as an earlier reading of the files began them.
-    fn running(jobs: &[Job]) -> BTreeMap<AllocId, Held> {
+    /// Returns one running allocation per slot, with IDs from 1 and an earlier job version.
+    fn running(jobs: &[Job]) -> BTreeMap<AllocId, LocalAlloc> {
         let specs = slots(jobs, JobVersion(1)).into_values();
-        let held = |mut spec: Spec| {
+        let local = |mut spec: Spec| {
             spec.ports.insert("http".into(), 20_001);
-            Held { spec: Arc::new(spec), has_ended: false, is_dismissed: false }
+            LocalAlloc { spec: Arc::new(spec), has_ended: false, is_retired: false }
         };
-        (1..).map(AllocId).zip(specs.map(held)).collect()
+        (1..).map(AllocId).zip(specs.map(local)).collect()
     }
 
     fn slot(name: &str) -> Slot {
-        Slot::of(wanted(&[job(name, 1, "/bin/x")]).values().next().expect("one"))
+        Slot::of(desired_specs(&[job(name, 1, "/bin/x")]).values().next().expect("one"))
     }
 
     #[test]
-    fn what_stays_is_not_touched() {
+    fn unchanged_allocations_are_not_touched() {
         let jobs = [job("web", 3, "/bin/web"), job("db", 1, "/bin/db")];
-        assert_eq!(steps(&wanted(&jobs), &running(&jobs)), []);
+        assert_eq!(steps(&desired_specs(&jobs), &running(&jobs)), []);
     }
 
     #[test]
-    fn what_changed_is_replaced_what_is_gone_is_stopped_what_is_new_is_started() {
+    fn changed_and_removed_jobs_stop_and_new_jobs_start() {
         let before = [job("a", 1, "/bin/a"), job("b", 1, "/bin/b"), job("c", 1, "/bin/c")];
         let after = [job("a", 1, "/bin/a"), job("b", 1, "/bin/b2"), job("d", 1, "/bin/d")];
-        let steps = steps(&wanted(&after), &running(&before));
+        let steps = steps(&desired_specs(&after), &running(&before));
         assert_eq!(steps, [Step::Stop(AllocId(2)), Step::Stop(AllocId(3)), Step::Start(slot("d"))]);
     }
 
     #[test]
-    fn a_replacement_starts_when_nothing_of_the_old_one_is_left() {
-        let after = wanted(&[job("b", 1, "/bin/b2")]);
-        let mut held = running(&[job("b", 1, "/bin/b")]);
-        let one = held.get_mut(&AllocId(1)).expect("one");
-        one.is_dismissed = true;
-        assert_eq!(steps(&after, &held), []);
-        held.get_mut(&AllocId(1)).expect("one").has_ended = true;
-        assert_eq!(steps(&after, &held), [Step::Release(AllocId(1)), Step::Start(slot("b"))]);
+    fn replacement_starts_after_old_allocation_ends() {
+        let after = desired_specs(&[job("b", 1, "/bin/b2")]);
+        let mut local = running(&[job("b", 1, "/bin/b")]);
+        let item = local.get_mut(&AllocId(1)).expect("one");
+        item.is_retired = true;
+        assert_eq!(steps(&after, &local), []);
+        local.get_mut(&AllocId(1)).expect("one").has_ended = true;
+        assert_eq!(steps(&after, &local), [Step::Release(AllocId(1)), Step::Start(slot("b"))]);
     }
 
     #[test]
-    fn another_restart_policy_is_taken_over_by_what_runs() {
+    fn restart_policy_is_updated_in_place() {
         let mut after = job("b", 1, "/bin/b");
         after.groups.get_mut("b").expect("there").restart.attempts = None;
-        let steps = steps(&wanted(&[after]), &running(&[job("b", 1, "/bin/b")]));
+        let steps = steps(&desired_specs(&[after]), &running(&[job("b", 1, "/bin/b")]));
         assert_eq!(steps, [Step::Update(AllocId(1), slot("b"))]);
     }
 
     #[test]
-    fn what_ended_by_itself_runs_again_only_when_its_description_changes() {
+    fn terminal_allocation_reruns_only_when_spec_changes() {
         let same = [job("b", 1, "/bin/b")];
-        let mut held = running(&same);
-        held.get_mut(&AllocId(1)).expect("one").has_ended = true;
-        assert_eq!(steps(&wanted(&same), &held), []);
+        let mut local = running(&same);
+        local.get_mut(&AllocId(1)).expect("one").has_ended = true;
+        assert_eq!(steps(&desired_specs(&same), &local), []);
         let mut other = job("b", 1, "/bin/b");
         other.groups.get_mut("b").expect("there").restart.attempts = None;
-        assert_eq!(steps(&wanted(&[other]), &held), [Step::Release(AllocId(1)), Step::Start(slot("b"))]);
+        assert_eq!(
+            steps(&desired_specs(&[other]), &local),
+            [Step::Release(AllocId(1)), Step::Start(slot("b"))]
+        );
     }
 
     #[test]
-    fn fewer_of_a_group_stops_the_last_ones() {
-        let steps = steps(&wanted(&[job("web", 1, "/bin/web")]), &running(&[job("web", 3, "/bin/web")]));
+    fn scaling_down_stops_highest_indexes() {
+        let steps =
+            steps(&desired_specs(&[job("web", 1, "/bin/web")]), &running(&[job("web", 3, "/bin/web")]));
         assert_eq!(steps, [Step::Stop(AllocId(2)), Step::Stop(AllocId(3))]);
     }
 
     proptest! {
-        /// From any files to any others: doing what is said, with every stop taking its time, ends with exactly what is wanted, and
-        /// what both describe alike has kept its number.
+        /// For any two sets of job files, the steps converge on the desired slots even if stops take time,
+        /// and unchanged allocations keep their IDs.
         #[test]
-        fn steps_lead_to_what_is_wanted(
+        fn steps_converge_on_desired_slots(
             before in prop::collection::btree_map("[a-d]", (1u32..4, "[xy]"), 0..4),
             after in prop::collection::btree_map("[a-d]", (1u32..4, "[xy]"), 0..4),
         ) {
             let jobs = |all: &BTreeMap<String, (u32, String)>| {
                 all.iter().map(|(name, (count, command))| job(name, *count, command)).collect::<Vec<_>>()
             };
-            let (wanted, mut held) = (wanted(&jobs(&after)), running(&jobs(&before)));
-            let at_first = held.clone();
+            let (desired, mut local) = (desired_specs(&jobs(&after)), running(&jobs(&before)));
+            let at_first = local.clone();
             let mut next = 100;
             for _ in 0..4 {
-                for step in steps(&wanted, &held) {
+                for step in steps(&desired, &local) {
                     match step {
                         Step::Start(slot) => {
                             next += 1;
-                            prop_assert!(!held.values().any(|held| Slot::of(&held.spec) == slot), "twice: {slot}");
-                            let spec = Arc::new(wanted[&slot].clone());
-                            held.insert(AllocId(next), Held { spec, has_ended: false, is_dismissed: false });
+                            prop_assert!(!local.values().any(|local| Slot::of(&local.spec) == slot), "twice: {slot}");
+                            let spec = Arc::new(desired[&slot].clone());
+                            local.insert(AllocId(next), LocalAlloc { spec, has_ended: false, is_retired: false });
                         }
                         Step::Update(id, slot) => {
-                            held.get_mut(&id).expect("it is there").spec = Arc::new(wanted[&slot].clone());
+                            local.get_mut(&id).expect("the allocation exists").spec = Arc::new(desired[&slot].clone());
                         }
-                        Step::Stop(id) => held.get_mut(&id).expect("it is there").is_dismissed = true,
-                        Step::Release(id) => drop(held.remove(&id)),
+                        Step::Stop(id) => local.get_mut(&id).expect("the allocation exists").is_retired = true,
+                        Step::Release(id) => drop(local.remove(&id)),
                     }
                 }
-                held.values_mut().filter(|held| held.is_dismissed).for_each(|held| held.has_ended = true);
+                local.values_mut().filter(|local| local.is_retired).for_each(|local| local.has_ended = true);
             }
-            prop_assert_eq!(steps(&wanted, &held), []);
-            let have: BTreeSet<Slot> = held.values().map(|held| Slot::of(&held.spec)).collect();
-            prop_assert_eq!(have, wanted.keys().cloned().collect::<BTreeSet<_>>());
+            prop_assert_eq!(steps(&desired, &local), []);
+            let have: BTreeSet<Slot> = local.values().map(|local| Slot::of(&local.spec)).collect();
+            prop_assert_eq!(have, desired.keys().cloned().collect::<BTreeSet<_>>());
             for (id, old) in at_first {
-                let stays = wanted.get(&Slot::of(&old.spec)).is_some_and(|work| may_become(&old.spec, work));
-                prop_assert_eq!(held.contains_key(&id), stays);
+                let stays = desired.get(&Slot::of(&old.spec)).is_some_and(|desired_spec| can_update_in_place(&old.spec, desired_spec));
+                prop_assert_eq!(local.contains_key(&id), stays);
             }
         }
     }

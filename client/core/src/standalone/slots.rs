@@ -8,14 +8,12 @@ use proto::model::Job;
 
 use crate::spec::Spec;
 
-/// An index of a group of a job.
+/// The identity of one replica: its job, group and index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot {
-    /// The job.
     pub job: JobKey,
-    /// The group.
     pub group: String,
-    /// Its place in the group, from 0.
+    /// The index within the group, starting at 0.
     pub index: u32,
 }
 
@@ -34,7 +32,7 @@ impl Slot {
     }
 }
 
-/// Returns what jobs ask for, slot by slot; ports are not chosen yet.
+/// Returns the desired spec for each slot of the jobs. Ports are not assigned yet.
 #[must_use]
 pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
     let mut slots = BTreeMap::new();
@@ -51,7 +49,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     meta: job.meta.clone(),
                     group: group.as_ref().clone(),
                     ports: BTreeMap::new(),
-                    // There are no servers whom it could lose, and nobody else who would start it.
+                    // Standalone mode has no servers that could start a replacement, so it needs no fence.
                     fence: None,
                 };
                 slots.insert(Slot::of(&spec), spec);
@@ -61,25 +59,26 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
     slots
 }
 
-/// Returns a sentence for every static port that more than one slot asks for: on one machine only one of them can have it.
+/// Returns an error message for each static port that more than one slot requests.
 #[must_use]
-pub fn clashes(slots: &BTreeMap<Slot, Spec>) -> Vec<String> {
+pub fn port_conflicts(slots: &BTreeMap<Slot, Spec>) -> Vec<String> {
     let mut owners: BTreeMap<u16, &Slot> = BTreeMap::new();
-    let mut clashes = Vec::new();
+    let mut conflicts = Vec::new();
     for (slot, spec) in slots {
         for port in spec.group.ports.values() {
             let Some(number) = port.number else { continue };
             match owners.get(&number) {
-                Some(owner) => clashes
-                    .push(format!("port {number} is wanted by {owner} and by {slot}: only one can have it")),
+                Some(owner) => {
+                    conflicts.push(format!("port {number} is requested by both {owner} and {slot}"))
+                }
                 None => drop(owners.insert(number, slot)),
             }
         }
     }
-    clashes
+    conflicts
 }
 
-/// Returns what people call a task: `job.group.index/task`, without the parts that say nothing new.
+/// Returns the display name of a task: `job.group.index/task`, with redundant parts omitted.
 #[must_use]
 pub fn label(spec: &Spec, task: &str) -> String {
     let is_alone = spec.group.count <= 1 && spec.group_name == spec.job;
@@ -94,7 +93,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A service `name` of one group and one task, both named after it.
+    /// Returns a service job with one group and one task, all called `name`.
     pub(crate) fn job(name: &str, count: u32, command: &str) -> Job {
         let tasks = BTreeMap::from([(name.to_owned(), Task::new(command))]);
         let group = Group { count, ..Group::new(JobType::Service, tasks) };
@@ -110,15 +109,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_port_that_two_slots_want_is_named_with_both() {
+    fn port_conflict_names_both_slots() {
         let mut web = job("web", 2, "/bin/web");
         web.groups.get_mut("web").expect("there").ports.insert("http".into(), Port::fixed(8080));
-        let clashes = clashes(&slots(&[web], JobVersion(1)));
-        assert_eq!(clashes, ["port 8080 is wanted by web.web.0 and by web.web.1: only one can have it"]);
+        let conflicts = port_conflicts(&slots(&[web], JobVersion(1)));
+        assert_eq!(conflicts, ["port 8080 is requested by both web.web.0 and web.web.1"]);
     }
 
     #[test]
-    fn a_label_says_only_what_is_needed() {
+    fn label_omits_redundant_parts() {
         let slots = slots(&[job("web", 2, "/bin/web"), job("db", 1, "/bin/db")], JobVersion(1));
         let labels: Vec<String> = slots.values().map(|spec| label(spec, &spec.job)).collect();
         assert_eq!(labels, ["db", "web.web.0", "web.web.1"]);

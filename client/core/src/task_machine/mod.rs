@@ -7,59 +7,58 @@ use std::time::Duration;
 
 use proto::ids::AllocId;
 use proto::model::{
-    Checked, EndReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskEnd, TaskPhase, TaskStatus,
+    CheckResult, ExitReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::{BootTime, Timestamp};
 
-use crate::restart::{self, RestartTracker, Verdict};
+use crate::restart::{self, RestartDecision, RestartTracker};
 
-/// Where a task is.
+/// The lifecycle phase of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Its turn has not come.
+    /// The task is waiting for its turn in the start order.
     Waiting,
-    /// The driver was or is about to be asked to start the present attempt.
+    /// The current attempt is being started by the driver.
     Starting,
-    /// The present attempt runs.
     Running,
-    /// The present attempt ended; the next starts then.
+    /// The last attempt exited, and the next one starts at this time.
     Backoff(BootTime),
-    /// Told to end; whatever ends now counts as stopped.
+    /// A stop was requested. The next exit counts as a stop, unless a failed health check caused the request.
     Stopping,
-    /// Ended for good.
+    /// The task has ended permanently.
     Ended(Outcome),
 }
 
-/// How a task ended for good.
+/// The final result of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It did what it was meant to do.
+    /// The task exited successfully and is not restarted.
     Complete,
-    /// Its tries are used up, or none can help.
+    /// The restart attempts are exhausted, or the error is permanent.
     Failed,
-    /// Because it was told to.
+    /// The task was stopped on request.
     Stopped,
 }
 
-/// Everything the agent knows of one task.
+/// The agent's state for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskState {
-    /// Where it is.
     pub phase: Phase,
-    /// Starts so far; names the present or last attempt to the driver. 0: none yet.
+    /// The number of starts so far, which also identifies the latest attempt to the driver. Zero before the
+    /// first start.
     pub attempt: u32,
-    /// The restart policy's memory.
-    pub tries: RestartTracker,
-    /// The main process while it runs, else 0.
+    pub restarts: RestartTracker,
+    /// The PID of the main process, or 0 if the task is not running.
     pub pid: u32,
-    /// When the present or last attempt started. None: nothing has ever started.
+    /// When the latest attempt started. `None` if no attempt has started.
     pub started_at: Option<Timestamp>,
-    /// How the last attempt ended.
-    pub last_end: Option<TaskEnd>,
-    /// What its checks say of the present attempt; none: nobody asks. Not on disk: an agent that comes back asks anew.
-    pub checked: Option<Checked>,
-    /// The check for which the present attempt is being stopped, to start again.
-    pub unwell: Option<String>,
+    /// How the last attempt exited.
+    pub last_exit: Option<TaskExit>,
+    /// The health of the current attempt, or `None` if it has no checks. Not persisted; a restarted agent
+    /// runs the checks again.
+    pub health: Option<CheckResult>,
+    /// The health check failure for which the current attempt is being stopped and restarted.
+    pub check_failure: Option<String>,
 }
 
 impl Default for TaskState {
@@ -67,46 +66,47 @@ impl Default for TaskState {
         Self {
             phase: Phase::Waiting,
             attempt: 0,
-            tries: RestartTracker::default(),
+            restarts: RestartTracker::default(),
             pid: 0,
             started_at: None,
-            last_end: None,
-            checked: None,
-            unwell: None,
+            last_exit: None,
+            health: None,
+            check_failure: None,
         }
     }
 }
 
 impl TaskState {
-    /// Returns whether it has ever started. One that ended before anybody could say so did.
+    /// Returns whether the task has ever started. A completed task counts even if its start was never
+    /// reported.
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.started_at.is_some() || self.phase == Phase::Ended(Outcome::Complete)
     }
 }
 
-/// What does not change while the task is stepped.
+/// The inputs of `step` that stay fixed for one task.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules<'a> {
-    /// Which allocation; part of the jitter's seed.
+pub struct TaskPolicy<'a> {
+    /// The allocation ID, used to seed the jitter.
     pub alloc: AllocId,
-    /// The task's name; part of the jitter's seed.
+    /// The task name, used to seed the jitter.
     pub task: &'a str,
-    /// Whether exit 0 is followed by another try, rather than the end.
-    pub repeats: bool,
-    /// What the node does after an end.
+    /// Whether the task restarts after exit code 0.
+    pub restart_on_success: bool,
+    /// The restart policy of the task.
     pub restart: &'a Restart,
-    /// Whether it ran longer than it may: a stop then ends it as failed.
-    pub is_overdue: bool,
+    /// Whether the task exceeded `max_run`, in which case a stop counts as a failure.
+    pub timed_out: bool,
 }
 
-impl<'a> Rules<'a> {
-    /// Returns the rules for one task of a group of such a job; none when the group has no such task.
+impl<'a> TaskPolicy<'a> {
+    /// Returns the policy for one task, or `None` if the group has no such task.
     ///
-    /// Exit 0 is followed by another try for what is meant to live: the main tasks of a service, and sidecars of any job, unless
-    /// only failures are restarted.
+    /// Long-running tasks (the main tasks of a service, and all sidecars) restart after exit code 0 if the
+    /// restart policy applies to any exit.
     #[must_use]
-    pub fn of(
+    pub fn for_task(
         alloc: AllocId,
         task: &'a str,
         kind: JobType,
@@ -114,103 +114,97 @@ impl<'a> Rules<'a> {
         timed_out: bool,
     ) -> Option<Self> {
         let lifecycle = group.tasks.get(task)?.lifecycle;
-        let lives = match lifecycle {
+        let is_long_running = match lifecycle {
             Lifecycle::Main => kind == JobType::Service,
             other => other.is_sidecar(),
         };
         let restart = group.restart_of(task);
-        let repeats = lives && restart.on == RestartOn::Any;
-        Some(Self { alloc, task, repeats, restart, is_overdue: timed_out && lifecycle == Lifecycle::Main })
+        let restart_on_success = is_long_running && restart.on == RestartOn::Any;
+        Some(Self {
+            alloc,
+            task,
+            restart_on_success,
+            restart,
+            timed_out: timed_out && lifecycle == Lifecycle::Main,
+        })
     }
 }
 
-/// The two clocks at the moment of an event.
+/// The boot time and wall-clock time of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// For delays.
+    /// Used for delays and deadlines.
     pub boot: BootTime,
-    /// For people.
+    /// Used for display.
     pub wall: Timestamp,
 }
 
-/// What happens to a task.
+/// An input to the task state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskEvent {
-    /// Its turn has come.
+    /// The task may start.
     Start,
-    /// The attempt runs; also after the agent was away and found it running.
-    Started {
-        /// Which attempt.
-        attempt: u32,
-        /// Its main process.
-        pid: u32,
-        /// Since when.
-        at: Timestamp,
-    },
+    /// The attempt is running. Also sent when a restarted agent finds it running.
+    Started { attempt: u32, pid: u32, at: Timestamp },
     /// The attempt could not be started.
     StartFailed {
-        /// Which attempt.
         attempt: u32,
-        /// Why.
-        reason: EndReason,
-        /// Whether the same start must fail again.
-        hopeless: bool,
+        reason: ExitReason,
+        /// Whether a retry would fail in the same way.
+        permanent: bool,
     },
-    /// The attempt has ended, all of its processes are gone.
-    Ended(AttemptEnd),
-    /// A check has failed for so long that the attempt is to be followed by another one.
+    /// The attempt has exited and all of its processes are gone.
+    Exited(AttemptExit),
+    /// A health check reached its restart limit, so the task must be restarted.
     CheckFailed {
-        /// Which attempt.
         attempt: u32,
-        /// Which check, and what it said.
-        why: String,
+        /// The name and output of the check.
+        message: String,
     },
-    /// The driver does not know this attempt: the agent was away before it asked, or the driver lost it.
-    Unknown {
-        /// Which attempt.
-        attempt: u32,
-    },
-    /// It must end: its siblings, servers or the owner of the agent want it so, see `lifecycle`.
+    /// The driver does not know the attempt. Either the agent crashed before requesting it, or the driver
+    /// lost it.
+    Unknown { attempt: u32 },
+    /// The task must stop. The `lifecycle` module decides when.
     Stop,
-    /// Time has passed.
+    /// A backoff timer fired.
     Timer,
 }
 
-/// How an attempt ended, from the driver.
+/// The exit of an attempt, as reported by the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AttemptEnd {
-    /// Which attempt.
+pub struct AttemptExit {
     pub attempt: u32,
-    /// Why its main process ended.
-    pub reason: EndReason,
-    /// When, for people. Delays count from when the agent learns of it: a wall clock that jumps cannot shorten them.
+    /// Why the main process exited.
+    pub reason: ExitReason,
+    /// The exit time, for display only. Restart delays count from when the agent learns of the exit, so a
+    /// wall-clock jump cannot shorten them.
     pub at: Timestamp,
-    /// How long it had run.
+    /// How long the attempt ran.
     pub ran: Duration,
-    /// The last lines of its output.
+    /// The last lines of the attempt's output.
     pub tail: String,
 }
 
-/// What must be done, in this order.
+/// A side effect of a step. Effects must be performed in the order in which they are returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Make the new state durable before anything that follows.
+    /// Persist the new state before performing any later effect.
     Save,
-    /// Ask the driver for this attempt.
+    /// Ask the driver to start this attempt.
     Start(u32),
-    /// Ask the driver to end this attempt.
+    /// Ask the driver to stop this attempt.
     Stop(u32),
-    /// Send [`TaskEvent::Timer`] at that time, not before.
+    /// Send [`TaskEvent::Timer`] no earlier than this time.
     Timer(BootTime),
-    /// The driver may forget this attempt: its end is saved.
+    /// Let the driver discard this attempt, because its exit is persisted.
     Forget(u32),
-    /// Tell the servers.
+    /// Report the new status to the servers.
     Report,
 }
 
-/// Decides what follows from an event.
+/// Applies an event to a task and returns the new state and the effects to perform.
 #[must_use]
-pub fn step(state: TaskState, event: TaskEvent, rules: Rules<'_>, now: Now) -> (TaskState, Vec<Effect>) {
+pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
     match event {
         TaskEvent::Start => match state.phase {
             Phase::Waiting => next_attempt(state),
@@ -222,17 +216,17 @@ pub fn step(state: TaskState, event: TaskEvent, rules: Rules<'_>, now: Now) -> (
             _ => unchanged(state),
         },
         TaskEvent::Started { attempt, pid, at } => started(state, attempt, pid, at),
-        TaskEvent::StartFailed { attempt, reason, hopeless } => {
+        TaskEvent::StartFailed { attempt, reason, permanent } => {
             if attempt != state.attempt || !matches!(state.phase, Phase::Starting | Phase::Stopping) {
                 return unchanged(state);
             }
-            let end = AttemptEnd { attempt, reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
-            ended(state, end, hopeless, rules, now)
+            let end = AttemptExit { attempt, reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
+            handle_exit(state, end, permanent, rules, now)
         }
-        TaskEvent::Ended(end) => step_ended(state, end, rules, now),
-        TaskEvent::Unknown { attempt } if attempt == state.attempt => unknown(state, rules, now),
+        TaskEvent::Exited(end) => step_exited(state, end, rules, now),
+        TaskEvent::Unknown { attempt } if attempt == state.attempt => handle_unknown(state, rules, now),
         TaskEvent::Unknown { .. } => unchanged(state),
-        TaskEvent::CheckFailed { attempt, why } => check_failed(state, attempt, why),
+        TaskEvent::CheckFailed { attempt, message } => check_failed(state, attempt, message),
         TaskEvent::Stop => stop(state, rules, now),
     }
 }
@@ -252,80 +246,89 @@ fn started(state: TaskState, attempt: u32, pid: u32, at: Timestamp) -> (TaskStat
         return unchanged(state);
     }
     match state.phase {
-        // Not saved: the driver still has the attempt when the agent is back, and after a reboot whatever was starting counts as
-        // lost. A flush of the disk per start would be the dearest part of it.
+        // This change is not persisted, because a disk sync would dominate the cost of a start. After an
+        // agent restart the driver still knows the attempt, and after a reboot a starting attempt counts as
+        // lost.
         Phase::Starting | Phase::Running => {
-            let known = TaskState { phase: Phase::Running, pid, started_at: Some(at), ..state.clone() };
-            let effects = if known == state { Vec::new() } else { vec![Effect::Report] };
-            (known, effects)
+            let next = TaskState { phase: Phase::Running, pid, started_at: Some(at), ..state.clone() };
+            let effects = if next == state { Vec::new() } else { vec![Effect::Report] };
+            (next, effects)
         }
-        // The order to stop came while the start was under way.
+        // The stop was requested while the start was in progress.
         Phase::Stopping => {
-            let known = TaskState { pid, started_at: Some(at), ..state };
-            (known, vec![Effect::Stop(attempt), Effect::Report])
+            let next = TaskState { pid, started_at: Some(at), ..state };
+            (next, vec![Effect::Stop(attempt), Effect::Report])
         }
         Phase::Waiting | Phase::Backoff(_) | Phase::Ended(_) => unchanged(state),
     }
 }
 
-fn step_ended(state: TaskState, end: AttemptEnd, rules: Rules<'_>, now: Now) -> (TaskState, Vec<Effect>) {
+fn step_exited(
+    state: TaskState,
+    end: AttemptExit,
+    rules: TaskPolicy<'_>,
+    now: Now,
+) -> (TaskState, Vec<Effect>) {
     let attempt = end.attempt;
-    let present =
+    let is_current =
         attempt == state.attempt && matches!(state.phase, Phase::Starting | Phase::Running | Phase::Stopping);
-    if present {
-        return ended(state, end, false, rules, now);
+    if is_current {
+        return handle_exit(state, end, false, rules, now);
     }
-    // Known already: the agent died between saving the end and telling the driver to forget it.
+    // The exit is already recorded. The agent crashed after saving it but before the driver discarded the
+    // attempt.
     let is_past = attempt <= state.attempt;
     (state, if is_past { vec![Effect::Forget(attempt)] } else { Vec::new() })
 }
 
-/// Ends an attempt that runs and is not well. What follows is decided when it has ended, as after any failure.
-fn check_failed(state: TaskState, attempt: u32, why: String) -> (TaskState, Vec<Effect>) {
+/// Stops an unhealthy attempt. Once it has exited, the restart policy applies as for any other failure.
+fn check_failed(state: TaskState, attempt: u32, message: String) -> (TaskState, Vec<Effect>) {
     if attempt != state.attempt || state.phase != Phase::Running {
         return unchanged(state);
     }
-    let state = TaskState { phase: Phase::Stopping, unwell: Some(why), ..state };
+    let state = TaskState { phase: Phase::Stopping, check_failure: Some(message), ..state };
     (state, vec![Effect::Save, Effect::Stop(attempt), Effect::Report])
 }
 
-/// The present attempt is over; the one place that decides whether there is another.
-fn ended(
+/// Handles the exit of the current attempt. This is the only place that decides whether to restart.
+fn handle_exit(
     mut state: TaskState,
-    mut end: AttemptEnd,
-    hopeless: bool,
-    rules: Rules<'_>,
+    mut end: AttemptExit,
+    permanent: bool,
+    rules: TaskPolicy<'_>,
     now: Now,
 ) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
-    let unwell = state.unwell.take();
-    let stopped = unwell.is_none() && (state.phase == Phase::Stopping || end.reason == EndReason::Stopped);
-    // One that ended by itself before our signal reached it ended as it did.
-    if let Some(message) = unwell.filter(|_| end.reason == EndReason::Stopped) {
-        end.reason = EndReason::CheckFailed { message };
+    let check_failure = state.check_failure.take();
+    let stopped =
+        check_failure.is_none() && (state.phase == Phase::Stopping || end.reason == ExitReason::Stopped);
+    // If the attempt exited on its own before the stop signal arrived, keep its real exit reason.
+    if let Some(message) = check_failure.filter(|_| end.reason == ExitReason::Stopped) {
+        end.reason = ExitReason::CheckFailed { message };
     }
-    let (phase, tries) = if stopped {
-        (stopped_phase(rules), state.tries)
-    } else if end.reason.is_success() && !rules.repeats {
-        (Phase::Ended(Outcome::Complete), state.tries)
-    } else if hopeless || is_final(&end.reason) || rules.restart.on == RestartOn::Never {
-        (Phase::Ended(Outcome::Failed), state.tries)
+    let (phase, restarts) = if stopped {
+        (stopped_phase(rules), state.restarts)
+    } else if end.reason.is_success() && !rules.restart_on_success {
+        (Phase::Ended(Outcome::Complete), state.restarts)
+    } else if permanent || is_final(&end.reason) || rules.restart.on == RestartOn::Never {
+        (Phase::Ended(Outcome::Failed), state.restarts)
     } else {
         let seed = restart::seed(rules.alloc, rules.task, attempt);
-        match restart::decide(rules.restart, state.tries, end.ran, now.boot, seed) {
-            Verdict::Again { at, tries } => (Phase::Backoff(at), tries),
-            Verdict::Exhausted => (Phase::Ended(Outcome::Failed), state.tries),
+        match restart::decide(rules.restart, state.restarts, end.ran, now.boot, seed) {
+            RestartDecision::Restart { at, tracker: restarts } => (Phase::Backoff(at), restarts),
+            RestartDecision::Exhausted => (Phase::Ended(Outcome::Failed), state.restarts),
         }
     };
     let reason = if stopped { stopped_reason(rules) } else { end.reason };
-    // Also exit 0 of what is meant to live, when no other try follows: its last words say why.
+    // Keep the output tail whenever the task fails permanently, even after exit code 0, because it may
+    // explain the failure.
     let gave_up = phase == Phase::Ended(Outcome::Failed);
-    let failed = reason != EndReason::Stopped && (gave_up || !reason.is_success());
-    let last_end =
-        TaskEnd { reason, at: end.at, ran: end.ran, tail: if failed { end.tail } else { String::new() } };
-    // An end that overtook the news of its start: it did start, as long ago as it ran.
-    let started_at = match last_end.reason {
-        EndReason::StartFailed { .. } | EndReason::EngineGone => state.started_at,
+    let failed = reason != ExitReason::Stopped && (gave_up || !reason.is_success());
+    let last_exit =
+        TaskExit { reason, at: end.at, ran: end.ran, tail: if failed { end.tail } else { String::new() } };
+    // If the exit arrived before the start notification, derive the start time from the run time.
+    let started_at = match last_exit.reason {
+        ExitReason::StartFailed { .. } | ExitReason::DockerUnavailable => state.started_at,
         _ if state.pid != 0 || end.ran.is_zero() => state.started_at,
         _ => Some(Timestamp(end.at.0.saturating_sub(end.ran.as_millis() as u64))),
     };
@@ -334,75 +337,89 @@ fn ended(
         effects.push(Effect::Timer(until));
     }
     effects.push(Effect::Report);
-    let last_end = Some(last_end);
-    (TaskState { phase, attempt, tries, pid: 0, started_at, last_end, checked: None, unwell: None }, effects)
+    let last_exit = Some(last_exit);
+    (
+        TaskState {
+            phase,
+            attempt,
+            restarts,
+            pid: 0,
+            started_at,
+            last_exit,
+            health: None,
+            check_failure: None,
+        },
+        effects,
+    )
 }
 
-/// What a stop makes of a task, and why.
-const fn stopped_phase(rules: Rules<'_>) -> Phase {
-    Phase::Ended(if rules.is_overdue { Outcome::Failed } else { Outcome::Stopped })
+/// Returns the final phase of a stopped task. A stop caused by `max_run` is a failure.
+const fn stopped_phase(rules: TaskPolicy<'_>) -> Phase {
+    Phase::Ended(if rules.timed_out { Outcome::Failed } else { Outcome::Stopped })
 }
 
-const fn stopped_reason(rules: Rules<'_>) -> EndReason {
-    if rules.is_overdue { EndReason::Timeout } else { EndReason::Stopped }
+const fn stopped_reason(rules: TaskPolicy<'_>) -> ExitReason {
+    if rules.timed_out { ExitReason::Timeout } else { ExitReason::Stopped }
 }
 
-/// Ends that the node must not answer with another try: a new try after a lapsed lease could run beside the replacement.
-const fn is_final(reason: &EndReason) -> bool {
-    matches!(reason, EndReason::Lease | EndReason::Timeout)
+/// Returns whether an exit must never be followed by a restart. After an expired lease, a new attempt could
+/// run alongside the replacement allocation.
+const fn is_final(reason: &ExitReason) -> bool {
+    matches!(reason, ExitReason::Lease | ExitReason::Timeout)
 }
 
-fn unknown(state: TaskState, rules: Rules<'_>, now: Now) -> (TaskState, Vec<Effect>) {
+fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
     match state.phase {
-        // The agent died between saving the number and asking the driver: the same attempt is asked for again, which
-        // starts nothing a second time should the driver have it after all.
+        // The agent crashed between saving the attempt number and calling the driver. Request the same
+        // attempt again; starts are idempotent.
         Phase::Starting => {
             let attempt = state.attempt;
             (state, vec![Effect::Start(attempt)])
         }
         Phase::Running | Phase::Stopping => {
-            let end = AttemptEnd {
+            let end = AttemptExit {
                 attempt: state.attempt,
-                reason: EndReason::EngineGone,
+                reason: ExitReason::DockerUnavailable,
                 at: now.wall,
                 ran: Duration::ZERO,
                 tail: String::new(),
             };
-            ended(state, end, false, rules, now)
+            handle_exit(state, end, false, rules, now)
         }
         Phase::Backoff(until) => (state, vec![Effect::Timer(until)]),
         Phase::Waiting | Phase::Ended(_) => unchanged(state),
     }
 }
 
-fn stop(state: TaskState, rules: Rules<'_>, now: Now) -> (TaskState, Vec<Effect>) {
+fn stop(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
     match state.phase {
         Phase::Waiting | Phase::Backoff(_) => {
-            let end = TaskEnd {
+            let end = TaskExit {
                 reason: stopped_reason(rules),
                 at: now.wall,
                 ran: Duration::ZERO,
                 tail: String::new(),
             };
             let phase = stopped_phase(rules);
-            (TaskState { phase, last_end: Some(end), ..state }, vec![Effect::Save, Effect::Report])
+            (TaskState { phase, last_exit: Some(end), ..state }, vec![Effect::Save, Effect::Report])
         }
-        // Nothing to end yet as far as the driver said; `started` ends it. Asked for anyway, in case the answer is lost.
+        // A starting attempt may not exist in the driver yet, in which case `started` stops it later. Request
+        // the stop now anyway, in case the start response is lost.
         Phase::Starting | Phase::Running => {
             let state = TaskState { phase: Phase::Stopping, ..state };
             (state, vec![Effect::Save, Effect::Stop(attempt), Effect::Report])
         }
-        // It was to start again, and is not to any more.
-        Phase::Stopping if state.unwell.is_some() => {
-            (TaskState { unwell: None, ..state }, vec![Effect::Save, Effect::Stop(attempt)])
+        // Cancel the restart that the failed health check requested.
+        Phase::Stopping if state.check_failure.is_some() => {
+            (TaskState { check_failure: None, ..state }, vec![Effect::Save, Effect::Stop(attempt)])
         }
         Phase::Stopping => (state, vec![Effect::Stop(attempt)]),
         Phase::Ended(_) => unchanged(state),
     }
 }
 
-/// Returns what servers are told of a task.
+/// Returns the task status that is reported to the servers.
 #[must_use]
 pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> TaskStatus {
     let phase = match state.phase {
@@ -417,13 +434,16 @@ pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> Task
         name: name.to_owned(),
         phase,
         attempt: state.attempt,
-        window_try: state.tries.window_try(),
-        window_tries: restart::window_tries(policy),
+        restart_attempt: state.restarts.restart_attempt(),
+        max_attempts: restart::max_attempts(policy),
         pid: state.pid,
         started_at: state.started_at,
-        last_end: state.last_end.clone(),
-        // What is stopped for its checks fails them until it has ended.
-        checked: state.checked.clone().filter(|_| state.phase == Phase::Running || state.unwell.is_some()),
+        last_exit: state.last_exit.clone(),
+        // A task that is being stopped for a failed check stays unhealthy until it exits.
+        health: state
+            .health
+            .clone()
+            .filter(|_| state.phase == Phase::Running || state.check_failure.is_some()),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Cgroups: track, kill, limit and measure the processes of an attempt.
 //!
-//! Every attempt has a cgroup in the primary hierarchy (`home`). That is v2 wherever it is mounted, including
-//! hybrid systems, because it supports `CLONE_INTO_CGROUP` and `cgroup.kill`. Otherwise it is the v1 freezer
-//! (which can halt a fork bomb), `pids` or `name=systemd`.
+//! Every attempt has a cgroup in the primary hierarchy. That is v2 wherever it is mounted, including hybrid
+//! systems, because it supports `CLONE_INTO_CGROUP` and `cgroup.kill`. Otherwise it is the v1 freezer (which
+//! can halt a fork bomb), `pids` or `name=systemd`.
 //!
 //! Limits are set in the primary hierarchy if it is v2 and has the controller. Otherwise they go into a
 //! second cgroup in that controller's v1 hierarchy. It is created only for attempts with that limit, because
@@ -23,66 +23,68 @@ use mounts::{Controller, Hierarchy};
 
 use crate::protocol::Isolation;
 
-/// Which hierarchy holds attempts together. Limits are set wherever their controllers are, but for `V1` and `Off`.
+/// Selects the primary cgroup hierarchy, which tracks the processes of each attempt. Limits use whichever
+/// hierarchy has the controller, except as noted for `V1` and `Off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Choice {
-    /// v2 if it is there and writable, else v1, else none.
+pub enum CgroupMode {
+    /// Use v2 if it is mounted and writable, otherwise v1, otherwise no cgroups.
     #[default]
     Auto,
-    /// v2 or none.
+    /// Use v2 or no cgroups.
     V2,
-    /// v1 or none; v2 is not touched.
+    /// Use v1 or no cgroups. The v2 hierarchy is never used, even for limits.
     V1,
-    /// None: trees are followed through `/proc`, and nothing can be limited.
+    /// Use no cgroups. Processes are tracked through `/proc`, and cgroup limits are unavailable.
     Off,
 }
 
-/// The groups of one executor.
+/// The cgroups of one executor.
 #[derive(Debug, Clone)]
-pub(crate) struct Groups {
+pub(crate) struct Cgroups {
     name: String,
-    /// The home is the first, if there is one.
+    /// The usable hierarchies. The primary one, if any, comes first.
     hierarchies: Vec<Hierarchy>,
-    has_home: bool,
+    has_primary: bool,
 }
 
-/// The groups of an attempt that is about to start.
+/// Open handles to the cgroups of an attempt that is about to start.
 #[derive(Debug, Default)]
-pub(crate) struct Made {
-    /// Directory of a v2 home, to be born into.
+pub(crate) struct CgroupHandles {
+    /// The directory of the primary cgroup if it is v2, for `CLONE_INTO_CGROUP`.
     pub(crate) dir: Option<File>,
-    /// `cgroup.procs` of the home, for who was not born into it.
+    /// The `cgroup.procs` file of the primary cgroup, used when `CLONE_INTO_CGROUP` is unavailable.
     pub(crate) procs: Option<File>,
-    /// `cgroup.procs` of the others.
+    /// The `cgroup.procs` files of additional v1 cgroups.
     pub(crate) others: Vec<File>,
 }
 
-impl Groups {
-    /// Uses none.
-    pub(crate) fn none() -> Groups {
-        Groups { name: String::new(), hierarchies: Vec::new(), has_home: false }
+impl Cgroups {
+    /// Returns an instance that uses no cgroups.
+    pub(crate) fn none() -> Cgroups {
+        Cgroups { name: String::new(), hierarchies: Vec::new(), has_primary: false }
     }
 
-    /// Finds the hierarchies this process may write to and makes the base group `minijob/NAME` in the home.
-    pub(crate) fn find(choice: Choice, name: &str) -> Groups {
+    /// Detects the usable hierarchies and creates the base cgroup `minijob/NAME` in the primary one.
+    pub(crate) fn detect(mode: CgroupMode, name: &str) -> Cgroups {
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let mut groups = Groups { name: name.into(), ..Groups::none() };
-        if choice != Choice::Off {
+        let mut groups = Cgroups { name: name.into(), ..Cgroups::none() };
+        if mode != CgroupMode::Off {
             stale::sweep(&mounts, name);
         }
-        groups.hierarchies = mounts::hierarchies(&mounts, choice);
-        // A read-only or foreign hierarchy refuses here and the next one is tried.
-        let holds =
-            |one: &Hierarchy| mounts::may_hold(one, choice) && fs::create_dir_all(groups.base(one)).is_ok();
-        if let Some(at) = groups.hierarchies.iter().position(holds) {
+        groups.hierarchies = mounts::hierarchies(&mounts, mode);
+        // Creation fails in a read-only or inaccessible hierarchy, and the next one is tried.
+        let is_usable = |item: &Hierarchy| {
+            mounts::can_be_primary(item, mode) && fs::create_dir_all(groups.base(item)).is_ok()
+        };
+        if let Some(at) = groups.hierarchies.iter().position(is_usable) {
             groups.hierarchies[..=at].rotate_right(1);
-            groups.has_home = true;
+            groups.has_primary = true;
         }
         groups
     }
 
-    fn home(&self) -> Option<&Hierarchy> {
-        self.hierarchies.first().filter(|_| self.has_home)
+    fn primary(&self) -> Option<&Hierarchy> {
+        self.hierarchies.first().filter(|_| self.has_primary)
     }
 
     fn base(&self, hierarchy: &Hierarchy) -> PathBuf {
@@ -93,39 +95,41 @@ impl Groups {
         self.base(hierarchy).join(format!("t{slot:x}"))
     }
 
-    fn home_group(&self, slot: u64) -> Option<PathBuf> {
-        self.home().map(|home| self.group(home, slot))
+    fn primary_group(&self, slot: u64) -> Option<PathBuf> {
+        self.primary().map(|primary| self.group(primary, slot))
     }
 
-    /// Says what was found, for people.
+    /// Describes the primary hierarchy for the log.
     pub(crate) fn describe(&self) -> String {
-        match self.home() {
-            None => "none (trees are followed through /proc)".into(),
-            Some(home) => format!("{} v{}", self.base(home).display(), if home.v2 { 2 } else { 1 }),
+        match self.primary() {
+            None => "none (processes are tracked through /proc)".into(),
+            Some(primary) => format!("{} v{}", self.base(primary).display(), if primary.v2 { 2 } else { 1 }),
         }
     }
 
-    /// Moves this process out of the agent's group into the executor's own.
+    /// Moves this process from the agent's cgroup into the executor's cgroup.
     pub(crate) fn enter(&self) -> io::Result<()> {
-        let Some(home) = self.home() else { return Ok(()) };
-        join(&self.base(home).join("keeper"))?;
-        // Only now: before it lived in there another executor may have swept it up.
-        for controller in [Controller::Memory, Controller::Pids].into_iter().filter(|_| home.v2) {
-            // Being counted costs an attempt on v2 nothing. Where it is not possible a limit that is asked for says why.
-            let _ = home.enable(&self.base(home), controller);
+        let Some(primary) = self.primary() else { return Ok(()) };
+        join(&self.base(primary).join("executor"))?;
+        // Enable controllers only after joining. Until then, another executor could remove the empty cgroup
+        // as stale.
+        for controller in [Controller::Memory, Controller::Pids].into_iter().filter(|_| primary.v2) {
+            // Accounting is free on v2. If enabling fails, the error is reported when a task requests that
+            // limit.
+            let _ = primary.enable(&self.base(primary), controller);
         }
         Ok(())
     }
 
-    /// Moves this process to the root and removes the executor's groups as far as they are empty.
+    /// Moves this process to the root cgroup and removes the executor's empty cgroups.
     pub(crate) fn leave(&self) {
-        // Failures leave empty directories behind, which the next executor uses again, or sweeps up.
+        // Errors only leave empty directories behind, which a later executor reuses or removes.
         for slot in self.slots() {
             self.remove(slot);
         }
-        if let Some(home) = self.home() {
-            let _ = fs::write(home.mount.join("cgroup.procs"), "0");
-            let _ = fs::remove_dir(self.base(home).join("keeper"));
+        if let Some(primary) = self.primary() {
+            let _ = fs::write(primary.mount.join("cgroup.procs"), "0");
+            let _ = fs::remove_dir(self.base(primary).join("executor"));
         }
         for hierarchy in &self.hierarchies {
             let _ = fs::remove_dir(self.base(hierarchy));
@@ -133,54 +137,57 @@ impl Groups {
         }
     }
 
-    /// Lists the slots that have a group, in order.
+    /// Returns the slots that have a cgroup, in ascending order.
     pub(crate) fn slots(&self) -> Vec<u64> {
         let slot = |name: &str| u64::from_str_radix(name.strip_prefix('t')?, 16).ok();
-        let entries = |one| fs::read_dir(self.base(one)).into_iter().flatten().flatten();
+        let entries = |item| fs::read_dir(self.base(item)).into_iter().flatten().flatten();
         let all = self.hierarchies.iter().flat_map(entries);
         let found: std::collections::BTreeSet<u64> =
             all.filter_map(|entry| slot(entry.file_name().to_str()?)).collect();
         found.into_iter().collect()
     }
 
-    /// Makes the groups of a slot with its limits.
+    /// Creates the cgroups of a slot and sets its limits.
     ///
     /// # Errors
-    /// See [`LimitError`]; what was made is for [`Groups::remove`].
-    pub(crate) fn create(&self, slot: u64, isolation: &Isolation) -> Result<Made, LimitError> {
-        let mut made = Made::default();
-        if let Some(home) = self.home() {
-            let group = self.group(home, slot);
+    /// Fails if a cgroup cannot be created or a limit cannot be enforced. Call [`Cgroups::remove`] to clean
+    /// up.
+    pub(crate) fn create(&self, slot: u64, isolation: &Isolation) -> Result<CgroupHandles, LimitError> {
+        let mut created = CgroupHandles::default();
+        if let Some(primary) = self.primary() {
+            let group = self.group(primary, slot);
             let mut make = || {
                 make_dir(&group)?;
-                made.procs = Some(open_procs(&group)?);
-                made.dir = if home.v2 { Some(File::open(&group)?) } else { None };
+                created.procs = Some(open_procs(&group)?);
+                created.dir = if primary.v2 { Some(File::open(&group)?) } else { None };
                 Ok(())
             };
             make().map_err(LimitError::Group)?;
         }
-        made.others = self.set_limits(slot, isolation)?;
-        Ok(made)
+        created.others = self.set_limits(slot, isolation)?;
+        Ok(created)
     }
 
-    /// Returns the processes of a slot, or `None` where no group tells.
+    /// Returns the processes in a slot's cgroup, or `None` if cgroups are unavailable or unreadable.
     pub(crate) fn members(&self, slot: u64) -> Option<Vec<u32>> {
-        match fs::read_to_string(self.home_group(slot)?.join("cgroup.procs")) {
-            // 0 is a process outside of this pid namespace: not ours to signal, but there.
+        match fs::read_to_string(self.primary_group(slot)?.join("cgroup.procs")) {
+            // PID 0 is a process outside this pid namespace. It cannot be signaled, but the cgroup is not
+            // empty.
             Ok(text) => Some(text.lines().filter_map(|line| line.parse().ok()).collect()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Vec::new()),
             Err(_) => None,
         }
     }
 
-    /// Sends SIGKILL to every process of a slot. Forks may slip past one pass on v1: call again until it is empty.
+    /// Sends SIGKILL to every process of a slot. On v1 a fork can escape one pass, so repeat the call until
+    /// the cgroup is empty.
     pub(crate) fn kill(&self, slot: u64) {
-        let Some(home) = self.home() else { return };
-        let group = self.group(home, slot);
-        if home.v2 && fs::write(group.join("cgroup.kill"), "1").is_ok() {
+        let Some(primary) = self.primary() else { return };
+        let group = self.group(primary, slot);
+        if primary.v2 && fs::write(group.join("cgroup.kill"), "1").is_ok() {
             return;
         }
-        let freezer = home.has("freezer");
+        let freezer = primary.has("freezer");
         if freezer {
             let _ = fs::write(group.join("freezer.state"), "FROZEN");
         }
@@ -188,38 +195,42 @@ impl Groups {
             crate::process::tree::signal(pid, libc::SIGKILL);
         }
         if freezer {
-            // Thawed in any case: a frozen process does not die on v1.
+            // Always thaw, because a frozen process cannot die on v1.
             let _ = fs::write(group.join("freezer.state"), "THAWED");
         }
     }
 
-    /// Removes the groups of a slot; `false` when it has to be tried again.
+    /// Removes the cgroups of a slot. Returns `false` if one is still busy and the call must be retried.
     pub(crate) fn remove(&self, slot: u64) -> bool {
         let gone = |hierarchy| match fs::remove_dir(self.group(hierarchy, slot)) {
             Ok(()) => true,
-            // A read-only mount holds nothing of ours.
+            // Other errors, such as a read-only mount, mean that the cgroup was never created.
             Err(error) => !matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENOTEMPTY)),
         };
-        // All of them, also when one has to wait.
-        self.hierarchies.iter().map(gone).fold(true, |all, one| all & one)
+        // Do not short-circuit: try every hierarchy even if one is busy.
+        self.hierarchies.iter().map(gone).fold(true, |all, item| all & item)
     }
 }
 
-/// How often a group that is swept up at the same moment is made again: one executor sweeps once, and few begin at the same time.
-const JOINS: u32 = 20;
+/// How often to try joining a cgroup that other executors remove concurrently. Each executor sweeps only once
+/// at startup, so a few attempts are enough.
+const JOIN_ATTEMPTS: u32 = 20;
 
-/// Makes a group and moves this process in. Until it is in there another executor that begins may take the group for one that was left behind.
+/// Creates a cgroup and moves this process into it. Retries because another starting executor may remove the
+/// still empty cgroup as stale.
 fn join(group: &Path) -> io::Result<()> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match fs::create_dir_all(group).and_then(|()| fs::write(group.join("cgroup.procs"), "0")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && tries < JOINS => tries += 1,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && attempts < JOIN_ATTEMPTS => {
+                attempts += 1
+            }
             outcome => return outcome,
         }
     }
 }
 
-/// Makes a group; also those above it, should they have been swept up.
+/// Creates a cgroup, and its parents if they were removed as stale.
 fn make_dir(group: &Path) -> io::Result<()> {
     match fs::create_dir(group) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir_all(group),
@@ -238,31 +249,32 @@ mod tests {
 
     use super::*;
 
-    /// Several agents begin on one machine: nobody's group is swept up by another while it moves in.
+    /// When several agents start on one host, their stale-cgroup sweeps must not make each other's joins
+    /// fail.
     #[test]
-    fn an_executor_joins_its_group_while_others_sweep() {
+    fn join_succeeds_during_concurrent_sweeps() {
         let mount = tempfile::tempdir().unwrap();
         let mounts = format!("cgroup2 {} cgroup2 rw 0 0\n", mount.path().display());
-        let is_over = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
+                while !done.load(Ordering::Relaxed) {
                     stale::sweep(&mounts, "000000000000000f");
                 }
             });
             let base = mount.path().join("minijob/0000000000000001");
             let failed = (0..300).find_map(|_| {
-                let outcome = join(&base.join("keeper"));
+                let outcome = join(&base.join("executor"));
                 fs::remove_dir_all(&base).ok();
                 outcome.err()
             });
-            is_over.store(true, Ordering::Relaxed);
+            done.store(true, Ordering::Relaxed);
             assert!(failed.is_none(), "{failed:?}");
         });
     }
 
     #[test]
-    fn an_attempts_group_is_made_although_its_executors_was_swept_up() {
+    fn make_dir_recreates_removed_parents() {
         let mount = tempfile::tempdir().unwrap();
         let group = mount.path().join("minijob/0000000000000001/t1");
         make_dir(&group).unwrap();

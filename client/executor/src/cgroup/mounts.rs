@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::Choice;
+use super::CgroupMode;
 
-/// What a group may limit.
+/// A cgroup controller that enforces a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Controller {
     Memory,
@@ -14,7 +14,7 @@ pub(crate) enum Controller {
 }
 
 impl Controller {
-    /// Its name in both versions.
+    /// Returns the controller's name, which is the same in v1 and v2.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Controller::Memory => "memory",
@@ -24,38 +24,39 @@ impl Controller {
     }
 }
 
-/// One mounted hierarchy.
+/// A mounted cgroup hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hierarchy {
     pub(super) mount: PathBuf,
     pub(super) v2: bool,
-    /// What a v1 hierarchy was mounted with: its controllers, and its name.
+    /// The mount options. For v1, they list the controllers and the hierarchy's name.
     options: Vec<String>,
 }
 
-/// The v1 hierarchies that can hold an attempt together, best first: the freezer can hold a fork bomb still.
-const HOLDERS: [&str; 3] = ["freezer", "pids", "name=systemd"];
+/// The v1 hierarchies that can be primary, best first. The freezer is preferred because it can halt a fork
+/// bomb.
+const V1_PRIMARY: [&str; 3] = ["freezer", "pids", "name=systemd"];
 
-/// The v1 hierarchies that can limit or count.
-const LIMITERS: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
+/// The v1 controllers used for limits and accounting.
+const V1_RESOURCE: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
 
 impl Hierarchy {
-    /// Whether it is a v1 hierarchy that was mounted with this option.
+    /// Returns whether the hierarchy was mounted with this option, such as a v1 controller name.
     pub(super) fn has(&self, option: &str) -> bool {
         self.options.iter().any(|known| known == option)
     }
 
-    /// Lets groups two levels below the root use a v2 controller.
+    /// Enables a v2 controller for the cgroups below `base`.
     ///
     /// # Errors
-    /// `NotFound` when this hierarchy has it not; others, such as EBUSY where processes sit in an inner group, come from the
-    /// kernel.
+    /// `NotFound` if the hierarchy does not have the controller. Other errors come from the kernel, such as
+    /// EBUSY if an inner cgroup has processes.
     pub(super) fn enable(&self, base: &Path, controller: Controller) -> io::Result<()> {
-        let enabled = |group: &Path| lists(&group.join("cgroup.subtree_control"), controller);
+        let enabled = |group: &Path| lists_controller(&group.join("cgroup.subtree_control"), controller);
         if enabled(base) {
             return Ok(());
         }
-        if !lists(&self.mount.join("cgroup.controllers"), controller) {
+        if !lists_controller(&self.mount.join("cgroup.controllers"), controller) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let ours = self.mount.join("minijob");
@@ -68,14 +69,14 @@ impl Hierarchy {
     }
 }
 
-fn lists(file: &Path, controller: Controller) -> bool {
+fn lists_controller(file: &Path, controller: Controller) -> bool {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.split_whitespace().any(|word| word == controller.name())
 }
 
-/// Lists what is mounted and may be used, each hierarchy once, in the order in which it should hold attempts together; what
-/// can only limit comes last.
-pub(super) fn hierarchies(mounts: &str, choice: Choice) -> Vec<Hierarchy> {
+/// Returns the usable hierarchies without duplicates, ordered by preference as the primary one. Hierarchies
+/// that can only enforce limits come last.
+pub(super) fn hierarchies(mounts: &str, mode: CgroupMode) -> Vec<Hierarchy> {
     let mut found: Vec<(usize, Hierarchy)> = Vec::new();
     for line in mounts.lines() {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -87,28 +88,28 @@ pub(super) fn hierarchies(mounts: &str, choice: Choice) -> Vec<Hierarchy> {
         };
         let options = options.split(',').map(str::to_owned).collect();
         let hierarchy = Hierarchy { mount: mount.into(), v2, options };
-        if !v2 && !HOLDERS.iter().chain(&LIMITERS).any(|option| hierarchy.has(option)) {
+        if !v2 && !V1_PRIMARY.iter().chain(&V1_RESOURCE).any(|option| hierarchy.has(option)) {
             continue;
         }
-        let holder = HOLDERS.iter().position(|option| hierarchy.has(option));
-        let rank = if v2 { 0 } else { holder.map_or(HOLDERS.len() + 1, |place| place + 1) };
-        let known = |other: &Hierarchy| other.v2 == v2 && (v2 || other.options == hierarchy.options);
-        if !found.iter().any(|(_, other)| known(other)) {
+        let preference = V1_PRIMARY.iter().position(|option| hierarchy.has(option));
+        let rank = if v2 { 0 } else { preference.map_or(V1_PRIMARY.len() + 1, |index| index + 1) };
+        let is_same = |other: &Hierarchy| other.v2 == v2 && (v2 || other.options == hierarchy.options);
+        if !found.iter().any(|(_, other)| is_same(other)) {
             found.push((rank, hierarchy));
         }
     }
-    found.retain(|(_, hierarchy)| match choice {
-        Choice::Auto | Choice::V2 => true,
-        Choice::V1 => !hierarchy.v2,
-        Choice::Off => false,
+    found.retain(|(_, hierarchy)| match mode {
+        CgroupMode::Auto | CgroupMode::V2 => true,
+        CgroupMode::V1 => !hierarchy.v2,
+        CgroupMode::Off => false,
     });
     found.sort_by_key(|(rank, _)| *rank);
     found.into_iter().map(|(_, hierarchy)| hierarchy).collect()
 }
 
-/// Whether a hierarchy may hold attempts together.
-pub(super) fn may_hold(hierarchy: &Hierarchy, choice: Choice) -> bool {
-    hierarchy.v2 || (choice != Choice::V2 && HOLDERS.iter().any(|option| hierarchy.has(option)))
+/// Returns whether a hierarchy can be the primary one in this mode.
+pub(super) fn can_be_primary(hierarchy: &Hierarchy, mode: CgroupMode) -> bool {
+    hierarchy.v2 || (mode != CgroupMode::V2 && V1_PRIMARY.iter().any(|option| hierarchy.has(option)))
 }
 
 #[cfg(test)]
@@ -124,24 +125,24 @@ mod tests {
         cgroup2 /run/again cgroup2 rw 0 0\n";
 
     fn names(found: Vec<Hierarchy>) -> Vec<String> {
-        found.into_iter().map(|one| one.mount.file_name().unwrap().to_str().unwrap().to_owned()).collect()
+        found.into_iter().map(|item| item.mount.file_name().unwrap().to_str().unwrap().to_owned()).collect()
     }
 
     #[test]
-    fn v2_is_preferred_where_both_are_mounted_and_the_freezer_among_v1() {
-        let wanted = ["unified", "freezer", "pids", "memory", "cpu,cpuacct"];
-        assert_eq!(names(hierarchies(HYBRID, Choice::Auto)), wanted);
-        assert!(hierarchies(HYBRID, Choice::Auto)[4].has("cpu"), "mounted together with another");
+    fn prefers_v2_then_the_v1_freezer() {
+        let expected = ["unified", "freezer", "pids", "memory", "cpu,cpuacct"];
+        assert_eq!(names(hierarchies(HYBRID, CgroupMode::Auto)), expected);
+        assert!(hierarchies(HYBRID, CgroupMode::Auto)[4].has("cpu"), "cpu is co-mounted with cpuacct");
     }
 
     #[test]
-    fn a_choice_says_what_holds_attempts_together_and_limits_come_from_where_they_are() {
-        assert_eq!(names(hierarchies(HYBRID, Choice::V1)), ["freezer", "pids", "memory", "cpu,cpuacct"]);
-        let mut v2 = hierarchies(HYBRID, Choice::V2);
-        assert!(v2.iter().any(|one| one.has("memory")));
-        v2.retain(|one| may_hold(one, Choice::V2));
+    fn mode_selects_primary_but_keeps_limit_hierarchies() {
+        assert_eq!(names(hierarchies(HYBRID, CgroupMode::V1)), ["freezer", "pids", "memory", "cpu,cpuacct"]);
+        let mut v2 = hierarchies(HYBRID, CgroupMode::V2);
+        assert!(v2.iter().any(|item| item.has("memory")));
+        v2.retain(|item| can_be_primary(item, CgroupMode::V2));
         assert_eq!(names(v2), ["unified"]);
-        assert!(hierarchies(HYBRID, Choice::Off).is_empty());
-        assert!(hierarchies("proc /proc proc rw 0 0\n", Choice::Auto).is_empty());
+        assert!(hierarchies(HYBRID, CgroupMode::Off).is_empty());
+        assert!(hierarchies("proc /proc proc rw 0 0\n", CgroupMode::Auto).is_empty());
     }
 }

@@ -9,16 +9,18 @@ use super::mounts::{self, Hierarchy};
 /// Maximum number of stale executor cgroups removed at startup. Removing a v1 cgroup blocks for milliseconds.
 const STALE_GROUPS_AT_ONCE: usize = 32;
 
-/// Removes the groups of other executors in which nothing lives, in every hierarchy that is mounted. An executor that lives is in a group of
-/// its own, so its name is left alone everywhere; so is one whose tasks have outlived it. Whatever is not empty the kernel keeps.
+/// Removes the empty cgroups of other executors from all mounted hierarchies.
+///
+/// An executor's cgroups are kept everywhere if any of them has a process, either the executor itself or a
+/// task that outlived it. The kernel also refuses to remove a cgroup that is not empty.
 pub(super) fn sweep(mounts: &str, own: &str) {
-    // Also hierarchies that this executor does not use: one that does may live there.
-    let hierarchies = mounts::hierarchies(mounts, super::Choice::Auto);
+    // Include hierarchies that this executor does not use, because another executor may be running in one.
+    let hierarchies = mounts::hierarchies(mounts, super::CgroupMode::Auto);
     let roots: Vec<PathBuf> =
         hierarchies.iter().map(|Hierarchy { mount, .. }| mount.join("minijob")).collect();
     let names: BTreeSet<String> = roots.iter().flat_map(|root| children(root)).collect();
-    let lives = |name: &String| roots.iter().any(|root| is_populated(&root.join(name)));
-    let dead = names.into_iter().filter(|name| name != own && is_name(name) && !lives(name));
+    let is_alive = |name: &String| roots.iter().any(|root| is_populated(&root.join(name)));
+    let dead = names.into_iter().filter(|name| name != own && is_executor_name(name) && !is_alive(name));
     for name in dead.take(STALE_GROUPS_AT_ONCE) {
         for base in roots.iter().map(|root| root.join(&name)) {
             for child in children(&base) {
@@ -29,8 +31,8 @@ pub(super) fn sweep(mounts: &str, own: &str) {
     }
 }
 
-/// Whether an executor may be called so: what people have made there is theirs.
-fn is_name(name: &str) -> bool {
+/// Returns whether `name` has the form of an executor name. Cgroups with other names belong to the operator.
+fn is_executor_name(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
@@ -40,7 +42,8 @@ fn children(group: &Path) -> Vec<String> {
     groups.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Whether a process is in a group or right below it; one that cannot be read is taken for one that has some.
+/// Returns whether a cgroup or one of its direct children has a process. An unreadable cgroup counts as
+/// populated.
 fn is_populated(base: &Path) -> bool {
     let has = |group: PathBuf| match fs::read_to_string(group.join("cgroup.procs")) {
         Ok(text) => !text.trim().is_empty(),
@@ -58,7 +61,7 @@ mod tests {
     const OWN: &str = "0000000000000001";
 
     #[test]
-    fn groups_of_executors_that_died_are_removed_and_no_others() {
+    fn only_cgroups_of_dead_executors_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let mounts = ["unified", "pids"].map(|name| dir.path().join(name));
         let make = |mount: &Path, path: &str| fs::create_dir_all(mount.join("minijob").join(path)).unwrap();
@@ -68,9 +71,9 @@ mod tests {
             }
             make(mount, "by-hand");
         }
-        make(&mounts[0], &format!("{DEAD}/keeper"));
-        make(&mounts[0], &format!("{ALIVE}/keeper"));
-        fs::write(mounts[0].join("minijob").join(ALIVE).join("keeper/cgroup.procs"), "4711\n").unwrap();
+        make(&mounts[0], &format!("{DEAD}/executor"));
+        make(&mounts[0], &format!("{ALIVE}/executor"));
+        fs::write(mounts[0].join("minijob").join(ALIVE).join("executor/cgroup.procs"), "4711\n").unwrap();
         let text = format!(
             "cgroup2 {} cgroup2 rw 0 0\ncgroup {} cgroup rw,pids 0 0\n",
             mounts[0].display(),

@@ -6,43 +6,43 @@ use std::fs;
 use procfs::FromRead as _;
 use procfs::process::Status;
 
-use super::{Groups, Hierarchy};
+use super::{Cgroups, Hierarchy};
 use crate::process::tree;
 use crate::protocol::Usage;
 
-impl Groups {
-    /// Measures a slot, whose processes are `members`.
+impl Cgroups {
+    /// Returns the resource usage of a slot whose processes are `members`.
     pub(crate) fn usage(&self, slot: u64, members: &[u32]) -> Usage {
-        let counted = self.counted(slot);
+        let from_cgroup = self.cgroup_usage(slot);
         let sum = |key: fn(Status) -> Option<u64>| {
             (!members.is_empty()).then(|| members.iter().filter_map(|&pid| resident(pid, key)).sum())
         };
-        let spent = || (!members.is_empty()).then(|| members.iter().filter_map(|&pid| cpu_us(pid)).sum());
+        let total_cpu = || (!members.is_empty()).then(|| members.iter().filter_map(|&pid| cpu_us(pid)).sum());
         Usage {
-            memory_bytes: counted.memory_bytes.or_else(|| sum(|status| status.vmrss)),
-            memory_peak_bytes: counted.memory_peak_bytes.or_else(|| sum(|status| status.vmhwm)),
-            cpu_us: counted.cpu_us.or_else(spent),
+            memory_bytes: from_cgroup.memory_bytes.or_else(|| sum(|status| status.vmrss)),
+            memory_peak_bytes: from_cgroup.memory_peak_bytes.or_else(|| sum(|status| status.vmhwm)),
+            cpu_us: from_cgroup.cpu_us.or_else(total_cpu),
             processes: members.len() as u32,
         }
     }
 
-    fn counted(&self, slot: u64) -> Usage {
+    fn cgroup_usage(&self, slot: u64) -> Usage {
         let mut found = Usage::default();
         for hierarchy in &self.hierarchies {
             let group = self.group(hierarchy, slot);
             let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
             let keyed = |name: &str, key| field(&fs::read_to_string(group.join(name)).ok()?, key);
-            // What could be dropped at once is not what it needs.
-            let working = |all: u64, key| all.saturating_sub(keyed("memory.stat", key).unwrap_or(0));
+            // Report the working set, which excludes inactive page cache.
+            let working_set = |all: u64, key| all.saturating_sub(keyed("memory.stat", key).unwrap_or(0));
             if hierarchy.v2 {
-                found.memory_bytes = number("memory.current").map(|all| working(all, "inactive_file"));
+                found.memory_bytes = number("memory.current").map(|all| working_set(all, "inactive_file"));
                 found.memory_peak_bytes = number("memory.peak");
                 found.cpu_us = keyed("cpu.stat", "usage_usec");
                 continue;
             }
             if found.memory_bytes.is_none() && hierarchy.has("memory") {
                 let all = number("memory.usage_in_bytes");
-                found.memory_bytes = all.map(|all| working(all, "total_inactive_file"));
+                found.memory_bytes = all.map(|all| working_set(all, "total_inactive_file"));
                 found.memory_peak_bytes = number("memory.max_usage_in_bytes");
             }
             if found.cpu_us.is_none() && hierarchy.has("cpuacct") {
@@ -52,19 +52,20 @@ impl Groups {
         found
     }
 
-    /// How many processes of the slot the kernel has killed for memory, of its own or of the whole machine. A slot has its
-    /// groups for itself, so this has begun at zero with it. None where its memory is not counted.
+    /// Returns how many of the slot's processes the OOM killer has killed, whether for the slot's limit or
+    /// for host memory. Returns `None` without memory accounting. Cgroups are never reused, so the count
+    /// starts at zero.
     pub(crate) fn oom_kills(&self, slot: u64) -> Option<u64> {
-        let file = |one: &Hierarchy| match one.v2 {
+        let file = |item: &Hierarchy| match item.v2 {
             true => Some("memory.events"),
-            false => one.has("memory").then_some("memory.oom_control"),
+            false => item.has("memory").then_some("memory.oom_control"),
         };
-        let counts = |one: &Hierarchy| fs::read_to_string(self.group(one, slot).join(file(one)?)).ok();
-        self.hierarchies.iter().find_map(|one| field(&counts(one)?, "oom_kill"))
+        let counts = |item: &Hierarchy| fs::read_to_string(self.group(item, slot).join(file(item)?)).ok();
+        self.hierarchies.iter().find_map(|item| field(&counts(item)?, "oom_kill"))
     }
 }
 
-/// Returns the number beside `key`.
+/// Returns the value of `key` in a file of `key value` lines.
 fn field(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
@@ -86,20 +87,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_counter_is_found_by_its_whole_name() {
+    fn field_matches_the_whole_key() {
         assert_eq!(field("low 0\noom 3\noom_kill 2\noom_group_kill 0\n", "oom_kill"), Some(2));
         assert_eq!(field("total_inactive_file 9\n", "inactive_file"), None);
     }
 
     #[test]
-    fn without_groups_the_living_processes_are_added_up() {
-        let usage = Groups::none().usage(1, &[std::process::id()]);
+    fn usage_without_cgroups_sums_over_processes() {
+        let usage = Cgroups::none().usage(1, &[std::process::id()]);
         assert!(
             usage.memory_bytes > Some(100 << 10) && usage.memory_peak_bytes >= usage.memory_bytes,
             "{usage:?}"
         );
         assert!(usage.cpu_us.is_some() && usage.processes == 1);
-        assert_eq!(Groups::none().usage(1, &[]), Usage::default());
-        assert_eq!(Groups::none().oom_kills(1), None);
+        assert_eq!(Cgroups::none().usage(1, &[]), Usage::default());
+        assert_eq!(Cgroups::none().oom_kills(1), None);
     }
 }

@@ -13,7 +13,7 @@ use proto::model::{CAPABILITIES, RLIMITS};
 
 use crate::protocol::{Isolation, Start, StartFailed, User, failed};
 
-/// What a child was doing when it failed.
+/// The setup step in which a child failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     None,
@@ -21,15 +21,15 @@ pub(crate) enum Step {
     Link,
     Stdio,
     OomScore,
-    /// The flag of the namespace.
+    /// Creating the namespace with this clone flag.
     Isolate(i32),
     Loopback,
-    /// The own `/tmp`, with what must stay visible in it.
+    /// Mounting the private `/tmp` and the task directories below it.
     Tmp,
     Proc,
-    /// Number of the bind, and whether its source is meant.
+    /// The index of the bind mount, and whether the error concerns its source rather than its target.
     Bind(u32, bool),
-    /// Number of the limit.
+    /// The index of the resource limit.
     Rlimit(u32),
     Nice,
     Capabilities,
@@ -39,22 +39,22 @@ pub(crate) enum Step {
     Exec,
 }
 
-/// Why a child does not execute.
+/// The error that prevented a child from executing its program.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Halt {
+pub(crate) struct ChildError {
     pub(crate) step: Step,
     pub(crate) errno: i32,
 }
 
-/// Turns the result of a system call into an outcome.
-pub(crate) fn check(result: i64, step: Step) -> Result<(), Halt> {
-    if result >= 0 { Ok(()) } else { Err(Halt { step, errno: nix::errno::Errno::last_raw() }) }
+/// Converts a system call's return value to a `Result`, reading `errno` on failure.
+pub(crate) fn check(result: i64, step: Step) -> Result<(), ChildError> {
+    if result >= 0 { Ok(()) } else { Err(ChildError { step, errno: nix::errno::Errno::last_raw() }) }
 }
 
-/// A [`Isolation`] in the form that the kernel wants.
+/// An [`Isolation`] converted to system call arguments.
 #[derive(Debug)]
 pub(crate) struct PreparedIsolation {
-    /// Whether it is born into a pid namespace of its own.
+    /// Whether the task gets its own pid namespace.
     pub(crate) pid: bool,
     ipc: bool,
     network: bool,
@@ -70,7 +70,7 @@ impl PreparedIsolation {
     /// Converts `isolation` to the form that system calls take.
     ///
     /// # Errors
-    /// With the value that no kernel takes.
+    /// Fails if a soft limit exceeds its hard limit or a mount path is invalid.
     pub(crate) fn new(isolation: &Isolation) -> Result<PreparedIsolation, StartFailed> {
         let bound = |value: Option<u64>| value.unwrap_or(libc::RLIM_INFINITY);
         let mut rlimits = Vec::new();
@@ -79,7 +79,7 @@ impl PreparedIsolation {
             if rlim_cur > rlim_max {
                 let name = rlimit_name(limit.resource);
                 let message =
-                    format!("rlimits: {name}: the soft limit {rlim_cur} is above the hard one {rlim_max}");
+                    format!("rlimits: {name}: the soft limit {rlim_cur} exceeds the hard limit {rlim_max}");
                 return Err(failed("rlimits", libc::EINVAL, &message));
             }
             rlimits.push((limit.resource, libc::rlimit { rlim_cur, rlim_max }));
@@ -98,10 +98,11 @@ impl PreparedIsolation {
         })
     }
 
-    /// Child: sets how gladly the kernel kills it. Without a wish of its own it gets back what the agent had, if it may.
-    pub(crate) fn set_oom_score(&self, origin: &[u8]) -> Result<(), Halt> {
-        let wanted = self.oom_score.as_ref().map(CString::as_bytes);
-        let text = wanted.unwrap_or(origin);
+    /// Sets the OOM score adjustment in the child. If the task specifies none, the child restores the agent's
+    /// value and ignores errors.
+    pub(crate) fn set_oom_score(&self, inherited: &[u8]) -> Result<(), ChildError> {
+        let requested = self.oom_score.as_ref().map(CString::as_bytes);
+        let text = requested.unwrap_or(inherited);
         // SAFETY: The path is a static C string, the pointer and length come from one slice, and only the
         // descriptor that was just opened is closed.
         let result = unsafe {
@@ -112,29 +113,30 @@ impl PreparedIsolation {
             libc::close(file);
             outcome
         };
-        if wanted.is_some() { result } else { Ok(()) }
+        if requested.is_some() { result } else { Ok(()) }
     }
 
-    /// Child: leaves the namespaces of the machine, but for that of pids, which it was born into.
-    pub(crate) fn isolate(&mut self) -> Result<(), Halt> {
-        let own = |wanted: bool, flag| {
+    /// Creates the IPC, network and mount namespaces in the child. The child is already in its pid namespace.
+    pub(crate) fn isolate(&mut self) -> Result<(), ChildError> {
+        let unshare_if = |enabled: bool, flag| {
             // SAFETY: The call takes no pointers.
-            if wanted { check(unsafe { libc::unshare(flag) }.into(), Step::Isolate(flag)) } else { Ok(()) }
+            if enabled { check(unsafe { libc::unshare(flag) }.into(), Step::Isolate(flag)) } else { Ok(()) }
         };
-        own(self.ipc, libc::CLONE_NEWIPC)?;
-        own(self.network, libc::CLONE_NEWNET)?;
+        unshare_if(self.ipc, libc::CLONE_NEWIPC)?;
+        unshare_if(self.network, libc::CLONE_NEWNET)?;
         if self.network {
             raise_loopback()?;
         }
         if let Some(mounts) = &mut self.mounts {
-            own(true, libc::CLONE_NEWNS)?;
+            unshare_if(true, libc::CLONE_NEWNS)?;
             mounts.enter()?;
         }
         Ok(())
     }
 
-    /// Child: sets limits and priority, while it still may raise them.
-    pub(crate) fn limit(&self) -> Result<(), Halt> {
+    /// Sets resource limits and priority in the child. Call this before dropping privileges, which may be
+    /// needed to raise them.
+    pub(crate) fn set_limits(&self) -> Result<(), ChildError> {
         for (number, (resource, limit)) in (0..).zip(&self.rlimits) {
             // SAFETY: `limit` is a valid `rlimit`.
             check(unsafe { libc::setrlimit(*resource as _, limit) }.into(), Step::Rlimit(number))?;
@@ -146,9 +148,11 @@ impl PreparedIsolation {
         Ok(())
     }
 
-    /// Child: takes its user and exactly its capabilities. The plain system calls: the wrappers of libc would tell "all
-    /// threads", which here are the executor's.
-    pub(crate) fn take_identity(&self, user: Option<&User>, is_root: bool) -> Result<(), Halt> {
+    /// Switches the child to the task's user and capabilities.
+    ///
+    /// Uses raw system calls, because the libc wrappers would signal all threads of the executor, whose
+    /// memory the child shares.
+    pub(crate) fn set_credentials(&self, user: Option<&User>, is_root: bool) -> Result<(), ChildError> {
         // SAFETY: `groups` points to `count` group ids. The other calls, including these `prctl` options,
         // take only integers.
         unsafe {
@@ -167,7 +171,7 @@ impl PreparedIsolation {
             }
             if let Some(set) = self.capabilities {
                 set_capabilities(set)?;
-                // Root gets on exec what its bounding set leaves; others keep only what is ambient.
+                // Root regains its bounding set on `exec`. Other users keep only ambient capabilities.
                 let raised = (0..64).filter(|number| !is_root && set >> number & 1 == 1);
                 for number in raised {
                     let raise = libc::PR_CAP_AMBIENT_RAISE as u64;
@@ -181,18 +185,18 @@ impl PreparedIsolation {
         Ok(())
     }
 
-    /// Says in the executor why a child did not get through, for what is prepared here.
-    pub(crate) fn explain(&self, start: &Start, halt: Halt) -> StartFailed {
-        let what = nix::errno::Errno::from_raw(halt.errno).desc();
+    /// Converts a child's error in an isolation step to a start failure. Runs in the executor.
+    pub(crate) fn explain(&self, start: &Start, error: ChildError) -> StartFailed {
+        let cause = nix::errno::Errno::from_raw(error.errno).desc();
         let isolation = &start.isolation;
-        let (step, object) = match halt.step {
+        let (step, object) = match error.step {
             Step::OomScore => ("oom_score_adj", isolation.oom_score_adj.unwrap_or(0).to_string()),
             Step::Nice => ("nice", isolation.nice.unwrap_or(0).to_string()),
             Step::Rlimit(number) => {
                 let limit = isolation.rlimits.get(number as usize).copied().unwrap_or_default();
-                let word = |value: Option<u64>| value.map_or("unlimited".into(), |value| value.to_string());
+                let show = |value: Option<u64>| value.map_or("unlimited".into(), |value| value.to_string());
                 let name = rlimit_name(limit.resource);
-                ("rlimits", format!("{name} {}:{}", word(limit.soft), word(limit.hard)))
+                ("rlimits", format!("{name} {}:{}", show(limit.soft), show(limit.hard)))
             }
             Step::Capabilities => ("capabilities", capability_names(isolation.capabilities.unwrap_or(0))),
             Step::Isolate(libc::CLONE_NEWIPC) => ("isolate", "ipc".into()),
@@ -203,27 +207,26 @@ impl PreparedIsolation {
             Step::Proc => ("isolate", "pid: /proc".into()),
             Step::Bind(number, is_source) => {
                 let bind = isolation.binds.get(number as usize).cloned().unwrap_or_default();
-                let (path, next) = match (is_source, halt.errno) {
+                let (path, hint) = match (is_source, error.errno) {
                     (true, _) => (bind.source, ""),
-                    (false, libc::ENOENT) => (
-                        bind.target,
-                        "; make it on this node, or mount below the task's own directory or /tmp",
-                    ),
+                    (false, libc::ENOENT) => {
+                        (bind.target, "; create it on this node, or mount below the task's directory or /tmp")
+                    }
                     (false, _) => (bind.target, ""),
                 };
-                let text = format!("mount {path}: {what}{next}{}", must_be_root(halt.errno));
-                return failed("mount", halt.errno, &text);
+                let text = format!("mount {path}: {cause}{hint}{}", root_hint(error.errno));
+                return failed("mount", error.errno, &text);
             }
             _ => ("privileges", "no_new_privs".into()),
         };
-        failed(step, halt.errno, &format!("{step} {object}: {what}{}", must_be_root(halt.errno)))
+        failed(step, error.errno, &format!("{step} {object}: {cause}{}", root_hint(error.errno)))
     }
 }
 
-/// The hint for agents that are not root, which is what most refusals come from.
-pub(crate) fn must_be_root(errno: i32) -> &'static str {
-    let refused = matches!(errno, libc::EPERM | libc::EACCES) && !nix::unistd::geteuid().is_root();
-    if refused { "; the agent would have to run as root" } else { "" }
+/// Returns a hint to append to a permission error if the agent is not root, which is the usual cause.
+pub(crate) fn root_hint(errno: i32) -> &'static str {
+    let denied = matches!(errno, libc::EPERM | libc::EACCES) && !nix::unistd::geteuid().is_root();
+    if denied { "; this requires the agent to run as root" } else { "" }
 }
 
 fn rlimit_name(resource: u32) -> String {
@@ -248,22 +251,22 @@ unsafe fn prctl(option: i32, second: u64, third: u64) -> i64 {
     unsafe { libc::syscall(libc::SYS_prctl, option, second, third, 0u64, 0u64) }
 }
 
-/// Takes all but `set` out of what may ever be gained.
-fn bound_capabilities(set: u64) -> Result<(), Halt> {
+/// Drops all capabilities except `set` from the bounding set.
+fn bound_capabilities(set: u64) -> Result<(), ChildError> {
     for number in (0..64).filter(|number| set >> number & 1 == 0) {
         // SAFETY: `PR_CAPBSET_DROP` takes only an integer.
         match check(unsafe { prctl(libc::PR_CAPBSET_DROP, number, 0) }, Step::Capabilities) {
-            // The kernel's last one has passed.
-            Err(Halt { errno: libc::EINVAL, .. }) => break,
+            // The number is past the last capability that the kernel knows.
+            Err(ChildError { errno: libc::EINVAL, .. }) => break,
             outcome => outcome?,
         }
     }
     Ok(())
 }
 
-/// Makes `set` what is effective, permitted and inheritable.
-fn set_capabilities(set: u64) -> Result<(), Halt> {
-    /// The kernel's third version: two words of 32 bits each.
+/// Sets the effective, permitted and inheritable capabilities to `set`.
+fn set_capabilities(set: u64) -> Result<(), ChildError> {
+    /// `_LINUX_CAPABILITY_VERSION_3`, which uses two 32-bit words per set.
     const VERSION: u32 = 0x2008_0522;
     let mut head = [VERSION, 0];
     let (low, high) = (set as u32, (set >> 32) as u32);
@@ -273,9 +276,9 @@ fn set_capabilities(set: u64) -> Result<(), Halt> {
     check(unsafe { libc::syscall(libc::SYS_capset, head.as_mut_ptr(), sets.as_ptr()) }, Step::Capabilities)
 }
 
-/// Brings up `lo`, which a new network namespace has and leaves down.
-fn raise_loopback() -> Result<(), Halt> {
-    /// `struct ifreq`.
+/// Brings up `lo`, which is down in a new network namespace.
+fn raise_loopback() -> Result<(), ChildError> {
+    /// The kernel's `struct ifreq`.
     #[repr(C)]
     struct Request {
         name: [u8; 16],
@@ -304,21 +307,21 @@ mod tests {
     use crate::protocol::Rlimit;
 
     #[test]
-    fn a_soft_limit_above_the_hard_one_is_refused_before_anything_starts() {
+    fn soft_limit_above_hard_limit_is_rejected() {
         let rlimits = vec![Rlimit { resource: 7, soft: Some(10), hard: Some(5) }];
         let error = PreparedIsolation::new(&Isolation { rlimits, ..<_>::default() }).unwrap_err();
-        assert!(error.hopeless && error.message.contains("nofile"), "{error:?}");
+        assert!(error.permanent && error.message.contains("nofile"), "{error:?}");
     }
 
     #[test]
-    fn refusals_name_what_was_refused() {
+    fn errors_name_the_rejected_setting() {
         let rlimits = vec![Rlimit { resource: 8, soft: Some(10), hard: None }];
         let isolation = Isolation { rlimits, capabilities: Some(1 << 12 | 1), ..<_>::default() };
         let isolated = PreparedIsolation::new(&isolation).unwrap();
         let start = Start { isolation, ..<_>::default() };
-        let says = |step| isolated.explain(&start, Halt { step, errno: libc::EINVAL }).message;
-        assert_eq!(says(Step::Rlimit(0)), "rlimits memlock 10:unlimited: Invalid argument");
-        assert_eq!(says(Step::Capabilities), "capabilities [chown, net_admin]: Invalid argument");
-        assert_eq!(says(Step::Isolate(libc::CLONE_NEWNET)), "isolate network: Invalid argument");
+        let error_for = |step| isolated.explain(&start, ChildError { step, errno: libc::EINVAL }).message;
+        assert_eq!(error_for(Step::Rlimit(0)), "rlimits memlock 10:unlimited: Invalid argument");
+        assert_eq!(error_for(Step::Capabilities), "capabilities [chown, net_admin]: Invalid argument");
+        assert_eq!(error_for(Step::Isolate(libc::CLONE_NEWNET)), "isolate network: Invalid argument");
     }
 }

@@ -7,36 +7,36 @@
 use std::ffi::{CStr, CString};
 use std::path::{Component, Path};
 
-use super::{Halt, Step, check};
+use super::{ChildError, Step, check};
 use crate::protocol::{Bind, Isolation, StartFailed, failed};
 
 /// The mounts of one task.
 #[derive(Debug)]
 pub(crate) struct Mounts {
-    /// Whether it has a `/tmp` of its own.
+    /// Whether the task gets a private `/tmp`.
     tmp: bool,
     proc: bool,
-    /// Folders of the task that lie below `/tmp`.
-    kept: Vec<Place>,
-    binds: Vec<Planned>,
+    /// Task directories below `/tmp` that must stay visible in the private `/tmp`.
+    preserved: Vec<MountPoint>,
+    binds: Vec<BindMount>,
 }
 
-/// A path, split where trust ends.
+/// A mount target, split into a trusted prefix and components that the task could have modified.
 #[derive(Debug)]
-struct Place {
+struct MountPoint {
     path: CString,
-    /// What need not be looked at closely, and is there.
+    /// The trusted prefix, which must exist.
     root: CString,
-    /// What is walked, and made where it is missing. Without any the whole path must be there.
+    /// The remaining components. They are opened without following symbolic links, and created if missing.
     parts: Vec<CString>,
     fd: i32,
 }
 
 #[derive(Debug)]
-struct Planned {
+struct BindMount {
     source: CString,
     source_fd: i32,
-    target: Place,
+    target: MountPoint,
     read_only: bool,
 }
 
@@ -44,51 +44,51 @@ const TMP: &str = "/tmp";
 const OPEN: i32 = libc::O_PATH | libc::O_CLOEXEC;
 
 impl Mounts {
-    /// Plans the mounts; `None` where it needs none of its own.
+    /// Plans the mounts. Returns `None` if the task needs no mount namespace.
     ///
     /// # Errors
-    /// With a path that is not absolute, climbs, or holds a NUL.
+    /// Fails if a path is relative or contains `..` or a NUL byte.
     pub(crate) fn new(isolation: &Isolation) -> Result<Option<Mounts>, StartFailed> {
         let tmp = isolation.has_own_mounts();
         if !tmp && !isolation.pid {
             return Ok(None);
         }
-        let folders: Vec<&str> = isolation.folders.iter().map(String::as_str).collect();
-        for folder in &folders {
-            plain(folder)?;
+        let dirs: Vec<&str> = isolation.task_dirs.iter().map(String::as_str).collect();
+        for task_dir in &dirs {
+            validate_path(task_dir)?;
         }
-        let hidden = |folder: &&str| tmp && Path::new(folder).starts_with(TMP) && **folder != *TMP;
-        let kept = folders.iter().copied().filter(hidden).map(|folder| place(folder, &[TMP]));
-        let mut own = folders.clone();
+        let hidden = |task_dir: &&str| tmp && Path::new(task_dir).starts_with(TMP) && **task_dir != *TMP;
+        let kept = dirs.iter().copied().filter(hidden).map(|task_dir| mount_point(task_dir, &[TMP]));
+        let mut task_dirs = dirs.clone();
         if tmp {
-            own.push(TMP);
+            task_dirs.push(TMP);
         }
-        // The innermost folder: what lies above it is not the task's.
-        own.sort_by_key(|path| std::cmp::Reverse(path.len()));
+        // Match the innermost directory first, because its ancestors are not under the task's control.
+        task_dirs.sort_by_key(|path| std::cmp::Reverse(path.len()));
         let planned = |bind: &Bind| {
-            plain(&bind.source)?;
-            plain(&bind.target)?;
-            Ok(Planned {
-                source: text(&bind.source)?,
+            validate_path(&bind.source)?;
+            validate_path(&bind.target)?;
+            Ok(BindMount {
+                source: c_string(&bind.source)?,
                 source_fd: -1,
-                target: place(&bind.target, &own)?,
+                target: mount_point(&bind.target, &task_dirs)?,
                 read_only: bind.read_only,
             })
         };
         Ok(Some(Mounts {
             tmp,
             proc: isolation.pid,
-            kept: kept.collect::<Result<_, _>>()?,
+            preserved: kept.collect::<Result<_, _>>()?,
             binds: isolation.binds.iter().map(planned).collect::<Result<_, _>>()?,
         }))
     }
 
-    /// Child: makes the mounts in the mount namespace that it has just got.
-    pub(crate) fn enter(&mut self) -> Result<(), Halt> {
-        // What the machine mounts or unmounts later shows here too; nothing of this shows there.
+    /// Performs the mounts in the child's new mount namespace.
+    pub(crate) fn enter(&mut self) -> Result<(), ChildError> {
+        // Later mounts and unmounts on the host propagate into this namespace, but not the other way.
         mount(None, c"/", None, libc::MS_REC | libc::MS_SLAVE, None, Step::Isolate(libc::CLONE_NEWNS))?;
-        for folder in &mut self.kept {
-            folder.fd = open(libc::AT_FDCWD, &folder.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
+        for task_dir in &mut self.preserved {
+            task_dir.fd = open(libc::AT_FDCWD, &task_dir.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
         }
         for (number, bind) in (0..).zip(&mut self.binds) {
             bind.source_fd = open(libc::AT_FDCWD, &bind.source, OPEN, Step::Bind(number, true))?;
@@ -97,9 +97,9 @@ impl Mounts {
             let flags = libc::MS_NOSUID | libc::MS_NODEV;
             mount(Some(c"tmpfs"), c"/tmp", Some(c"tmpfs"), flags, Some(c"mode=1777"), Step::Tmp)?;
         }
-        for folder in &self.kept {
-            let target = folder.walk(true, Step::Tmp)?;
-            bind(folder.fd, target, libc::MS_REC, Step::Tmp)?;
+        for task_dir in &self.preserved {
+            let target = task_dir.walk(true, Step::Tmp)?;
+            bind(task_dir.fd, target, libc::MS_REC, Step::Tmp)?;
         }
         if self.proc {
             let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -112,24 +112,25 @@ impl Mounts {
     }
 }
 
-impl Planned {
-    fn mount(&self, step: Step) -> Result<(), Halt> {
-        let is_dir = kind(self.source_fd, step)? == libc::S_IFDIR;
+impl BindMount {
+    fn mount(&self, step: Step) -> Result<(), ChildError> {
+        let is_dir = file_type(self.source_fd, step)? == libc::S_IFDIR;
         let target = self.target.walk(is_dir, step)?;
         bind(self.source_fd, target, libc::MS_REC, step)?;
         if !self.read_only {
             return Ok(());
         }
-        // Once more: the first descriptor is of what lies beneath.
+        // Open the target again, because the first descriptor refers to the directory hidden by the mount.
         let mounted = self.target.walk(is_dir, step)?;
         let errno = match set_read_only(mounted, step) {
             Ok(()) => return Ok(()),
-            Err(halt) => halt.errno,
+            Err(error) => error.errno,
         };
         if errno != libc::ENOSYS {
-            return Err(Halt { step, errno });
+            return Err(ChildError { step, errno });
         }
-        // Before Linux 5.12 only one mount at a time: those below it are left out rather than left writable.
+        // Before Linux 5.12, a read-only remount is not recursive. Bind again without submounts so that none
+        // stays writable.
         let path = FdPath::new(mounted);
         // SAFETY: The path is a valid C string.
         check(unsafe { libc::umount2(path.as_c_str().as_ptr(), libc::MNT_DETACH) }.into(), step)?;
@@ -141,30 +142,31 @@ impl Planned {
     }
 }
 
-impl Place {
-    /// Child: opens it, making what is missing of its parts; the last as a directory or as a file.
-    fn walk(&self, is_dir: bool, step: Step) -> Result<i32, Halt> {
+impl MountPoint {
+    /// Opens the path in the child and creates missing components. `is_dir` selects whether the last one is a
+    /// directory or a file.
+    fn walk(&self, is_dir: bool, step: Step) -> Result<i32, ChildError> {
         // SAFETY: `part` is a valid C string, and only descriptors that this function opened are closed.
         unsafe {
             let mut at = open(libc::AT_FDCWD, &self.root, OPEN, step)?;
             for (number, part) in self.parts.iter().enumerate() {
                 let made_as_dir = is_dir || number + 1 < self.parts.len();
                 let found = match open(at, part, OPEN | libc::O_NOFOLLOW, step) {
-                    Err(Halt { errno: libc::ENOENT, .. }) => {
-                        let made = if made_as_dir {
+                    Err(ChildError { errno: libc::ENOENT, .. }) => {
+                        let created = if made_as_dir {
                             libc::mkdirat(at, part.as_ptr(), 0o755)
                         } else {
                             libc::mknodat(at, part.as_ptr(), libc::S_IFREG | 0o644, 0)
                         };
-                        check(made.into(), step)?;
+                        check(created.into(), step)?;
                         open(at, part, OPEN | libc::O_NOFOLLOW, step)?
                     }
                     outcome => outcome?,
                 };
                 libc::close(at);
                 at = found;
-                if kind(at, step)? == libc::S_IFLNK {
-                    return Err(Halt { step, errno: libc::ELOOP });
+                if file_type(at, step)? == libc::S_IFLNK {
+                    return Err(ChildError { step, errno: libc::ELOOP });
                 }
             }
             Ok(at)
@@ -172,35 +174,41 @@ impl Place {
     }
 }
 
-/// Splits `path` at the first of `own` that it lies below.
-fn place(path: &str, own: &[&str]) -> Result<Place, StartFailed> {
+/// Splits `path` at the first directory in `task_dirs` that contains it.
+fn mount_point(path: &str, task_dirs: &[&str]) -> Result<MountPoint, StartFailed> {
     let below = |root: &&str| Path::new(path).strip_prefix(root).ok().filter(|rest| *rest != Path::new(""));
-    let found = own.iter().find_map(|root| Some((*root, below(root)?)));
+    let found = task_dirs.iter().find_map(|root| Some((*root, below(root)?)));
     let (root, rest) = found.unwrap_or((path, Path::new("")));
-    let parts = rest.components().map(|part| text(&part.as_os_str().to_string_lossy()));
-    Ok(Place { path: text(path)?, root: text(root)?, parts: parts.collect::<Result<_, _>>()?, fd: -1 })
+    let parts = rest.components().map(|part| c_string(&part.as_os_str().to_string_lossy()));
+    Ok(MountPoint {
+        path: c_string(path)?,
+        root: c_string(root)?,
+        parts: parts.collect::<Result<_, _>>()?,
+        fd: -1,
+    })
 }
 
-fn plain(path: &str) -> Result<(), StartFailed> {
-    let climbs = |part| matches!(part, Component::ParentDir);
-    if !path.starts_with('/') || Path::new(path).components().any(climbs) {
-        let message = format!("mount {path}: the path must be absolute and without `..`");
+fn validate_path(path: &str) -> Result<(), StartFailed> {
+    let is_parent = |part| matches!(part, Component::ParentDir);
+    if !path.starts_with('/') || Path::new(path).components().any(is_parent) {
+        let message = format!("mount {path}: the path must be absolute and must not contain `..`");
         return Err(failed("mount", libc::EINVAL, &message));
     }
     Ok(())
 }
 
-fn text(path: &str) -> Result<CString, StartFailed> {
-    CString::new(path).map_err(|_| failed("mount", libc::EINVAL, &format!("mount {path:?} holds a NUL")))
+fn c_string(path: &str) -> Result<CString, StartFailed> {
+    CString::new(path)
+        .map_err(|_| failed("mount", libc::EINVAL, &format!("mount {path:?} contains a NUL byte")))
 }
 
-fn open(at: i32, path: &CStr, flags: i32, step: Step) -> Result<i32, Halt> {
+fn open(at: i32, path: &CStr, flags: i32, step: Step) -> Result<i32, ChildError> {
     // SAFETY: `path` is a valid C string, and the flags do not include `O_CREAT`, which would need a mode.
     let fd = unsafe { libc::openat(at, path.as_ptr(), flags) };
     check(fd.into(), step).map(|()| fd)
 }
 
-fn kind(fd: i32, step: Step) -> Result<libc::mode_t, Halt> {
+fn file_type(fd: i32, step: Step) -> Result<libc::mode_t, ChildError> {
     // SAFETY: All-zero bytes are a valid `stat`, and the pointer refers to that local.
     unsafe {
         let mut found: libc::stat = std::mem::zeroed();
@@ -216,7 +224,7 @@ fn mount(
     flags: libc::c_ulong,
     data: Option<&CStr>,
     step: Step,
-) -> Result<(), Halt> {
+) -> Result<(), ChildError> {
     let pointer = |text: Option<&CStr>| text.map_or(std::ptr::null(), CStr::as_ptr);
     // SAFETY: Each pointer is null or a valid C string, and `mount` accepts null for the optional ones.
     let result =
@@ -224,14 +232,14 @@ fn mount(
     check(result.into(), step)
 }
 
-fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Result<(), Halt> {
+fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Result<(), ChildError> {
     let (source, target) = (FdPath::new(source), FdPath::new(target));
     mount(Some(source.as_c_str()), target.as_c_str(), None, libc::MS_BIND | recursive, None, step)
 }
 
 /// Makes a mount and all below it read-only (`mount_setattr`, Linux 5.12).
-fn set_read_only(mounted: i32, step: Step) -> Result<(), Halt> {
-    // `struct mount_attr`: what to set, to clear, the propagation, a user namespace.
+fn set_read_only(mounted: i32, step: Step) -> Result<(), ChildError> {
+    // The fields of `struct mount_attr`: flags to set, flags to clear, propagation and user namespace.
     let attributes: [u64; 4] = [1, 0, 0, 0];
     const MOUNT_SETATTR: libc::c_long = 442;
     const AT_RECURSIVE: i32 = 0x8000;
@@ -250,8 +258,8 @@ fn set_read_only(mounted: i32, step: Step) -> Result<(), Halt> {
     check(result, step)
 }
 
-/// Returns the flags of a mount that a remount would take away.
-fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, Halt> {
+/// Returns the mount flags that a remount would clear unless they are passed again.
+fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, ChildError> {
     // SAFETY: All-zero bytes are a valid `statvfs`, and the pointer refers to that local.
     let found = unsafe {
         let mut found: libc::statvfs = std::mem::zeroed();
@@ -268,7 +276,7 @@ fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, Halt> {
     Ok(pairs.into_iter().filter(|(has, _)| found & has != 0).fold(0, |all, (_, flag)| all | flag))
 }
 
-/// `/proc/self/fd/N`, made without an allocation.
+/// The path `/proc/self/fd/N`, built without allocating.
 struct FdPath([u8; 32]);
 
 impl FdPath {
@@ -302,13 +310,13 @@ mod tests {
     use super::*;
 
     fn parts(path: &str, own: &[&str]) -> (String, Vec<String>) {
-        let place = place(path, own).unwrap();
+        let point = mount_point(path, own).unwrap();
         let word = |text: &CString| text.to_str().unwrap().to_owned();
-        (word(&place.root), place.parts.iter().map(word).collect())
+        (word(&point.root), point.parts.iter().map(word).collect())
     }
 
     #[test]
-    fn a_path_is_walked_from_where_it_is_the_tasks_own() {
+    fn path_is_split_at_the_task_directory() {
         let own = ["/data/tasks/web", "/tmp"];
         assert_eq!(
             parts("/data/tasks/web/a/b", &own),
@@ -320,22 +328,22 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_climb_are_refused() {
+    fn relative_and_parent_paths_are_rejected() {
         for path in ["srv", "/srv/../etc"] {
             let binds = vec![Bind { source: path.into(), target: "/x".into(), read_only: false }];
             let error = Mounts::new(&Isolation { binds, ..<_>::default() }).unwrap_err();
-            assert!(error.hopeless && error.message.contains(path), "{error:?}");
+            assert!(error.permanent && error.message.contains(path), "{error:?}");
         }
     }
 
     #[test]
-    fn who_asks_for_nothing_keeps_the_machines_mounts() {
+    fn mount_namespace_is_created_only_when_needed() {
         assert!(Mounts::new(&Isolation { network: true, ..<_>::default() }).unwrap().is_none());
         assert!(Mounts::new(&Isolation { pid: true, ..<_>::default() }).unwrap().is_some());
     }
 
     #[test]
-    fn a_descriptor_has_a_path() {
+    fn fd_path_formats_any_descriptor() {
         for fd in [0, 7, 10, 1024, i32::MAX] {
             assert_eq!(FdPath::new(fd).as_c_str().to_str().unwrap(), format!("/proc/self/fd/{fd}"));
         }

@@ -16,75 +16,82 @@ use nix::sys::signal::{SigSet, Signal};
 use crate::process;
 use crate::process::tree;
 
-/// The init of a namespace.
+/// The init process of a pid namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Init {
-    /// Its process as the executor sees it.
+    /// The PID in the executor's namespace.
     pub(crate) pid: u32,
-    /// Number of the namespace: unlike a pid it is not given to another one while this lives.
+    /// The inode number of the namespace, which guards against PID reuse.
     pub(crate) namespace: u64,
 }
 
-/// A namespace that the next child of this process is born into. Dropping it makes children be born where they used to be.
+/// Places the next children of this process in a new pid namespace. Dropping the guard restores the original
+/// namespace.
 pub(crate) struct PidNsGuard {
-    own: File,
+    original: File,
     init: Init,
-    /// Where the init waits for [`PidNsGuard::adopt`]; when it is closed before that, the init leaves.
-    line: UnixStream,
+    /// The socket on which the init waits for [`PidNsGuard::commit`]. The init exits if the socket closes
+    /// first.
+    socket: UnixStream,
 }
 
 impl PidNsGuard {
-    /// Makes a namespace and its init, which joins the control groups with these `cgroup.procs`.
+    /// Creates a pid namespace and its init process, which joins the cgroups with these `cgroup.procs` files.
     pub(crate) fn new<'a>(groups: impl Iterator<Item = &'a File>) -> io::Result<PidNsGuard> {
-        let own = File::open("/proc/self/ns/pid")?;
-        let (line, theirs) = UnixStream::pair()?;
+        let original = File::open("/proc/self/ns/pid")?;
+        let (socket, child_end) = UnixStream::pair()?;
         unshare(CloneFlags::CLONE_NEWPID)?;
-        let born = fork_sibling();
-        if let Ok(0) = born {
-            drop(line);
-            serve(theirs, groups)
+        let forked = fork_sibling();
+        if let Ok(0) = forked {
+            drop(socket);
+            run_init(child_end, groups)
         }
-        drop(theirs);
-        // From here on errors must not leave the next children in the wrong place, which dropping sees to.
+        drop(child_end);
+        // Build the guard now, so that any later error restores the original namespace on drop.
         let init = Init { pid: 0, namespace: 0 };
-        let mut pid_ns = PidNsGuard { own, init, line };
-        pid_ns.init.pid = born?;
+        let mut pid_ns = PidNsGuard { original, init, socket };
+        pid_ns.init.pid = forked?;
         let mut ready = [0u8];
-        pid_ns.line.read_exact(&mut ready).map_err(|_| io::Error::other("its init did not start"))?;
+        pid_ns
+            .socket
+            .read_exact(&mut ready)
+            .map_err(|_| io::Error::other("the init process did not start"))?;
         pid_ns.init.namespace =
-            namespace_of(pid_ns.init.pid).ok_or_else(|| io::Error::other("its init is gone"))?;
+            namespace_of(pid_ns.init.pid).ok_or_else(|| io::Error::other("the init process exited"))?;
         Ok(pid_ns)
     }
 
-    /// Returns the init.
     pub(crate) fn init(&self) -> Init {
         self.init
     }
 
-    /// Lets the init live on without this process; to be called when somebody else knows it.
-    pub(crate) fn adopt(&mut self) {
-        // An init that is gone makes the birth fail.
-        let _ = self.line.write_all(&[1]);
+    /// Lets the init outlive this process. Call this once the reaper has a record of the init.
+    pub(crate) fn commit(&mut self) {
+        // If the init is gone, creating the task fails and reports the error.
+        let _ = self.socket.write_all(&[1]);
     }
 }
 
 impl Drop for PidNsGuard {
     fn drop(&mut self) {
-        if setns(&self.own, CloneFlags::CLONE_NEWPID).is_err() {
-            // Every child from now on would be born into the wrong namespace. The next executor is not.
-            process::note("the keeper cannot return to its pid namespace and leaves its place to another");
+        if setns(&self.original, CloneFlags::CLONE_NEWPID).is_err() {
+            // All later children would start in the wrong namespace. Exit, so that the reaper forks a fresh
+            // executor.
+            process::log_line(
+                "cannot return to the original pid namespace; exiting so that the executor is restarted",
+            );
             process::exit(101)
         }
     }
 }
 
 impl Init {
-    /// Whether it lives.
+    /// Returns whether the init is still running.
     pub(crate) fn is_alive(self) -> bool {
         self.pid != 0 && namespace_of(self.pid) == Some(self.namespace)
     }
 
-    /// Kills it, and with it all that is left in its namespace.
+    /// Kills the init, and with it all remaining processes in the namespace.
     pub(crate) fn kill(self) {
         if self.is_alive() {
             tree::signal(self.pid, libc::SIGKILL);
@@ -92,12 +99,12 @@ impl Init {
     }
 }
 
-/// The number of the namespace of a process that lives. A zombie has none any more.
+/// Returns the inode number of a process's pid namespace, or `None` if the process is gone or a zombie.
 fn namespace_of(pid: u32) -> Option<u64> {
     Some(fs::metadata(format!("/proc/{pid}/ns/pid")).ok()?.ino())
 }
 
-/// Forks a child of this process' parent; 0 in the child. This process has one thread.
+/// Forks a child of this process's parent, and returns 0 in the child. The caller must have one thread.
 fn fork_sibling() -> io::Result<u32> {
     // SAFETY: Without `CLONE_VM` and a stack this acts like `fork`, and the executor has one thread. All
     // other arguments are zero, so their architecture-specific order does not matter.
@@ -105,20 +112,21 @@ fn fork_sibling() -> io::Result<u32> {
     if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(pid as u32) }
 }
 
-/// The life of an init.
-fn serve<'a>(mut line: UnixStream, mut groups: impl Iterator<Item = &'a File>) -> ! {
+/// The main loop of the init process.
+fn run_init<'a>(mut socket: UnixStream, mut groups: impl Iterator<Item = &'a File>) -> ! {
     process::rename(c"minijob init");
-    // Its memory began as the executor's, and its neighbours are strangers.
+    // The init's memory is a copy of the executor's, so untrusted processes in the namespace must not read
+    // it.
     let _ = nix::sys::prctl::set_dumpable(false);
     let joined = groups.try_for_each(|mut group| group.write_all(b"0"));
     let ready =
-        joined.and_then(|()| process::close_all_but(&[line.as_fd()])).and_then(|()| line.write_all(&[1]));
-    let mut known = [0u8];
-    if ready.and_then(|()| line.read_exact(&mut known)).is_err() {
+        joined.and_then(|()| process::close_all_but(&[socket.as_fd()])).and_then(|()| socket.write_all(&[1]));
+    let mut ack = [0u8];
+    if ready.and_then(|()| socket.read_exact(&mut ack)).is_err() {
         process::exit(1)
     }
-    drop(line);
-    // Blocked, as all are: the kernel keeps it until it is waited for.
+    drop(socket);
+    // SIGCHLD is blocked like all signals, so it stays pending until `wait` consumes it.
     let children: SigSet = [Signal::SIGCHLD].into_iter().collect();
     loop {
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}

@@ -17,51 +17,55 @@ use super::journald::Journal;
 /// How often to check whether an extra output file was rotated away.
 const EXTRA_FILE_POLL: Duration = Duration::from_secs(1);
 
-/// What is wanted beside the kept files.
+/// The destinations for task output in addition to the log files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Also {
-    /// Both streams are appended to this file, an absolute path.
+pub struct Destinations {
+    /// The absolute path of a file to which both streams are appended.
     pub file: Option<PathBuf>,
-    /// Both streams go to the journal under this identifier.
+    /// The syslog identifier under which both streams are sent to journald.
     pub journal: Option<String>,
 }
 
-/// With whose rights a file is opened; groups are complete.
+/// The credentials with which the output file is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// User id.
     pub uid: u32,
-    /// Group id.
     pub gid: u32,
-    /// Supplementary groups.
+    /// The complete list of supplementary groups.
     pub groups: Vec<u32>,
 }
 
-/// The open ends. Nothing here can fail for the caller, and nothing waits but a disk.
+/// Writes to the additional destinations. Writes never fail for the caller, and only disk I/O can block.
 #[derive(Debug, Default)]
-pub struct Extra {
-    file: Option<Appended>,
+pub struct ExtraWriter {
+    file: Option<AppendFile>,
     journal: Option<Journal>,
 }
 
-impl Extra {
-    /// Opens nothing yet.
+impl ExtraWriter {
+    /// Creates the writer. Destinations are opened on first use.
     #[must_use]
-    pub fn new(also: Also, owner: Option<Owner>) -> Self {
-        let file = also.file.map(|path| Appended { path, owner, file: None, looked: None, dropped: 0 });
-        Self { file, journal: also.journal.map(Journal::new) }
+    pub fn new(destinations: Destinations, owner: Option<Owner>) -> Self {
+        let file = destinations.file.map(|path| AppendFile {
+            path,
+            owner,
+            file: None,
+            checked_at: None,
+            dropped: 0,
+        });
+        Self { file, journal: destinations.journal.map(Journal::new) }
     }
 
-    /// Opens the file, so that a start can say that it cannot be written.
+    /// Opens the output file now, so that a start can fail early if the file is not writable.
     ///
     /// # Errors
-    /// With the path that cannot be opened.
+    /// Returns the path and the error if the file cannot be opened.
     pub fn try_open(&mut self) -> Result<(), (PathBuf, io::Error)> {
         let Some(file) = &mut self.file else { return Ok(()) };
         file.open().map(|_| ()).map_err(|error| (file.path.clone(), error))
     }
 
-    /// Writes output of one stream.
+    /// Writes output from one stream to all destinations.
     pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
         if let Some(file) = &mut self.file {
             file.append(bytes);
@@ -71,32 +75,32 @@ impl Extra {
         }
     }
 
-    /// Sends what has come of the last lines.
+    /// Flushes incomplete last lines to journald.
     pub fn finish(&mut self) {
         if let Some(journal) = &mut self.journal {
             journal.finish();
         }
     }
 
-    /// Returns how many bytes did not get where they should, in all.
+    /// Returns the total number of bytes that could not be delivered.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.file.as_ref().map_or(0, |file| file.dropped) + self.journal.as_ref().map_or(0, Journal::dropped)
     }
 }
 
-/// A file of the node that is appended to.
+/// A file on the node to which output is appended.
 #[derive(Debug)]
-struct Appended {
+struct AppendFile {
     path: PathBuf,
     owner: Option<Owner>,
     file: Option<File>,
-    /// When it was last looked whether the path still leads to the file.
-    looked: Option<Instant>,
+    /// When the path was last checked for rotation.
+    checked_at: Option<Instant>,
     dropped: u64,
 }
 
-impl Appended {
+impl AppendFile {
     fn append(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -111,12 +115,13 @@ impl Appended {
         }
     }
 
-    /// Returns the file that the path leads to. One that cannot be opened is tried again with the next look.
+    /// Returns the open file, reopening it if it was rotated. After a failure, the open is retried at the
+    /// next poll.
     fn open(&mut self) -> io::Result<&mut File> {
-        let due = self.looked.is_none_or(|looked| looked.elapsed() >= EXTRA_FILE_POLL);
+        let due = self.checked_at.is_none_or(|checked_at| checked_at.elapsed() >= EXTRA_FILE_POLL);
         if due {
-            self.looked = Some(Instant::now());
-            let is_same = |file: &File| same(&file.metadata(), &std::fs::metadata(&self.path));
+            self.checked_at = Some(Instant::now());
+            let is_same = |file: &File| is_same_file(&file.metadata(), &std::fs::metadata(&self.path));
             if !self.file.as_ref().is_some_and(is_same) {
                 self.file = None;
                 self.file = Some(self.open_as_owner()?);
@@ -125,9 +130,10 @@ impl Appended {
         self.file.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Both ids are those of this thread alone and decide about files and nothing else.
+    /// Opens the file with the owner's file system UID and GID. These IDs affect only this thread and only
+    /// file access.
     fn open_as_owner(&self) -> io::Result<File> {
-        // A pipe that nobody reads must not stop the writer of all tasks.
+        // Use `O_NONBLOCK`, so that a FIFO without a reader cannot block the logs of all tasks.
         let mut options = File::options();
         options.append(true).create(true).mode(0o640).custom_flags(libc::O_NONBLOCK);
         let Some(owner) = self.owner.as_ref().filter(|_| Uid::effective().is_root()) else {
@@ -150,67 +156,69 @@ fn set_groups(groups: impl Iterator<Item = u32>) -> io::Result<()> {
     Ok(rustix::thread::set_thread_groups(&groups)?)
 }
 
-fn same(open: &io::Result<Metadata>, there: &io::Result<Metadata>) -> bool {
-    matches!((open, there), (Ok(open), Ok(there)) if (open.dev(), open.ino()) == (there.dev(), there.ino()))
+fn is_same_file(open: &io::Result<Metadata>, at_path: &io::Result<Metadata>) -> bool {
+    matches!((open, at_path), (Ok(open), Ok(there)) if (open.dev(), open.ino()) == (there.dev(), there.ino()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn extra(path: &std::path::Path, owner: Option<Owner>) -> Extra {
-        Extra::new(Also { file: Some(path.to_owned()), journal: None }, owner)
+    fn extra(path: &std::path::Path, owner: Option<Owner>) -> ExtraWriter {
+        ExtraWriter::new(Destinations { file: Some(path.to_owned()), journal: None }, owner)
     }
 
     #[test]
-    fn both_streams_are_appended_and_a_file_that_was_moved_away_is_made_anew() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn appends_both_streams_and_recreates_a_rotated_file() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("x.log");
-        std::fs::write(&path, "before\n").expect("it is written");
+        std::fs::write(&path, "before\n").expect("write file");
         let mut extra = extra(&path, None);
         extra.write(Stream::Stdout, b"out\n");
         extra.write(Stream::Stderr, b"err\n");
-        std::fs::rename(&path, dir.path().join("x.log.1")).expect("it is moved");
+        std::fs::rename(&path, dir.path().join("x.log.1")).expect("rename file");
         std::thread::sleep(EXTRA_FILE_POLL);
         extra.write(Stream::Stdout, b"after\n");
-        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("it is there");
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("read file");
         assert_eq!((read("x.log.1"), read("x.log")), ("before\nout\nerr\n".into(), "after\n".into()));
         assert_eq!(extra.dropped(), 0);
     }
 
     #[test]
-    fn what_cannot_be_written_is_counted_and_a_pipe_that_nobody_reads_costs_no_time() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn unwritable_destination_counts_drops_without_blocking() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let pipe = dir.path().join("pipe");
-        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("create FIFO");
         for path in [pipe.as_path(), "/dev/full".as_ref(), "/no/such/x.log".as_ref()] {
             let mut extra = extra(path, None);
             extra.write(Stream::Stdout, b"12345");
             extra.write(Stream::Stderr, b"678");
             assert_eq!(extra.dropped(), 8, "{path:?}");
         }
-        let (path, _) = extra("/no/such/x.log".as_ref(), None).try_open().expect_err("there is no folder");
+        let (path, _) =
+            extra("/no/such/x.log".as_ref(), None).try_open().expect_err("the directory does not exist");
         assert_eq!(path, std::path::Path::new("/no/such/x.log"));
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn the_file_is_opened_with_the_permissions_of_the_tasks_user_as_root() {
+    fn file_is_opened_with_task_user_permissions_as_root() {
         assert!(Uid::effective().is_root(), "this test needs root");
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let set = |mode| {
             use std::os::unix::fs::PermissionsExt;
-            std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode)).expect("it is set");
+            std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode))
+                .expect("set permissions");
         };
         let path = dir.path().join("x.log");
         let nobody = || Some(Owner { uid: 65534, gid: 65534, groups: vec![] });
         set(0o755);
         let mut closed = extra(&path, nobody());
-        let (_, error) = closed.try_open().expect_err("it is root's folder");
+        let (_, error) = closed.try_open().expect_err("only root can write to the directory");
         assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
-        std::fs::write(dir.path().join("y"), "").expect("root is root again");
+        std::fs::write(dir.path().join("y"), "").expect("root credentials are restored");
         set(0o777);
-        extra(&path, nobody()).try_open().expect("anybody may");
-        assert_eq!(path.metadata().expect("it is there").uid(), 65534);
+        extra(&path, nobody()).try_open().expect("the directory is world-writable");
+        assert_eq!(path.metadata().expect("the file exists").uid(), 65534);
     }
 }

@@ -11,20 +11,18 @@ const LOG_FILES_DEFAULT: u32 = 10;
 /// Default size of one log file.
 const LOG_FILE_BYTES_DEFAULT: u64 = 10 << 20;
 
-/// One of the two streams of a task.
+/// An output stream of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Stream {
-    /// Standard output.
     Stdout,
-    /// Standard error.
     Stderr,
 }
 
 impl Stream {
-    /// Both, in the order of their descriptors.
+    /// Both streams, in file descriptor order.
     pub const ALL: [Stream; 2] = [Stream::Stdout, Stream::Stderr];
 
-    /// Returns its name in file names.
+    /// Returns the name used in log file names.
     pub fn name(self) -> &'static str {
         match self {
             Stream::Stdout => "stdout",
@@ -33,12 +31,12 @@ impl Stream {
     }
 }
 
-/// How much is kept of each stream.
+/// The rotation policy, applied to each stream separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// Files kept; at least 1.
+    /// The number of files to keep. At least 1.
     pub files: u32,
-    /// Bytes of one file; at least 4 KiB.
+    /// The maximum size of one file in bytes. At least 4 KiB.
     pub file_bytes: u64,
 }
 
@@ -49,7 +47,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Returns it with the least values where it is below them.
+    /// Returns the policy with values below their minimum raised to it.
     pub fn clamped(self) -> Policy {
         Policy { files: self.files.max(1), file_bytes: self.file_bytes.max(4096) }
     }
@@ -60,10 +58,10 @@ pub fn path(dir: &Path, task: &str, stream: Stream, number: u64) -> PathBuf {
     dir.join(format!("{task}.{}.{number}", stream.name()))
 }
 
-/// Lists the numbers of the files that exist, ascending.
+/// Returns the numbers of a stream's existing log files in ascending order.
 ///
 /// # Errors
-/// When the directory cannot be read; one that does not exist has no files.
+/// Fails if the directory cannot be read. A missing directory yields an empty list.
 pub fn numbers(dir: &Path, task: &str, stream: Stream) -> io::Result<Vec<u64>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -79,7 +77,8 @@ pub fn numbers(dir: &Path, task: &str, stream: Stream) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Returns at most `bytes` of the end of the newest file, if it was written to after `since`; nothing when it cannot be read.
+/// Returns up to `bytes` bytes from the end of the newest file. The result is empty if the file was last
+/// modified before `since` or cannot be read.
 pub fn last_bytes(dir: &Path, task: &str, stream: Stream, since: SystemTime, bytes: usize) -> Vec<u8> {
     let read = || {
         let number = numbers(dir, task, stream)?.last().copied().ok_or(io::ErrorKind::NotFound)?;
@@ -101,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_files_of_this_task_and_stream_are_listed() {
+    fn lists_only_files_of_the_task_and_stream() {
         let dir = tempfile::tempdir().unwrap();
         for name in
             ["web.stdout.10", "web.stdout.9", "web.stderr.3", "web.stdout.x", "web.b.stdout.1", "b.stdout.4"]

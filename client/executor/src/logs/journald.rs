@@ -16,25 +16,25 @@ const JOURNAL_LINE_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of journald messages per read of a task's output. Sending them delays all other tasks.
 pub const JOURNAL_LINES_AT_ONCE: usize = 500;
 
-/// Where journald listens.
+/// The socket of journald's native protocol.
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// The way of one task's output to the journal.
+/// Sends the output of one task to journald.
 #[derive(Debug)]
 pub struct Journal {
     path: PathBuf,
     identifier: String,
-    /// Opened with the first line.
+    /// Opened when the first line is sent.
     socket: Option<UnixDatagram>,
-    /// What has come of a line that is not whole, per stream.
+    /// The incomplete last line of each stream.
     partial: [Vec<u8>; 2],
     dropped: u64,
-    /// Dropped bytes that the journal was not told of yet.
+    /// Dropped bytes that have not been reported to journald yet.
     unreported: u64,
 }
 
 impl Journal {
-    /// Sends nothing yet; `identifier` is what `journalctl -t` looks for.
+    /// Creates a sender. `identifier` is the tag that `journalctl -t` filters by.
     #[must_use]
     pub fn new(identifier: String) -> Self {
         Self::at(SOCKET.into(), identifier)
@@ -44,42 +44,42 @@ impl Journal {
         Self { path, identifier, socket: None, partial: Default::default(), dropped: 0, unreported: 0 }
     }
 
-    /// Returns how many bytes were dropped in all.
+    /// Returns the total number of dropped bytes.
     #[must_use]
     pub const fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Sends whole lines and keeps the rest until its end comes.
+    /// Sends complete lines and buffers an incomplete last line.
     pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        let which = place(stream);
+        let index = stream_index(stream);
         let mut rest = bytes;
         for _ in 0..JOURNAL_LINES_AT_ONCE {
-            let partial = &mut self.partial[which];
-            let room = JOURNAL_LINE_BYTES_MAX.saturating_sub(partial.len());
-            let end = rest.iter().take(room).position(|byte| *byte == b'\n');
-            if end.is_none() && rest.len() < room {
+            let partial = &mut self.partial[index];
+            let capacity = JOURNAL_LINE_BYTES_MAX.saturating_sub(partial.len());
+            let end = rest.iter().take(capacity).position(|byte| *byte == b'\n');
+            if end.is_none() && rest.len() < capacity {
                 partial.extend_from_slice(rest);
                 return;
             }
-            // A line without an end in reach is sent in parts.
-            let (line, below) =
-                end.map_or_else(|| rest.split_at(room), |end| (&rest[..end], &rest[end + 1..]));
+            // Split a line that exceeds the size limit.
+            let (line, remainder) =
+                end.map_or_else(|| rest.split_at(capacity), |end| (&rest[..end], &rest[end + 1..]));
             let mut whole = std::mem::take(partial);
             whole.extend_from_slice(line);
             if self.send(stream, &whole).is_err() {
-                self.drop_bytes(whole.len() + below.len());
+                self.drop_bytes(whole.len() + remainder.len());
                 return;
             }
-            rest = below;
+            rest = remainder;
         }
         self.drop_bytes(rest.len());
     }
 
-    /// Sends what has come of lines that will have no end.
+    /// Sends the buffered incomplete lines.
     pub fn finish(&mut self) {
         for stream in Stream::ALL {
-            let last = std::mem::take(&mut self.partial[place(stream)]);
+            let last = std::mem::take(&mut self.partial[stream_index(stream)]);
             if !last.is_empty() && self.send(stream, &last).is_err() {
                 self.drop_bytes(last.len());
             }
@@ -93,8 +93,8 @@ impl Journal {
 
     fn send(&mut self, stream: Stream, line: &[u8]) -> io::Result<()> {
         if self.unreported > 0 {
-            let told = format!("[minijob: {} bytes of output were dropped here]", self.unreported);
-            self.send_one(stream, told.as_bytes())?;
+            let notice = format!("[minijob: {} bytes of output were dropped here]", self.unreported);
+            self.send_one(stream, notice.as_bytes())?;
             self.unreported = 0;
         }
         if line.is_empty() {
@@ -112,20 +112,20 @@ impl Journal {
                 socket
             }
         };
-        // The priorities of syslog: information, and an error.
+        // The syslog priorities `info` and `err`.
         let priority = if stream == Stream::Stdout { 6 } else { 3 };
         let mut message =
             format!("SYSLOG_IDENTIFIER={}\nPRIORITY={priority}\nMESSAGE=", self.identifier).into_bytes();
         message.extend_from_slice(line);
         message.push(b'\n');
-        // By its path each time: a journal that was started anew has another socket there.
+        // Address each datagram by path, because a restarted journald has a new socket.
         let sent = socket.send_to(&message, &self.path);
         self.socket = Some(socket);
         sent.map(|_| ())
     }
 }
 
-const fn place(stream: Stream) -> usize {
+const fn stream_index(stream: Stream) -> usize {
     match stream {
         Stream::Stdout => 0,
         Stream::Stderr => 1,
@@ -137,10 +137,10 @@ mod tests {
     use super::*;
 
     fn journal() -> (tempfile::TempDir, UnixDatagram, Journal) {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("socket");
-        let listener = UnixDatagram::bind(&path).expect("nobody has it");
-        listener.set_nonblocking(true).expect("it is set");
+        let listener = UnixDatagram::bind(&path).expect("bind socket");
+        listener.set_nonblocking(true).expect("set nonblocking");
         (dir, listener, Journal::at(path, "shop.api.0/web".into()))
     }
 
@@ -155,33 +155,33 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_one_message_with_the_priority_of_its_stream() {
+    fn each_line_is_one_message_with_stream_priority() {
         let (_dir, listener, mut journal) = journal();
         journal.write(Stream::Stdout, b"one\ntw");
         journal.write(Stream::Stderr, b"bad\n\n");
         journal.write(Stream::Stdout, b"o\nlast");
         journal.finish();
         let expected = [message(6, "one"), message(3, "bad"), message(6, "two"), message(6, "last")];
-        for one in expected {
-            assert_eq!(take(&listener), Some(one));
+        for item in expected {
+            assert_eq!(take(&listener), Some(item));
         }
         assert_eq!((take(&listener), journal.dropped()), (None, 0));
     }
 
     #[test]
-    fn a_journal_that_is_not_there_or_does_not_read_costs_bytes_that_are_counted_and_no_time() {
+    fn missing_or_stalled_journald_drops_without_blocking() {
         let (_dir, listener, mut journal) = journal();
         let mut printed = 0;
         while journal.dropped() == 0 {
             journal.write(Stream::Stdout, b"0123456789\n");
             printed += 1;
-            assert!(printed < 100_000, "it never fills");
+            assert!(printed < 100_000, "the socket buffer never filled");
         }
         let dropped = journal.dropped();
         while take(&listener).is_some() {}
         journal.write(Stream::Stdout, b"again\n");
-        let told = format!("[minijob: {dropped} bytes of output were dropped here]");
-        assert_eq!(take(&listener), Some(message(6, &told)));
+        let notice = format!("[minijob: {dropped} bytes of output were dropped here]");
+        assert_eq!(take(&listener), Some(message(6, &notice)));
         assert_eq!(take(&listener), Some(message(6, "again")));
 
         let mut nowhere = Journal::at("/no/such/socket".into(), "x".into());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_line_is_sent_in_parts_and_many_lines_of_one_read_are_cut() {
+    fn long_lines_are_split_and_excess_lines_dropped() {
         let (_dir, listener, mut journal) = journal();
         journal.write(Stream::Stdout, &vec![b'x'; JOURNAL_LINE_BYTES_MAX + 7]);
         journal.finish();

@@ -1,8 +1,8 @@
 //! Task log files: naming, writing and rotation.
 //!
 //! Each output stream of a task is a sequence of files `TASK.stdout.N` with increasing N. Only the newest
-//! file is written, and the oldest ones are deleted. The files contain the task's bytes unchanged;
-//! timestamps are stored beside them ([`times`]).
+//! file is written, and the oldest ones are deleted. The files contain the task's bytes unchanged; timestamps
+//! are stored in separate files ([`times`]).
 
 pub mod extra;
 pub mod files;
@@ -10,5 +10,5 @@ pub mod journald;
 pub mod times;
 pub mod writer;
 
-pub use extra::Also;
+pub use extra::Destinations;
 pub use files::{Policy, Stream};

@@ -24,73 +24,74 @@ const LOG_MARK_SHARE: u64 = 10;
 /// Output always gets a mark if the previous mark is this old.
 const LOG_MARK_QUIET: Duration = Duration::from_secs(10);
 
-/// Bytes of a mark: three numbers, little endian.
+/// The encoded size of a mark: three little-endian 64-bit numbers.
 const MARK_BYTES: usize = 24;
 
-/// Marks that are read at once.
+/// The number of marks read per system call.
 const MARKS_AT_ONCE: u64 = 128;
 
-/// A place in a file, and the moments on both sides of it.
+/// An offset in a log file, with the write times of the bytes on both sides of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
-    /// Bytes from the beginning of the file.
+    /// The byte offset from the start of the file.
     at: u64,
-    /// When the byte before it was written.
+    /// When the byte before the offset was written.
     before: Timestamp,
-    /// When the byte behind it was.
-    behind: Timestamp,
+    /// When the byte at the offset was written.
+    after: Timestamp,
 }
 
 impl Mark {
     fn to_bytes(self) -> [u8; MARK_BYTES] {
         let mut bytes = [0; MARK_BYTES];
-        for (place, number) in bytes.chunks_exact_mut(8).zip([self.at, self.before.0, self.behind.0]) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (chunk, number) in bytes.chunks_exact_mut(8).zip([self.at, self.before.0, self.after.0]) {
+            chunk.copy_from_slice(&number.to_le_bytes());
         }
         bytes
     }
 
     fn from_bytes(bytes: [u8; MARK_BYTES]) -> Self {
         let mut numbers = [0; 3];
-        for (number, place) in numbers.iter_mut().zip(bytes.as_chunks::<8>().0) {
-            *number = u64::from_le_bytes(*place);
+        for (number, chunk) in numbers.iter_mut().zip(bytes.as_chunks::<8>().0) {
+            *number = u64::from_le_bytes(*chunk);
         }
         let [at, before, behind] = numbers;
-        Mark { at, before: Timestamp(before), behind: Timestamp(behind) }
+        Mark { at, before: Timestamp(before), after: Timestamp(behind) }
     }
 
-    /// Whether the next mark is due where so much is written at this moment, with so many bytes of marks already.
-    fn is_followed(&self, at: u64, now: Timestamp, marks: u64) -> bool {
-        let room = LOG_MARK_ALLOWANCE + at / LOG_MARK_SHARE;
-        let fits = marks + MARK_BYTES as u64 <= room;
-        now < self.behind || now.since(self.behind) >= LOG_MARK_QUIET || (now > self.behind && fits)
+    /// Returns whether a write at offset `at` and time `now` needs a new mark. `marks` is the current size of
+    /// the index in bytes.
+    fn is_next_due(&self, at: u64, now: Timestamp, marks: u64) -> bool {
+        let capacity = LOG_MARK_ALLOWANCE + at / LOG_MARK_SHARE;
+        let fits = marks + MARK_BYTES as u64 <= capacity;
+        now < self.after || now.since(self.after) >= LOG_MARK_QUIET || (now > self.after && fits)
     }
 }
 
-/// Returns the path of the marks of a log file.
+/// Returns the path of a log file's timestamp index.
 pub fn path(log: &Path) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
     name.push(".times");
     name.into()
 }
 
-/// Writes the marks of one log file.
+/// Writes the timestamp index of one log file.
 #[derive(Debug, Default)]
-pub struct Marker {
+pub struct IndexWriter {
     file: Option<File>,
-    /// Bytes of marks that the file has.
+    /// The size of the index in bytes.
     size: u64,
     last: Option<Mark>,
     written: Timestamp,
 }
 
-impl Marker {
-    /// Begins, or goes on, beside a log file that was last written to at `written`.
+impl IndexWriter {
+    /// Opens or creates the index of a log file whose last write was at `written`.
     pub fn open(log: &Path, written: Timestamp) -> Self {
         use std::os::unix::fs::OpenOptionsExt;
         let open = || {
             let file = File::options().append(true).create(true).mode(0o640).open(path(log))?;
-            // Half a mark of an executor that died would shift all that follow.
+            // Truncate a partial mark left by a crashed executor, because it would misalign all later marks.
             let size = file.metadata()?.len();
             let odd = size % MARK_BYTES as u64;
             if odd > 0 {
@@ -102,43 +103,45 @@ impl Marker {
         Self { file, size, last: None, written }
     }
 
-    /// Says that bytes are about to be written at `at`.
-    pub fn note(&mut self, at: u64, now: Timestamp) {
+    /// Records that bytes are about to be written at offset `at`.
+    pub fn record(&mut self, at: u64, now: Timestamp) {
         let before = std::mem::replace(&mut self.written, now);
-        if self.last.is_some_and(|last| !last.is_followed(at, now, self.size)) {
+        if self.last.is_some_and(|last| !last.is_next_due(at, now, self.size)) {
             return;
         }
-        let mark = Mark { at, before, behind: now };
+        let mark = Mark { at, before, after: now };
         let Some(file) = &mut self.file else { return };
         match file.write(&mark.to_bytes()) {
             Ok(MARK_BYTES) => {
                 self.last = Some(mark);
                 self.size += MARK_BYTES as u64;
             }
-            // Half a mark would shift those behind it: this file gets no more of them.
+            // A partial mark would misalign later ones, so stop indexing this file.
             Ok(_) => self.file = None,
-            // The disk is full: the next write tries again.
+            // The disk is probably full. The next write tries again.
             Err(_) => {}
         }
     }
 }
 
-/// Returns from where on a log file may hold bytes that were written at `since` or later; none: nothing in it is so new.
+/// Returns the offset from which the log file may contain bytes written at or after `since`, or `None` if the
+/// whole file is older.
 ///
 /// # Errors
-/// When the log file cannot be looked at; marks that cannot be read count as none.
+/// Fails if the log file's metadata cannot be read. An unreadable index is treated as empty.
 pub fn find(log: &Path, file: &File, since: Timestamp) -> io::Result<Option<u64>> {
     let meta = file.metadata()?;
-    if written(&meta)? < since {
+    if modified_at(&meta)? < since {
         return Ok(None);
     }
     let marks = File::open(path(log)).map(BufReader::new).ok();
-    let begin = marks.map_or(0, |marks| first_part(marks, since));
+    let begin = marks.map_or(0, |marks| first_segment(marks, since));
     Ok(Some(begin.min(meta.len())))
 }
 
-/// Finds the first part, from mark to mark, whose last byte is not older; the last part is taken for new.
-fn first_part(mut marks: impl Read, since: Timestamp) -> u64 {
+/// Returns the start of the first segment between two marks whose last byte is not older than `since`. The
+/// final segment always qualifies.
+fn first_segment(mut marks: impl Read, since: Timestamp) -> u64 {
     let (mut begin, mut bytes) = (0, [0; MARK_BYTES]);
     while marks.read_exact(&mut bytes).is_ok() {
         let mark = Mark::from_bytes(bytes);
@@ -150,32 +153,35 @@ fn first_part(mut marks: impl Read, since: Timestamp) -> u64 {
     begin
 }
 
-/// When places of one log file were written, asked for in one direction.
+/// Looks up the write times of offsets in one log file, moving in a single direction.
 #[derive(Debug)]
-pub struct Clock {
+pub struct IndexReader {
     file: Option<File>,
-    /// The next mark that is read from the file; going backwards, the one behind it.
+    /// The index of the next mark to read. When reading backwards, this is one past that mark.
     next: u64,
     read: VecDeque<Mark>,
-    /// The mark before the place that was asked for last.
-    here: Option<Timestamp>,
+    /// The time of the last mark at or before the most recently requested offset.
+    current: Option<Timestamp>,
 }
 
-impl Clock {
-    /// Places are asked for from the beginning on.
+impl IndexReader {
+    /// Opens the index for lookups at increasing offsets.
     pub fn forwards(log: &Path) -> Self {
-        Self { file: File::open(path(log)).ok(), next: 0, read: VecDeque::new(), here: None }
+        Self { file: File::open(path(log)).ok(), next: 0, read: VecDeque::new(), current: None }
     }
 
-    /// Places are asked for from the end back.
+    /// Opens the index for lookups at decreasing offsets.
     pub fn backwards(log: &Path) -> Self {
         let file = File::open(path(log)).ok();
         let size = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |meta| meta.len());
-        Self { file, next: size / MARK_BYTES as u64, read: VecDeque::new(), here: None }
+        Self { file, next: size / MARK_BYTES as u64, read: VecDeque::new(), current: None }
     }
 
-    /// Returns when the byte at `at` was written, and the place from which on that is another time, as far as is known. Marks that
-    /// come later are seen; a place before the last one that was asked for has its time.
+    /// Returns the write time of the byte at `at`, if known, and the offset of the next mark (`u64::MAX` if
+    /// there is none yet).
+    ///
+    /// Marks appended after opening are picked up. An offset before the previous lookup returns the time of
+    /// that lookup.
     pub fn forwards_at(&mut self, at: u64) -> (Option<Timestamp>, u64) {
         loop {
             if self.read.is_empty() {
@@ -184,14 +190,14 @@ impl Clock {
                 self.read = marks.into();
             }
             match self.read.front() {
-                Some(mark) if mark.at <= at => self.here = self.read.pop_front().map(|mark| mark.behind),
-                Some(mark) => return (self.here, mark.at),
-                None => return (self.here, u64::MAX),
+                Some(mark) if mark.at <= at => self.current = self.read.pop_front().map(|mark| mark.after),
+                Some(mark) => return (self.current, mark.at),
+                None => return (self.current, u64::MAX),
             }
         }
     }
 
-    /// Returns when the byte at `at` was written, as far as is known.
+    /// Returns the write time of the byte at `at`, if known.
     pub fn backwards_at(&mut self, at: u64) -> Option<Timestamp> {
         loop {
             if self.read.is_empty() {
@@ -201,13 +207,13 @@ impl Clock {
             }
             let last = self.read.back()?;
             if last.at <= at {
-                return Some(last.behind);
+                return Some(last.after);
             }
             self.read.pop_back();
         }
     }
 
-    /// Reads marks; fewer, where there are fewer.
+    /// Reads up to `count` marks, starting at index `from`.
     fn marks(&self, from: u64, count: u64) -> Vec<Mark> {
         let mut bytes = vec![0; count as usize * MARK_BYTES];
         let at = from * MARK_BYTES as u64;
@@ -216,11 +222,11 @@ impl Clock {
     }
 }
 
-/// Returns when a file was last written to.
+/// Returns the modification time of a file.
 ///
 /// # Errors
-/// When the file system does not say.
-pub fn written(meta: &Metadata) -> io::Result<Timestamp> {
+/// Fails if the file system does not record modification times.
+pub fn modified_at(meta: &Metadata) -> io::Result<Timestamp> {
     let since_epoch = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(Timestamp(0).plus(since_epoch))
 }
@@ -231,16 +237,16 @@ mod tests {
 
     use super::*;
 
-    /// A log of one byte per write, at these moments.
-    fn log(dir: &Path, moments: &[u64], bytes: u64) -> PathBuf {
+    /// Creates a log with one write of `bytes` bytes at each of the given times.
+    fn log(dir: &Path, times: &[u64], bytes: u64) -> PathBuf {
         let log = dir.join("web.stdout.0");
-        let mut marker = Marker::open(&log, Timestamp(0));
-        for (write, ms) in moments.iter().enumerate() {
-            marker.note(write as u64 * bytes, Timestamp(*ms));
+        let mut index = IndexWriter::open(&log, Timestamp(0));
+        for (write, ms) in times.iter().enumerate() {
+            index.record(write as u64 * bytes, Timestamp(*ms));
         }
-        std::fs::write(&log, vec![b'x'; moments.len() * bytes as usize]).unwrap();
+        std::fs::write(&log, vec![b'x'; times.len() * bytes as usize]).unwrap();
         let file = File::options().append(true).open(&log).unwrap();
-        let last = moments.last().copied().unwrap_or(0);
+        let last = times.last().copied().unwrap_or(0);
         file.set_modified(UNIX_EPOCH + Duration::from_millis(last)).unwrap();
         log
     }
@@ -250,25 +256,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_at_the_moment_or_later_is_found_and_little_before_it() {
+    fn find_returns_all_newer_output_and_little_older() {
         let dir = tempfile::tempdir().unwrap();
         // A write of 100 bytes every 100 ms.
-        let moments: Vec<u64> = (0..1000).map(|write| 1_000_000 + write * 100).collect();
-        let log = log(dir.path(), &moments, 100);
+        let times: Vec<u64> = (0..1000).map(|write| 1_000_000 + write * 100).collect();
+        let log = log(dir.path(), &times, 100);
         for since in (999_000..1_100_000).step_by(777) {
-            let first = moments.iter().position(|ms| *ms >= since);
+            let first = times.iter().position(|ms| *ms >= since);
             let Some(first) = first else {
                 assert_eq!(found(&log, since), None);
                 continue;
             };
-            let begin = found(&log, since).expect("something is so new") / 100;
-            assert!(begin <= first as u64, "nothing is left out");
-            assert!(moments[begin as usize] + 1_100 >= since, "and little is too old");
+            let begin = found(&log, since).expect("newer output exists") / 100;
+            assert!(begin <= first as u64, "no newer output is skipped");
+            assert!(times[begin as usize] + 1_100 >= since, "little older output is included");
         }
     }
 
     #[test]
-    fn silence_is_skipped() {
+    fn gap_without_output_is_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(dir.path(), &[1_000, 2_000, 300_000, 301_000], 10);
         assert_eq!(found(&log, 100_000), Some(20));
@@ -276,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_millisecond_of_a_short_log_has_its_time_and_the_marks_of_a_long_one_are_few() {
+    fn short_log_is_fully_indexed_and_long_log_sparsely() {
         let marks = |log: &Path| std::fs::metadata(path(log)).unwrap().len();
         let dir = tempfile::tempdir().unwrap();
         let short: Vec<u64> = (0..1_000).map(|write| 1_000 + write / 2).collect();
@@ -284,48 +290,51 @@ mod tests {
         let other = tempfile::tempdir().unwrap();
         let long: Vec<u64> = (0..50_000).map(|write| 1_000 + write).collect();
         let bytes = marks(&log(other.path(), &long, 40));
-        let room = LOG_MARK_ALLOWANCE + 50_000 * 40 / LOG_MARK_SHARE;
-        assert!(bytes > room / 2 && bytes <= room, "{bytes} of {room}");
+        let capacity = LOG_MARK_ALLOWANCE + 50_000 * 40 / LOG_MARK_SHARE;
+        assert!(bytes > capacity / 2 && bytes <= capacity, "{bytes} of {capacity}");
         let third = tempfile::tempdir().unwrap();
         let slow: Vec<u64> = (0..10_000).map(|write| 1_000 + write * 1_000).collect();
         let most = LOG_MARK_ALLOWANCE + 10_000 / 10 * MARK_BYTES as u64;
-        assert!(marks(&log(third.path(), &slow, 1)) <= most, "beyond its room one in ten seconds");
+        assert!(
+            marks(&log(third.path(), &slow, 1)) <= most,
+            "beyond the allowance, one mark per ten seconds"
+        );
     }
 
     #[test]
-    fn a_place_has_the_time_of_its_write_in_both_directions() {
+    fn offsets_map_to_write_times_in_both_directions() {
         let dir = tempfile::tempdir().unwrap();
-        let moments: Vec<u64> = (0..1000).map(|write| 1_000_000 + write * 3).collect();
-        let log = log(dir.path(), &moments, 10);
-        let mut clock = Clock::forwards(&log);
+        let times: Vec<u64> = (0..1000).map(|write| 1_000_000 + write * 3).collect();
+        let log = log(dir.path(), &times, 10);
+        let mut reader = IndexReader::forwards(&log);
         for write in [0, 1, 2, 400, 999] {
             let end = if write == 999 { u64::MAX } else { (write + 1) * 10 };
-            assert_eq!(clock.forwards_at(write * 10 + 5), (Some(Timestamp(moments[write as usize])), end));
+            assert_eq!(reader.forwards_at(write * 10 + 5), (Some(Timestamp(times[write as usize])), end));
         }
-        let mut clock = Clock::backwards(&log);
+        let mut reader = IndexReader::backwards(&log);
         for write in [999, 998, 400, 1, 0_u64] {
-            assert_eq!(clock.backwards_at(write * 10), Some(Timestamp(moments[write as usize])));
+            assert_eq!(reader.backwards_at(write * 10), Some(Timestamp(times[write as usize])));
         }
         std::fs::remove_file(path(&log)).unwrap();
-        assert_eq!(Clock::forwards(&log).forwards_at(10), (None, u64::MAX));
-        assert_eq!(Clock::backwards(&log).backwards_at(10), None);
+        assert_eq!(IndexReader::forwards(&log).forwards_at(10), (None, u64::MAX));
+        assert_eq!(IndexReader::backwards(&log).backwards_at(10), None);
     }
 
     #[test]
-    fn a_clock_that_goes_back_shows_more_and_never_less() {
+    fn clock_set_back_never_hides_output() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(dir.path(), &[100_000, 200_000, 50_000, 60_000, 110_000], 10);
         assert_eq!(found(&log, 105_000), Some(10));
     }
 
     #[test]
-    fn a_file_without_marks_or_with_half_a_mark_is_read_as_far_as_it_goes() {
+    fn missing_or_truncated_index_is_tolerated() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(dir.path(), &[1_000, 20_000], 10);
         let marks = std::fs::read(path(&log)).unwrap();
         std::fs::write(path(&log), &marks[..MARK_BYTES + 5]).unwrap();
         assert_eq!(found(&log, 20_000), Some(0));
-        Marker::open(&log, Timestamp(20_000)).note(20, Timestamp(40_000));
+        IndexWriter::open(&log, Timestamp(20_000)).record(20, Timestamp(40_000));
         assert_eq!(std::fs::read(path(&log)).unwrap().len(), 2 * MARK_BYTES);
         std::fs::remove_file(path(&log)).unwrap();
         assert_eq!(found(&log, 20_000), Some(0));

@@ -10,44 +10,42 @@ use std::path::Path;
 use proto::time::now;
 
 use super::files::{self, Policy, Stream};
-use super::times::{self, Marker};
+use super::times::{self, IndexWriter};
 
-/// Where a stream is written and how much of it is kept.
+/// The location and rotation policy of one log stream.
 #[derive(Debug, Clone, Copy)]
 pub struct LogTarget<'a> {
-    /// Directory; made when it is missing.
+    /// The log directory, created if missing.
     pub dir: &'a Path,
-    /// The task's name.
     pub task: &'a str,
-    /// Which stream.
     pub stream: Stream,
-    /// What is kept.
     pub policy: Policy,
 }
 
-/// The open end of a stream. It opens its file with the first byte, so that a silent task has none.
+/// Writes the log files of one stream. The first file is created on the first write, so a silent task has
+/// none.
 #[derive(Debug, Default)]
 pub struct Sink {
     file: Option<File>,
-    marker: Marker,
+    index: IndexWriter,
     number: u64,
     size: u64,
     dropped: u64,
-    /// Dropped bytes that the file does not speak of yet.
+    /// Dropped bytes that are not yet noted in the log file.
     unreported: u64,
 }
 
 impl Sink {
-    /// Returns how many bytes were dropped in all.
+    /// Returns the total number of dropped bytes.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// Writes `bytes`, going on to the next file where the policy says so.
-    pub fn write(&mut self, place: LogTarget<'_>, bytes: &[u8]) {
+    /// Writes `bytes`, rotating files as the policy requires.
+    pub fn write(&mut self, target: LogTarget<'_>, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
-            match self.write_some(place, rest) {
+            match self.write_some(target, rest) {
                 Ok(written) => rest = &rest[written..],
                 Err(_) => {
                     self.dropped += rest.len() as u64;
@@ -58,18 +56,19 @@ impl Sink {
         }
     }
 
-    fn write_some(&mut self, place: LogTarget<'_>, bytes: &[u8]) -> io::Result<usize> {
-        let policy = place.policy.clamped();
+    fn write_some(&mut self, target: LogTarget<'_>, bytes: &[u8]) -> io::Result<usize> {
+        let policy = target.policy.clamped();
         if self.file.is_none() {
-            self.open(place, policy)?;
+            self.open(target, policy)?;
         }
         if self.unreported > 0 {
-            self.report()?;
+            self.report_dropped()?;
         }
-        let room = policy.file_bytes.saturating_sub(self.size) as usize;
-        let part = match bytes.get(..room) {
+        let capacity = policy.file_bytes.saturating_sub(self.size) as usize;
+        let part = match bytes.get(..capacity) {
             None => bytes,
-            // Cut at the last line that ends within; a line longer than the room goes to a new file, or through.
+            // Cut after the last line that fits. A line that does not fit goes to a new file, and is split if
+            // it exceeds a whole file.
             Some(fitting) => match fitting.iter().rposition(|&byte| byte == b'\n') {
                 Some(end) => &fitting[..=end],
                 None if self.size == 0 => fitting,
@@ -77,11 +76,11 @@ impl Sink {
             },
         };
         if part.is_empty() {
-            self.rotate(place, policy)?;
+            self.rotate(target, policy)?;
             return Ok(0);
         }
         let Some(file) = &mut self.file else { return Err(io::ErrorKind::NotFound.into()) };
-        self.marker.note(self.size, now());
+        self.index.record(self.size, now());
         let written = loop {
             match file.write(part) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -91,45 +90,45 @@ impl Sink {
         };
         self.size += written as u64;
         if part.len() < bytes.len() && written == part.len() {
-            // These bytes are written; if there is no next file yet, the next ones will say so.
-            let _ = self.rotate(place, policy);
+            // This write succeeded. If the rotation fails, the next write retries it and handles the error.
+            let _ = self.rotate(target, policy);
         }
         Ok(written)
     }
 
-    /// Opens the newest file, or the first.
-    fn open(&mut self, place: LogTarget<'_>, policy: Policy) -> io::Result<()> {
-        fs::create_dir_all(place.dir)?;
-        let numbers = files::numbers(place.dir, place.task, place.stream)?;
+    /// Opens the newest file, or creates the first one.
+    fn open(&mut self, target: LogTarget<'_>, policy: Policy) -> io::Result<()> {
+        fs::create_dir_all(target.dir)?;
+        let numbers = files::numbers(target.dir, target.task, target.stream)?;
         self.number = numbers.last().copied().unwrap_or(0);
-        self.take(place, self.number)?;
-        remove_old(place, policy, &numbers, self.number);
+        self.switch_to(target, self.number)?;
+        remove_old(target, policy, &numbers, self.number);
         Ok(())
     }
 
-    /// Goes on to the next file. When it cannot be opened the old one stays closed, and the next write tries again.
-    fn rotate(&mut self, place: LogTarget<'_>, policy: Policy) -> io::Result<()> {
-        self.take(place, self.number + 1)?;
-        let numbers = files::numbers(place.dir, place.task, place.stream)?;
-        remove_old(place, policy, &numbers, self.number);
+    /// Switches to the next file. If that file cannot be opened, the next write tries again.
+    fn rotate(&mut self, target: LogTarget<'_>, policy: Policy) -> io::Result<()> {
+        self.switch_to(target, self.number + 1)?;
+        let numbers = files::numbers(target.dir, target.task, target.stream)?;
+        remove_old(target, policy, &numbers, self.number);
         Ok(())
     }
 
-    /// Writes to this file from here on.
-    fn take(&mut self, place: LogTarget<'_>, number: u64) -> io::Result<()> {
+    /// Opens file `number` and makes it the current file.
+    fn switch_to(&mut self, target: LogTarget<'_>, number: u64) -> io::Result<()> {
         use std::os::unix::fs::OpenOptionsExt;
-        let path = files::path(place.dir, place.task, place.stream, number);
+        let path = files::path(target.dir, target.task, target.stream, number);
         let file = File::options().append(true).create(true).mode(0o640).open(&path)?;
         let meta = file.metadata()?;
-        self.marker = Marker::open(&path, times::written(&meta)?);
+        self.index = IndexWriter::open(&path, times::modified_at(&meta)?);
         (self.file, self.number, self.size) = (Some(file), number, meta.len());
         Ok(())
     }
 
-    fn report(&mut self) -> io::Result<()> {
+    fn report_dropped(&mut self) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         let line = format!(
-            "\n[minijob: {} bytes of output were dropped here, they could not be written]\n",
+            "\n[minijob: {} bytes of output were dropped here because they could not be written]\n",
             self.unreported
         );
         let written = file.write(line.as_bytes())?;
@@ -142,10 +141,10 @@ impl Sink {
     }
 }
 
-fn remove_old(place: LogTarget<'_>, policy: Policy, numbers: &[u64], current: u64) {
+fn remove_old(target: LogTarget<'_>, policy: Policy, numbers: &[u64], current: u64) {
     for number in numbers.iter().filter(|&&number| number + u64::from(policy.files) <= current) {
-        // A file that stays costs disk, nothing else; the next rotation tries again.
-        let path = files::path(place.dir, place.task, place.stream, *number);
+        // Ignore errors. A leftover file only uses disk space, and the next rotation tries again.
+        let path = files::path(target.dir, target.task, target.stream, *number);
         let _ = fs::remove_file(times::path(&path));
         let _ = fs::remove_file(path);
     }
@@ -155,7 +154,7 @@ fn remove_old(place: LogTarget<'_>, policy: Policy, numbers: &[u64], current: u6
 mod tests {
     use super::*;
 
-    fn place(dir: &Path, files: u32) -> LogTarget<'_> {
+    fn log_target(dir: &Path, files: u32) -> LogTarget<'_> {
         LogTarget { dir, task: "web", stream: Stream::Stdout, policy: Policy { files, file_bytes: 4096 } }
     }
 
@@ -164,11 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_files_are_kept_and_lines_stay_whole() {
+    fn rotation_keeps_newest_files_and_whole_lines() {
         let dir = tempfile::tempdir().unwrap();
         let mut sink = Sink::default();
         for line in 0..3000 {
-            sink.write(place(dir.path(), 3), format!("this is line number {line}\n").as_bytes());
+            sink.write(log_target(dir.path(), 3), format!("this is line number {line}\n").as_bytes());
         }
         let numbers = files::numbers(dir.path(), "web", Stream::Stdout).unwrap();
         assert_eq!(numbers.len(), 3);
@@ -180,24 +179,26 @@ mod tests {
     }
 
     #[test]
-    fn a_line_longer_than_a_file_goes_through_bytewise() {
+    fn line_longer_than_a_file_is_split() {
         let dir = tempfile::tempdir().unwrap();
         let mut sink = Sink::default();
-        sink.write(place(dir.path(), 9), b"short\n");
-        sink.write(place(dir.path(), 9), &[b'x'; 10_000]);
+        sink.write(log_target(dir.path(), 9), b"short\n");
+        sink.write(log_target(dir.path(), 9), &[b'x'; 10_000]);
         let all: usize = (0..4).map(|number| read(dir.path(), number).len()).sum();
         assert_eq!(all, 10_006);
         assert_eq!(read(dir.path(), 0), "short\n");
     }
 
-    /// CPU time of this thread, for writing `count` pieces with a pause after each; without `marks` none are written.
+    /// Returns this thread's CPU time for `count` writes with a pause after each. `marks` enables the
+    /// timestamp index.
     fn cost(piece: &[u8], count: usize, pause: std::time::Duration, marks: bool) -> std::time::Duration {
         let dir = tempfile::tempdir().unwrap();
-        let place = LogTarget { policy: Policy { files: 2, file_bytes: 1 << 30 }, ..place(dir.path(), 2) };
+        let target =
+            LogTarget { policy: Policy { files: 2, file_bytes: 1 << 30 }, ..log_target(dir.path(), 2) };
         let mut sink = Sink::default();
-        sink.write(place, b"first\n");
+        sink.write(target, b"first\n");
         if !marks {
-            sink.marker = Marker::default();
+            sink.index = IndexWriter::default();
         }
         let cpu = || {
             let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
@@ -205,7 +206,7 @@ mod tests {
         };
         let before = cpu();
         for _ in 0..count {
-            sink.write(place, piece);
+            sink.write(target, piece);
             if !pause.is_zero() {
                 std::thread::sleep(pause);
             }
@@ -214,9 +215,9 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "a measurement, not a promise"]
-    #[allow(clippy::print_stdout, reason = "a measurement prints")]
-    fn what_marks_of_time_cost() {
+    #[ignore = "benchmark"]
+    #[allow(clippy::print_stdout, reason = "the benchmark prints its results")]
+    fn bench_timestamp_index() {
         let (none, pause) = (std::time::Duration::ZERO, std::time::Duration::from_millis(1));
         for (bytes, count, pause) in [(64 << 10, 4096, none), (1000, 200_000, none), (100, 2000, pause)] {
             let piece = vec![b'x'; bytes];
@@ -230,36 +231,36 @@ mod tests {
     }
 
     #[test]
-    fn the_next_attempt_continues_the_newest_file() {
+    fn next_attempt_appends_to_the_newest_file() {
         let dir = tempfile::tempdir().unwrap();
-        Sink::default().write(place(dir.path(), 3), b"first\n");
-        Sink::default().write(place(dir.path(), 3), b"second\n");
+        Sink::default().write(log_target(dir.path(), 3), b"first\n");
+        Sink::default().write(log_target(dir.path(), 3), b"second\n");
         assert_eq!(read(dir.path(), 0), "first\nsecond\n");
     }
 
     #[test]
-    fn a_full_disk_costs_bytes_that_are_counted_and_told() {
+    fn full_disk_drops_are_counted_and_noted() {
         let dir = tempfile::tempdir().unwrap();
-        // /dev/full answers every write with ENOSPC.
+        // Every write to /dev/full fails with ENOSPC.
         let path = files::path(dir.path(), "web", Stream::Stdout, 0);
         std::os::unix::fs::symlink("/dev/full", &path).unwrap();
         let mut sink = Sink::default();
-        sink.write(place(dir.path(), 3), b"lost bytes\n");
+        sink.write(log_target(dir.path(), 3), b"lost bytes\n");
         assert_eq!(sink.dropped(), 11);
         fs::remove_file(&path).unwrap();
         sink.file = None;
-        sink.write(place(dir.path(), 3), b"kept\n");
+        sink.write(log_target(dir.path(), 3), b"kept\n");
         assert_eq!(
             read(dir.path(), 0),
-            "\n[minijob: 11 bytes of output were dropped here, they could not be written]\nkept\n"
+            "\n[minijob: 11 bytes of output were dropped here because they could not be written]\nkept\n"
         );
         assert_eq!(sink.dropped(), 11);
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_drops_and_never_fails() {
+    fn uncreatable_directory_drops_output() {
         let mut sink = Sink::default();
-        sink.write(place(Path::new("/proc/no/such"), 3), b"12345");
+        sink.write(log_target(Path::new("/proc/no/such"), 3), b"12345");
         assert_eq!(sink.dropped(), 5);
     }
 }

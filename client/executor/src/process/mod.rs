@@ -16,49 +16,50 @@ use procfs::process::Stat;
 /// Size above which the executor's own log is truncated at startup.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
-/// What the agent's process had and a task gets back.
+/// The agent's original process settings, which are restored for each task.
 #[derive(Debug, Clone)]
-pub(crate) struct Origin {
-    /// Limits of open files, soft and hard.
+pub(crate) struct Inherited {
+    /// The soft and hard limits for open files.
     pub(crate) nofile: libc::rlimit,
-    /// Contents of `oom_score_adj`.
+    /// The value for `oom_score_adj`.
     pub(crate) oom_score: String,
 }
 
-/// The open-file limit an executor asks for when it may: four descriptors per attempt and room.
-const FILES_WANTED: u64 = 1 << 18;
+/// The open-file limit that the executor requests: four descriptors per attempt, plus headroom.
+const NOFILE_TARGET: u64 = 1 << 18;
 
-/// Blocks all signals and returns the set of `read` ones, for a signalfd.
+/// Blocks all signals and returns the signals in `read` as a set for a signalfd.
 pub(crate) fn block_all_signals<const N: usize>(read: [Signal; N]) -> SigSet {
-    // It fails only for an invalid `how`.
+    // This fails only if `how` is invalid.
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None);
     read.into_iter().collect()
 }
 
-/// Ends this process without running anything of the agent it was forked from.
+/// Exits without running the destructors or exit handlers inherited from the agent.
 pub(crate) fn exit(code: i32) -> ! {
     // SAFETY: `_exit` has no preconditions. It skips the exit handlers that this process inherited from the
     // agent.
     unsafe { libc::_exit(code) }
 }
 
-/// Writes one line to the executor's log; a full disk costs the line.
-pub(crate) fn note(line: &str) {
+/// Writes one line to the executor's log. Write errors are ignored.
+pub(crate) fn log_line(line: &str) {
     let _ = writeln!(io::stderr(), "{} [{}] {line}", crate::clock::wall_ms(), std::process::id());
 }
 
-/// Whether process 1 is ending everything because the machine goes down: systemd has become another program by then.
-pub(crate) fn machine_goes_down() -> bool {
-    // The kernel keeps 15 bytes of a name.
+/// Returns whether the host is in the final phase of shutdown, in which PID 1 is `systemd-shutdown` and kills
+/// all processes.
+pub(crate) fn is_host_shutting_down() -> bool {
+    // The kernel truncates process names to 15 bytes.
     fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim_end() == "systemd-shutdow")
 }
 
-/// Counts this process' threads.
+/// Returns the number of threads in this process.
 pub(crate) fn threads() -> io::Result<usize> {
     Ok(fs::read_dir("/proc/self/task")?.count())
 }
 
-/// Detaches from terminal, directory and standard streams; standard error goes to `log`.
+/// Starts a new session, changes to `/` and redirects the standard streams. Standard error goes to `log`.
 pub(crate) fn detach(log: &Path) -> io::Result<()> {
     nix::unistd::setsid()?;
     nix::unistd::chdir("/")?;
@@ -89,35 +90,36 @@ pub(crate) fn close_all_but(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns what a task gets back, as this process has it before [`take_protection`].
-pub(crate) fn origin() -> Origin {
+/// Captures the settings to restore for tasks. Call this before [`raise_limits`].
+pub(crate) fn inherited() -> Inherited {
     let (rlim_cur, rlim_max) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 4096));
     let nofile = libc::rlimit { rlim_cur, rlim_max };
     let text = fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
-    // An agent may be protected, its tasks are not with it.
+    // Tasks must not inherit the agent's protection from the OOM killer.
     let oom_score = text.trim().parse().unwrap_or(0).max(0i32);
-    Origin { nofile, oom_score: oom_score.to_string() }
+    Inherited { nofile, oom_score: oom_score.to_string() }
 }
 
-/// Returns how many descriptors this process may have.
+/// Returns the soft limit for open files.
 pub(crate) fn files_max() -> usize {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft as usize)
 }
 
-/// Takes the reaper's own protection and limits as far as permitted.
-pub(crate) fn take_protection(origin: &Origin) {
-    // Without permission (not root) the executor is as mortal as anybody.
+/// Protects this process from the OOM killer and raises its open-file limit, as far as permitted.
+pub(crate) fn raise_limits(origin: &Inherited) {
+    // This fails without root, which leaves the OOM score unchanged.
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
-    let most = origin.nofile.rlim_max;
-    for hard in [most.max(FILES_WANTED), most] {
+    let current_max = origin.nofile.rlim_max;
+    for hard in [current_max.max(NOFILE_TARGET), current_max] {
         if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() {
             break;
         }
     }
 }
 
-/// Names the program this process runs, so that an executor of an older one can be told from our own.
-pub(crate) fn image() -> String {
+/// Returns an identifier of the running binary, used to detect an executor that was forked from a different
+/// one.
+pub(crate) fn binary_id() -> String {
     use std::os::unix::fs::MetadataExt;
     let version = env!("CARGO_PKG_VERSION");
     match fs::metadata("/proc/self/exe") {
@@ -126,7 +128,8 @@ pub(crate) fn image() -> String {
     }
 }
 
-/// Renames this process for `ps`, `top` and whoever kills agents by their command line.
+/// Sets the process name and command line shown by `ps` and `top`, so that `pkill -f` patterns for the agent
+/// do not match. The kernel truncates the name to 15 bytes.
 pub(crate) fn rename(name: &std::ffi::CStr) {
     let _ = nix::sys::prctl::set_name(name);
     if let Some((start, length)) = argument_area() {

@@ -5,24 +5,25 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-/// Stands for a wait status that is not known; no process ends with it.
+/// A placeholder for an unknown wait status. No real status has this value.
 pub(crate) const STATUS_LOST: i32 = i32::MIN;
 
-/// Opens the process `pid`; `None` when it does not exist.
+/// Opens a pidfd. Returns `None` if the process does not exist.
 pub(crate) fn open(pid: u32) -> Option<OwnedFd> {
     pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()
 }
 
-/// Returns the wait status of a process that has ended, [`STATUS_LOST`] when the kernel does not tell, and
-/// `None` while it lives.
-pub(crate) fn ended(pidfd: &OwnedFd) -> Option<i32> {
+/// Returns the wait status of an exited process, or `None` while it is running. The status is [`STATUS_LOST`]
+/// if the kernel does not provide it.
+pub(crate) fn try_wait(pidfd: &OwnedFd) -> Option<i32> {
     let ready = poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO).ok()? > 0;
     ready.then(|| exit_status(pidfd).unwrap_or(STATUS_LOST))
 }
 
-/// Asks for the status of a process somebody else reaped (`PIDFD_GET_INFO` with `PIDFD_INFO_EXIT`, Linux 6.15).
+/// Returns the status of a process that another parent reaped (`PIDFD_GET_INFO` with `PIDFD_INFO_EXIT`, Linux
+/// 6.15).
 fn exit_status(pidfd: &OwnedFd) -> Option<i32> {
-    /// `struct pidfd_info` of the kernel in its first version.
+    /// The first version of the kernel's `struct pidfd_info`.
     #[repr(C)]
     #[derive(Default)]
     struct Info {
@@ -45,17 +46,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_process_is_seen_and_its_status_where_the_kernel_tells() {
+    fn detects_exit_and_status_if_kernel_supports_it() {
         let mut child = std::process::Command::new("/bin/sh")
             .args(["-c", "read x; exit 7"])
             .stdin(std::process::Stdio::piped())
             .spawn()
             .unwrap();
         let pidfd = open(child.id()).unwrap();
-        assert_eq!(ended(&pidfd), None);
+        assert_eq!(try_wait(&pidfd), None);
         drop(child.stdin.take());
         child.wait().unwrap();
-        let status = ended(&pidfd).unwrap();
+        let status = try_wait(&pidfd).unwrap();
         assert!(status == 7 << 8 || status == super::super::pidfd::STATUS_LOST, "status {status:x}");
         assert!(open(child.id()).is_none());
     }

@@ -10,23 +10,24 @@ use std::fs;
 use procfs::FromRead as _;
 use procfs::process::Stat;
 
-/// The variable that marks every process of an attempt: `EXECUTOR.SLOT`.
+/// The environment variable that marks every process of an attempt. Its value is `EXECUTOR.SLOT`.
 pub(crate) const MARK: &str = "MINIJOB_MARK";
 
-/// What is known of the attempt whose tree is wanted.
+/// Identifies the process tree of an attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Root<'a> {
-    /// Main process, also id of its session and group.
+    /// The PID of the main process, which is also its session and process group ID.
     pub(crate) main: u32,
-    /// Whether it has not been reaped.
+    /// Whether the main process has not been reaped yet.
     pub(crate) alive: bool,
-    /// Value of the mark in its environment.
+    /// The value of the mark in the attempt's environment.
     pub(crate) mark: &'a str,
 }
 
-/// Returns the living processes of `root`, given the reaper and a test for other main processes.
+/// Returns the running processes of an attempt. `is_other` identifies children of the reaper that belong
+/// elsewhere, such as other main processes.
 pub(crate) fn members(root: Root<'_>, reaper: u32, is_other: impl Fn(u32) -> bool) -> Vec<u32> {
-    let mut table = Table::default();
+    let mut table = ChildTable::default();
     let mut found = Vec::new();
     if root.alive {
         found.push(root.main);
@@ -36,7 +37,7 @@ pub(crate) fn members(root: Root<'_>, reaper: u32, is_other: impl Fn(u32) -> boo
             found.push(orphan);
         }
     }
-    // Grows while it is walked.
+    // Breadth-first search: the list grows during the iteration.
     let mut next = 0;
     while let Some(&pid) = found.get(next) {
         for child in table.children(pid) {
@@ -50,21 +51,21 @@ pub(crate) fn members(root: Root<'_>, reaper: u32, is_other: impl Fn(u32) -> boo
     found
 }
 
-/// Returns processes anywhere on the machine that carry `mark`; for what outlived its reaper.
+/// Returns all running processes on the host that have `mark`. Used for attempts that outlived their reaper.
 pub(crate) fn marked(mark: &str) -> Vec<u32> {
-    all().filter(|&pid| carries(pid, mark) && is_running(pid)).collect()
+    all().filter(|&pid| has_mark(pid, mark) && is_running(pid)).collect()
 }
 
-/// Sends `signal` to one process; that it has gone is fine.
+/// Sends `signal` to a process. Does nothing if the process is gone.
 pub(crate) fn signal(pid: u32, signal: i32) {
-    // 0 and 1 would mean "my group" and init, and can only come from a broken reading.
+    // Never signal PID 0 (the caller's process group) or PID 1. Either would be the result of bad data.
     if pid > 1 {
         // SAFETY: The call takes no pointers. `nix` cannot be used because it has no real-time signals.
         unsafe { libc::kill(pid as i32, signal) };
     }
 }
 
-/// Sends `signal` to a process group; `false` when it has no member.
+/// Sends `signal` to a process group. Returns `false` if no process received it.
 pub(crate) fn signal_group(group: u32, signal: i32) -> bool {
     // SAFETY: The call takes no pointers. `nix` cannot be used because it has no real-time signals.
     group > 1 && unsafe { libc::kill(-(group as i32), signal) } == 0
@@ -72,13 +73,13 @@ pub(crate) fn signal_group(group: u32, signal: i32) -> bool {
 
 fn belongs(pid: u32, root: Root<'_>) -> bool {
     stat(pid).is_some_and(|stat| [stat.session, stat.pgrp].contains(&(root.main as i32)))
-        || carries(pid, root.mark)
+        || has_mark(pid, root.mark)
 }
 
-fn carries(pid: u32, mark: &str) -> bool {
+fn has_mark(pid: u32, mark: &str) -> bool {
     let mut environment = Vec::new();
-    // It reads as empty for the instant in which a process executes: look again before taking that for an answer. Threads
-    // of the kernel have none at all and no image either.
+    // The environment reads as empty for a moment during `exec`, so retry. Kernel threads never have one, and
+    // are recognized by their missing executable.
     for _ in 0..10 {
         environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         if !environment.is_empty() || fs::read_link(format!("/proc/{pid}/exe")).is_err() {
@@ -106,11 +107,11 @@ fn is_running(pid: u32) -> bool {
 }
 
 /// Returns the start time of a process in clock ticks since boot. With the pid, it identifies the process.
-pub fn born(pid: u32) -> Option<u64> {
+pub fn start_ticks(pid: u32) -> Option<u64> {
     stat(pid).map(|stat| stat.starttime)
 }
 
-/// Returns the numbers of all processes that there are.
+/// Returns the PIDs of all processes.
 pub fn all() -> impl Iterator<Item = u32> {
     fs::read_dir("/proc")
         .into_iter()
@@ -118,13 +119,14 @@ pub fn all() -> impl Iterator<Item = u32> {
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
-/// Parents and children: asked of the kernel, or by one scan where it does not tell (`CONFIG_PROC_CHILDREN`).
+/// Looks up the children of a process. Falls back to one scan of `/proc` if the kernel lacks
+/// `CONFIG_PROC_CHILDREN`.
 #[derive(Default)]
-struct Table {
+struct ChildTable {
     scanned: Option<BTreeMap<u32, Vec<u32>>>,
 }
 
-impl Table {
+impl ChildTable {
     fn children(&mut self, pid: u32) -> Vec<u32> {
         if self.scanned.is_none()
             && let Some(children) = listed_children(pid)
@@ -144,14 +146,15 @@ impl Table {
     }
 }
 
-/// Reads the children of every thread of `pid`; `None` when the kernel keeps no such list.
+/// Returns the children of all threads of `pid`, or `None` if the kernel does not list children.
 fn listed_children(pid: u32) -> Option<Vec<u32>> {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Some(Vec::new()) };
     let mut children = Vec::new();
     for thread in threads.flatten() {
         match fs::read_to_string(thread.path().join("children")) {
             Ok(text) => children.extend(text.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok())),
-            // The thread has ended, or the file does not exist at all: the main thread of ourselves tells which.
+            // Either the thread has exited or the kernel has no such file. Check this process's own file to
+            // tell which.
             Err(_) if fs::metadata("/proc/thread-self/children").is_ok() => {}
             Err(_) => return None,
         }
@@ -166,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_is_found_through_its_parents() {
+    fn finds_descendants_of_the_main_process() {
         let mut shell = Command::new("/bin/sh")
             .args(["-c", "sleep 60 & sleep 60 & wait"])
             .stdout(Stdio::null())
@@ -179,7 +182,10 @@ mod tests {
             if found.len() == 3 {
                 break found;
             }
-            assert!(std::time::Instant::now() < deadline, "the shell and two sleeps, found {found:?}");
+            assert!(
+                std::time::Instant::now() < deadline,
+                "expected the shell and two sleeps, found {found:?}"
+            );
             std::thread::yield_now();
         };
         for pid in found {
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marked_process_is_found_anywhere() {
+    fn finds_marked_process_outside_the_tree() {
         let mark = format!("test.{}", std::process::id());
         let mut sleep =
             Command::new("/bin/sleep").arg("60").env(super::super::tree::MARK, &mark).spawn().unwrap();

@@ -6,24 +6,21 @@ use prost::Message;
 /// limits arguments plus environment to 2 MiB (`ARG_MAX`).
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// Why a stream of frames cannot go on.
+/// An error that makes the rest of a frame stream unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The other side announced more than [`FRAME_BYTES_MAX`].
-    #[error("a frame of {bytes} bytes is longer than {FRAME_BYTES_MAX}")]
-    TooLong {
-        /// The announced length.
-        bytes: usize,
-    },
+    /// The frame is longer than [`FRAME_BYTES_MAX`].
+    #[error("frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
+    TooLong { bytes: usize },
     /// The bytes are not a message of the expected type.
-    #[error("a frame that is no message")]
+    #[error("cannot decode frame")]
     Undecodable(#[source] prost::DecodeError),
 }
 
 /// Appends `message` to `out` as one frame.
 ///
 /// # Errors
-/// [`FrameError::TooLong`] when it does not fit; `out` is unchanged then.
+/// [`FrameError::TooLong`] if the message exceeds the frame limit. `out` is left unchanged.
 pub fn encode<M: Message>(message: &M, out: &mut Vec<u8>) -> Result<(), FrameError> {
     let bytes = message.encoded_len();
     if bytes > FRAME_BYTES_MAX {
@@ -31,14 +28,14 @@ pub fn encode<M: Message>(message: &M, out: &mut Vec<u8>) -> Result<(), FrameErr
     }
     out.reserve(bytes + 4);
     out.extend_from_slice(&(bytes as u32).to_le_bytes());
-    message.encode(out).expect("a Vec grows as far as encoded_len asks");
+    message.encode(out).expect("encoding into a Vec cannot fail");
     Ok(())
 }
 
-/// Takes the first whole message of `buffer`, or `None` when more bytes are needed.
+/// Removes and returns the first complete message in `buffer`. Returns `None` if more bytes are needed.
 ///
 /// # Errors
-/// Whatever follows cannot be trusted after an error: the connection must be closed.
+/// Fails if the frame is too long or cannot be decoded. The caller must then close the connection.
 pub fn decode<M: Message + Default>(buffer: &mut bytes::BytesMut) -> Result<Option<M>, FrameError> {
     use bytes::Buf;
     let Some(head) = buffer.first_chunk::<4>() else { return Ok(None) };
@@ -56,14 +53,15 @@ pub fn decode<M: Message + Default>(buffer: &mut bytes::BytesMut) -> Result<Opti
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Answer, Ask, List, Request};
+    use super::super::{List, Request, RequestBody, Response};
     use super::*;
 
     #[test]
-    fn frames_survive_being_cut_anywhere() {
+    fn frames_decode_when_split_at_any_byte() {
         let mut wire = Vec::new();
         for seq in 1..4 {
-            encode(&Request { seq, ask: Some(Ask::List(List { after: seq * 1000 })) }, &mut wire).unwrap();
+            encode(&Request { seq, body: Some(RequestBody::List(List { after: seq * 1000 })) }, &mut wire)
+                .unwrap();
         }
         for cut in 0..wire.len() {
             let mut buffer = bytes::BytesMut::from(&wire[..cut]);
@@ -80,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_giant_and_garbage_are_errors() {
-        let mut giant = bytes::BytesMut::from(&u32::MAX.to_le_bytes()[..]);
-        assert!(matches!(decode::<Answer>(&mut giant), Err(FrameError::TooLong { .. })));
+    fn oversized_and_invalid_frames_are_errors() {
+        let mut oversized = bytes::BytesMut::from(&u32::MAX.to_le_bytes()[..]);
+        assert!(matches!(decode::<Response>(&mut oversized), Err(FrameError::TooLong { .. })));
         let mut garbage = bytes::BytesMut::from(&[3, 0, 0, 0, 0xff, 0xff, 0xff][..]);
-        assert!(matches!(decode::<Answer>(&mut garbage), Err(FrameError::Undecodable(_))));
+        assert!(matches!(decode::<Response>(&mut garbage), Err(FrameError::Undecodable(_))));
     }
 }

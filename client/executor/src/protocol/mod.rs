@@ -1,6 +1,6 @@
 //! Messages between the agent and the executor.
 //!
-//! The agent sends [`Request`] frames and receives [`Answer`] frames. An answer with `seq` 0 is an
+//! The agent sends [`Request`] frames and receives [`Response`] frames. A response with `seq` 0 is an
 //! unsolicited exit notification.
 
 pub mod frame;
@@ -14,177 +14,173 @@ pub const TAIL_BYTES_MAX: usize = 4 << 10;
 /// The protocol version. An agent uses only an executor with the same version, so raise it for every change
 /// that an executor of the previous release would misread or ignore.
 ///
-/// [`Hello`], [`Welcome`] and [`Leave`] must stay compatible across versions: an upgraded agent uses them to
-/// replace an idle executor.
+/// [`Hello`], [`Welcome`] and [`Shutdown`] must stay compatible across versions: an upgraded agent uses them
+/// to replace an idle executor.
 pub const VERSION: u32 = 1;
 
-/// Names one attempt to run one task of one allocation.
+/// Identifies one attempt of one task of an allocation.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
 pub struct Id {
-    /// The allocation.
     #[prost(uint64, tag = "1")]
     pub alloc: u64,
-    /// The task's name within the allocation.
     #[prost(string, tag = "2")]
     pub task: String,
-    /// Counts the attempts of the task, so that a start can be repeated safely.
+    /// The attempt number, which makes start requests idempotent.
     #[prost(uint32, tag = "3")]
     pub attempt: u32,
 }
 
-/// One frame from the agent.
+/// A frame from the agent to the executor.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// Chosen by the agent, not 0; the answer carries it back.
+    /// A nonzero number chosen by the agent and echoed in the response.
     #[prost(uint64, tag = "1")]
     pub seq: u64,
-    /// What is asked for.
-    #[prost(oneof = "Ask", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    pub ask: Option<Ask>,
+    #[prost(oneof = "RequestBody", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub body: Option<RequestBody>,
 }
 
-/// What an agent can ask for.
+/// The operation that the agent requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Ask {
-    /// The first request of every connection.
+pub enum RequestBody {
+    /// The first request on every connection.
     #[prost(message, tag = "2")]
     Hello(Hello),
-    /// Starts an attempt, once.
+    /// Starts an attempt. Repeating the request starts nothing.
     #[prost(message, boxed, tag = "3")]
     Start(Box<Start>),
     /// Sends one signal.
     #[prost(message, tag = "4")]
     Signal(Signal),
-    /// Stops an attempt, by force when the timeout passes.
+    /// Stops an attempt, and kills it after a timeout.
     #[prost(message, tag = "5")]
     Stop(Stop),
     /// Lists attempts.
     #[prost(message, tag = "6")]
     List(List),
-    /// Forgets an ended attempt.
+    /// Discards an attempt that has exited.
     #[prost(message, tag = "7")]
     Collect(Collect),
     /// Arms, renews or removes the fence of an attempt.
     #[prost(message, tag = "8")]
     SetDeadline(SetDeadline),
-    /// Asks an idle executor to leave.
+    /// Asks an idle executor to exit.
     #[prost(message, tag = "9")]
-    Leave(Leave),
-    /// Measures an attempt.
+    Shutdown(Shutdown),
+    /// Returns the resource usage of an attempt.
     #[prost(message, tag = "10")]
     Stats(Stats),
 }
 
-/// Opens a connection.
+/// The handshake that opens a connection.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
     /// The agent's [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// Whether ends shall be pushed on this connection: all that are not collected, then each new one.
+    /// Subscribes to exit notifications: first all uncollected exits, then each new one.
     #[prost(bool, tag = "2")]
     pub watch: bool,
 }
 
-/// One environment variable.
+/// An environment variable.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Variable {
-    /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Its value.
     #[prost(string, tag = "2")]
     pub value: String,
 }
 
-/// The identity a task runs as; without it the executor's own.
+/// The user and groups that a task runs as.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct User {
-    /// User id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
-    /// Group id.
     #[prost(uint32, tag = "2")]
     pub gid: u32,
-    /// Supplementary groups, complete.
+    /// The complete list of supplementary groups.
     #[prost(uint32, repeated, tag = "3")]
     pub groups: Vec<u32>,
 }
 
-/// What is to be started.
+/// A request to start an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Start {
-    /// The attempt; a second start of the same one starts nothing.
+    /// The attempt ID. A second request with the same ID starts nothing.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// A path, or a name looked up in the `PATH` of `env`.
+    /// A path, or a name to look up in the `PATH` from `env`.
     #[prost(string, tag = "2")]
     pub command: String,
-    /// The arguments, without the program's name.
+    /// The arguments, excluding the program name.
     #[prost(string, repeated, tag = "3")]
     pub args: Vec<String>,
-    /// The whole environment; nothing is inherited, one mark is added (see `spawn`).
+    /// The complete environment. Nothing is inherited, and only the process mark is added (see `spawn`).
     #[prost(message, repeated, tag = "4")]
     pub env: Vec<Variable>,
-    /// Working directory, `/` when empty.
+    /// The working directory. Empty means `/`.
     #[prost(string, tag = "5")]
     pub workdir: String,
-    /// Identity to take.
+    /// The user to run as. Defaults to the executor's user.
     #[prost(message, optional, tag = "6")]
     pub user: Option<User>,
-    /// Directory of the log files; made when it is missing.
+    /// The log directory, created if missing.
     #[prost(string, tag = "7")]
     pub log_dir: String,
-    /// Log files kept per stream, at least 1.
+    /// The number of log files to keep per stream. At least 1.
     #[prost(uint32, tag = "8")]
     pub log_files: u32,
-    /// Size of one log file in bytes, at least 4 KiB.
+    /// The maximum size of one log file in bytes. At least 4 KiB.
     #[prost(uint64, tag = "9")]
     pub log_file_bytes: u64,
-    /// Signal for processes that outlive the main process, and at the end of `dev`.
+    /// The default stop signal. Also sent to processes that outlive the main process, and when `minijob dev`
+    /// exits.
     #[prost(int32, tag = "10")]
     pub stop_signal: i32,
-    /// Time they get before SIGKILL, in milliseconds.
+    /// Milliseconds between the stop signal and SIGKILL.
     #[prost(uint64, tag = "11")]
     pub stop_timeout_ms: u64,
-    /// Fence armed before the first instruction, in ms of boot time; 0 is none.
+    /// The fence deadline in milliseconds of boot time, in effect from the start. 0 means no fence.
     #[prost(uint64, tag = "12")]
     pub deadline_boot_ms: u64,
-    /// How long before the deadline of its fence it is told to stop, in milliseconds. An executor that does not know it only kills.
+    /// How many milliseconds before the fence deadline the stop signal is sent. An executor without this
+    /// field only sends SIGKILL.
     #[prost(uint64, tag = "31")]
     pub fence_grace_ms: u64,
     /// Limits, namespaces and privileges.
     #[prost(message, required, tag = "13")]
     pub isolation: Isolation,
-    /// Where output goes beside the log files.
+    /// Output destinations in addition to the log files.
     #[prost(message, optional, tag = "30")]
-    pub also: Option<Also>,
-    /// What runs already: nothing is started, and command, environment and confinement say nothing.
+    pub extra_output: Option<ExtraOutput>,
+    /// An already running process to supervise. If set, nothing is spawned, and the command, environment and
+    /// isolation are ignored.
     #[prost(message, optional, tag = "32")]
     pub external: Option<ExternalProcess>,
 }
 
-/// A process that runs already, as a container's init does.
+/// A process that another program started, such as the init of a container.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ExternalProcess {
-    /// Its number, as this machine sees it.
+    /// The PID in the host's namespace.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// When it was born, in ticks since boot: with the number it is unique.
+    /// The start time in clock ticks since boot, which guards against PID reuse.
     #[prost(uint64, tag = "2")]
-    pub born: u64,
-    /// Wall time of its start.
+    pub start_ticks: u64,
+    /// The wall-clock start time.
     #[prost(uint64, tag = "3")]
     pub started_wall_ms: u64,
 }
 
-/// Where output goes beside the log files.
+/// Output destinations in addition to the log files.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Also {
-    /// A file that it is appended to, with the rights of the task's user; none when empty.
+pub struct ExtraOutput {
+    /// A file to append to with the permissions of the task's user. Empty means none.
     #[prost(string, tag = "1")]
     pub file: String,
-    /// Its identifier in the journal; not sent there when empty.
+    /// The syslog identifier for journald. Empty disables journald output.
     #[prost(string, tag = "2")]
     pub journal: String,
 }
@@ -192,10 +188,8 @@ pub struct Also {
 /// Sends one signal to the main process.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Signal {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// Signal number.
     #[prost(int32, tag = "2")]
     pub signal: i32,
 }
@@ -203,273 +197,265 @@ pub struct Signal {
 /// Stops an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Stop {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// Signal number sent first; 0: the one that its start named.
+    /// The signal to send first. 0 selects the `stop_signal` of the start request.
     #[prost(int32, tag = "2")]
     pub signal: i32,
-    /// Milliseconds until SIGKILL of the whole tree; a second stop can only bring it nearer.
+    /// Milliseconds until all processes receive SIGKILL. A second stop can only shorten this time.
     #[prost(uint64, tag = "3")]
     pub timeout_ms: u64,
 }
 
-/// Asks for one page of attempts in the order of their slots.
+/// Requests one page of attempts, ordered by slot.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct List {
-    /// Only slots greater than this.
+    /// Only slots greater than this one are returned.
     #[prost(uint64, tag = "1")]
     pub after: u64,
 }
 
-/// Forgets an ended attempt.
+/// Discards an attempt that has exited.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Collect {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
 }
 
-/// Sets the fence of an attempt.
+/// Sets the fence deadline of an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetDeadline {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// Boot time in ms at which the tree is killed; 0 removes the fence.
+    /// The boot time in milliseconds at which all processes are killed. 0 removes the fence.
     #[prost(uint64, tag = "2")]
     pub boot_ms: u64,
 }
 
-/// Asks the executor to leave; refused while it holds anything.
+/// Asks the executor to exit. Rejected while it has running or uncollected attempts.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Leave {}
+pub struct Shutdown {}
 
-/// Asks what an attempt uses.
+/// Requests the resource usage of an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Stats {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
 }
 
-/// One frame to the agent.
+/// A frame from the executor to the agent.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Answer {
-    /// The request's number, 0 for an event.
+pub struct Response {
+    /// The `seq` of the request, or 0 for an exit notification.
     #[prost(uint64, tag = "1")]
     pub seq: u64,
-    /// The answer.
-    #[prost(oneof = "Say", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
-    pub say: Option<Say>,
+    #[prost(oneof = "ResponseBody", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    pub body: Option<ResponseBody>,
 }
 
-/// What the executor can answer.
+/// The content of a response.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Say {
-    /// To a hello.
+pub enum ResponseBody {
+    /// The response to `Hello`.
     #[prost(message, tag = "2")]
     Welcome(Welcome),
-    /// The attempt runs, or has run.
+    /// The attempt is running or has already run.
     #[prost(message, tag = "3")]
     Started(Started),
-    /// The attempt could not be started; nothing of it is remembered.
+    /// The attempt could not be started, and the executor keeps no record of it.
     #[prost(message, tag = "4")]
     StartFailed(StartFailed),
-    /// Done, or nothing to do.
+    /// The request succeeded or had nothing to do.
     #[prost(message, tag = "5")]
     Done(Done),
     /// One page of attempts.
     #[prost(message, tag = "6")]
     Listing(Listing),
-    /// An attempt has ended and is not collected.
+    /// An attempt has exited and has not been collected.
     #[prost(message, tag = "7")]
-    Ended(Ended),
-    /// The executor understood and will not.
+    Exited(Exited),
+    /// The executor rejected the request.
     #[prost(message, tag = "8")]
     Refused(Refused),
-    /// What an attempt uses.
+    /// The resource usage of an attempt.
     #[prost(message, tag = "9")]
     Usage(Usage),
 }
 
-/// Who answers.
+/// The executor's handshake response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Welcome {
     /// The executor's [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// The executor's process.
     #[prost(uint32, tag = "3")]
     pub executor_pid: u32,
-    /// The reaper's process.
     #[prost(uint32, tag = "4")]
     pub reaper_pid: u32,
-    /// Attempts held, running or ended.
+    /// The number of running and uncollected attempts.
     #[prost(uint32, tag = "5")]
     pub attempts: u32,
-    /// How many executors died under this reaper.
+    /// How many executors have crashed under this reaper.
     #[prost(uint32, tag = "6")]
-    pub deaths: u32,
-    /// The program it was forked from; see `process::image`.
+    pub crashes: u32,
+    /// Identifies the binary from which the executor was forked. See `process::binary_id`.
     #[prost(string, tag = "7")]
-    pub image: String,
+    pub binary_id: String,
 }
 
-/// A started attempt.
+/// The result of a successful start.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Started {
-    /// Main process.
+    /// The PID of the main process.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Wall time of the start.
+    /// The wall-clock start time.
     #[prost(uint64, tag = "2")]
     pub at_wall_ms: u64,
 }
 
-/// Why an attempt did not start.
+/// The reason why an attempt did not start.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StartFailed {
-    /// What failed: `exec`, `workdir`, `user`, ...
+    /// The step that failed, such as `exec`, `workdir` or `user`.
     #[prost(string, tag = "1")]
     pub step: String,
-    /// The system's error number, 0 without one.
+    /// The OS error number, or 0 if there is none.
     #[prost(int32, tag = "2")]
     pub errno: i32,
-    /// One line for people.
+    /// A human-readable one-line message.
     #[prost(string, tag = "3")]
     pub message: String,
-    /// Whether the same start must fail again.
+    /// Whether a retry would fail in the same way.
     #[prost(bool, tag = "4")]
-    pub hopeless: bool,
+    pub permanent: bool,
 }
 
-/// Done.
+/// An empty success response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Done {}
 
 /// One page of attempts.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Listing {
-    /// The attempts.
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<Item>,
-    /// Where the next page begins; 0 when this is the last.
+    /// The `after` value for the next page, or 0 on the last page.
     #[prost(uint64, tag = "2")]
     pub next: u64,
 }
 
-/// One attempt of a page.
+/// One attempt in a listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// Main process.
+    /// The PID of the main process.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// Wall time of the start.
+    /// The wall-clock start time.
     #[prost(uint64, tag = "3")]
     pub started_wall_ms: u64,
-    /// The end, without its tail, when there is one.
+    /// The exit without its output tail, if the attempt has exited.
     #[prost(message, optional, tag = "4")]
-    pub ended: Option<Ended>,
-    /// Whether a stop was asked for.
+    pub exit: Option<Exited>,
+    /// Whether a stop was requested.
     #[prost(bool, tag = "5")]
     pub stopping: bool,
-    /// Whether somebody else started it.
+    /// Whether another program started the process.
     #[prost(bool, tag = "6")]
     pub external: bool,
 }
 
-/// Why the main process ended.
+/// Why the main process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Cause {
-    /// The status is not known: executor and reaper died, or the machine did.
+    /// The status is unknown, because the executor and the reaper both died or the host went down.
     Lost = 0,
-    /// It exited; `code` is its exit code.
+    /// The process exited, and `code` is its exit code.
     Exit = 1,
-    /// A signal that was not ours; `code` is its number.
+    /// The process died of a signal other than the executor's SIGKILL, and `code` is the signal number.
     Signal = 2,
-    /// The kernel killed it for memory.
+    /// The OOM killer killed the process.
     Oom = 3,
-    /// Our SIGKILL, when a stop took too long.
+    /// The executor sent SIGKILL after the stop timeout.
     Killed = 4,
-    /// The fence: told to stop shortly before its deadline, killed when it came.
+    /// The fence expired. The process received its stop signal shortly before the deadline, or SIGKILL at the
+    /// deadline.
     Lease = 5,
 }
 
-/// The end of an attempt: all of its processes are gone.
+/// The exit of an attempt, reported once all of its processes are gone.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Ended {
-    /// The attempt.
+pub struct Exited {
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// Why.
     #[prost(enumeration = "Cause", tag = "2")]
     pub cause: i32,
-    /// Exit code or signal number.
+    /// The exit code or signal number, depending on `cause`.
     #[prost(int32, tag = "3")]
     pub code: i32,
-    /// Whether a stop was asked for before the main process ended.
+    /// Whether a stop was requested before the main process exited.
     #[prost(bool, tag = "4")]
     pub stopped: bool,
-    /// Wall time of the end.
+    /// The wall-clock time of the exit.
     #[prost(uint64, tag = "5")]
     pub at_wall_ms: u64,
-    /// Boot time of the end.
+    /// The boot time of the exit.
     #[prost(uint64, tag = "6")]
     pub at_boot_ms: u64,
-    /// From start to end, on the clock that does not jump.
+    /// The run time, measured on the boot clock.
     #[prost(uint64, tag = "7")]
     pub ran_ms: u64,
     /// The last output, at most 4 KiB.
     #[prost(string, tag = "8")]
     pub tail: String,
-    /// Bytes of output that could not be written.
+    /// The number of output bytes that could not be written.
     #[prost(uint64, tag = "9")]
     pub dropped_bytes: u64,
-    /// Main process.
+    /// The PID of the main process.
     #[prost(uint32, tag = "10")]
     pub pid: u32,
-    /// Whether somebody else started it, who knows its exit status: `cause` says only what the executor did.
+    /// Whether another program started the process. Only that program knows the exit status, so `cause`
+    /// covers only the executor's own actions.
     #[prost(bool, tag = "11")]
     pub external: bool,
 }
 
-/// A refusal.
+/// The response to a rejected request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Refused {
-    /// Machine-readable: `unknown`, `running`, `busy`, `full`, `version`, `invalid`, `leaving`.
+    /// A machine-readable code: `unknown`, `running`, `busy`, `full`, `version`, `invalid` or `leaving`.
     #[prost(string, tag = "1")]
     pub kind: String,
-    /// One line for people.
+    /// A human-readable one-line message.
     #[prost(string, tag = "2")]
     pub message: String,
 }
 
-/// What an attempt uses, as far as somebody counts.
+/// The resource usage of an attempt. A field is `None` if it could not be measured.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Usage {
-    /// Bytes of memory.
+    /// The current memory usage in bytes.
     #[prost(uint64, optional, tag = "1")]
     pub memory_bytes: Option<u64>,
-    /// The most they ever were.
+    /// The peak memory usage in bytes.
     #[prost(uint64, optional, tag = "2")]
     pub memory_peak_bytes: Option<u64>,
-    /// CPU time in µs.
+    /// The CPU time in microseconds.
     #[prost(uint64, optional, tag = "3")]
     pub cpu_us: Option<u64>,
-    /// Processes that live.
+    /// The number of running processes.
     #[prost(uint32, tag = "4")]
     pub processes: u32,
 }
 
 /// Builds a start failure. The step and `errno` determine whether it is permanent.
 pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
-    // Whatever a full machine, a busy file or a sick disk causes may pass; the rest is in the job or in its program.
-    let passing = [
+    // Resource exhaustion, busy files and disk errors are transient. Other errors point to the job or its
+    // program.
+    let transient = [
         libc::EAGAIN,
         libc::ENOMEM,
         libc::EMFILE,
@@ -482,6 +468,6 @@ pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
         libc::EBUSY,
         libc::EINTR,
     ];
-    let hopeless = !passing.contains(&errno) && !matches!(step, "guard" | "stdio" | "cgroup" | "fork");
-    StartFailed { step: step.into(), errno, message: message.into(), hopeless }
+    let permanent = !transient.contains(&errno) && !matches!(step, "reaper" | "stdio" | "cgroup" | "fork");
+    StartFailed { step: step.into(), errno, message: message.into(), permanent }
 }

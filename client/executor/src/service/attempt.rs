@@ -4,10 +4,10 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use super::record::Record;
-use crate::logs::Also;
-use crate::logs::extra::{Extra, Owner};
+use crate::logs::Destinations;
+use crate::logs::extra::{ExtraWriter, Owner};
 use crate::logs::writer::Sink;
-use crate::protocol::{self, Cause, Ended, TAIL_BYTES_MAX};
+use crate::protocol::{self, Cause, Exited, TAIL_BYTES_MAX};
 
 /// How often the remaining processes of an attempt are polled when no event reports a change.
 const LEFTOVER_POLL: Duration = Duration::from_millis(100);
@@ -15,146 +15,148 @@ const LEFTOVER_POLL: Duration = Duration::from_millis(100);
 /// How often SIGKILL is repeated until a process tree is empty. A fork can escape a single pass.
 const KILL_REPEAT: Duration = Duration::from_millis(20);
 
-/// An attempt.
+/// A running or uncollected attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) record: Record,
-    /// stdout and stderr.
+    /// The read ends of stdout and stderr.
     pub(super) pipes: [Option<OwnedFd>; 2],
     pub(super) sinks: [Sink; 2],
-    /// Where output goes beside its files.
-    pub(super) extra: Extra,
-    /// The last output of both, in the order of its arrival.
+    /// Output destinations in addition to the log files.
+    pub(super) extra: ExtraWriter,
+    /// The most recent output of both streams, in arrival order.
     tail: Vec<u8>,
-    /// Whether the main process exists: its signals reach it and nobody else.
+    /// Whether the main process still exists, so that its PID is safe to signal.
     pub(super) main_alive: bool,
-    /// Whether an executor before this one held it.
-    pub(super) adopted: bool,
-    /// Whether what the main process left behind was told to stop.
-    pub(super) leftovers_told: bool,
-    /// How often SIGKILL went to the tree.
+    /// Whether the attempt was restored from a previous executor.
+    pub(super) restored: bool,
+    /// Whether the processes that outlived the main process have received the stop signal.
+    pub(super) leftovers_signaled: bool,
+    /// How many times SIGKILL was sent to the process tree.
     kills: u32,
-    /// The pending timer.
+    /// The boot time of the pending timer.
     pub(super) wake: Option<u64>,
-    /// Number of the end, 0 before it.
-    pub(super) end_seq: u64,
+    /// The sequence number of the exit, or 0 before the exit.
+    pub(super) exit_seq: u64,
 }
 
-/// What to do with an attempt now; times in ms of boot time.
+/// The next action for an attempt. Times are milliseconds of boot time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    /// Nothing before this time, if any.
+pub(super) enum NextAction {
+    /// Do nothing until this time, or indefinitely.
     Wait(Option<u64>),
-    /// Tell it to stop, because its fence is about to end it, then look again at this time.
-    TellFenced(u64),
-    /// SIGKILL to the whole tree for this reason, and look again at this time.
+    /// Send the stop signal because the fence is about to expire, then check again at this time.
+    SignalFenced(u64),
+    /// Send SIGKILL to all processes for this reason, then check again at this time.
     Kill(Cause, u64),
-    /// Tell what the main process left behind to stop, then look again at this time.
-    TellLeftovers(u64),
+    /// Send the stop signal to the processes that outlived the main process, then check again at this time.
+    SignalLeftovers(u64),
     /// All processes are gone.
     Finish,
 }
 
 impl Attempt {
-    /// Holds `record` with its pipes.
     pub(super) fn new(record: Record, pipes: [Option<OwnedFd>; 2], main_alive: bool) -> Attempt {
         Attempt {
-            extra: extra_of(record.also.as_ref(), record.user.as_ref()),
+            extra: extra_writer(record.extra_output.as_ref(), record.user.as_ref()),
             record,
             pipes,
             sinks: [Sink::default(), Sink::default()],
             tail: Vec::new(),
             main_alive,
-            adopted: false,
-            leftovers_told: false,
+            restored: false,
+            leftovers_signaled: false,
             kills: 0,
             wake: None,
-            end_seq: 0,
+            exit_seq: 0,
         }
     }
 
-    /// Whether all of its processes are gone.
-    pub(super) fn has_ended(&self) -> bool {
-        self.record.ended.is_some()
+    /// Returns whether all of the attempt's processes are gone.
+    pub(super) fn has_exited(&self) -> bool {
+        self.record.exit.is_some()
     }
 
-    /// Asks for a stop whose SIGKILL is due at `kill_at`; a later one than known changes nothing.
-    pub(super) fn want_stop(&mut self, kill_at: u64) {
+    /// Requests a stop with SIGKILL at `kill_at`. An earlier kill time is kept.
+    pub(super) fn request_stop(&mut self, kill_at: u64) {
         self.record.stopping |= self.main_alive;
-        let known = self.record.kill_at_boot_ms;
-        self.record.kill_at_boot_ms = if known == 0 { kill_at.max(1) } else { known.min(kill_at.max(1)) };
+        let current = self.record.kill_at_boot_ms;
+        self.record.kill_at_boot_ms = if current == 0 { kill_at.max(1) } else { current.min(kill_at.max(1)) };
     }
 
-    /// Whether its fence may be moved to that time, 0 being never: not further away once it has told the attempt to stop.
+    /// Returns whether the fence may move to `boot_ms`, where 0 removes it. Once the fence has sent the stop
+    /// signal, it can only move earlier.
     pub(super) fn may_move_fence(&self, boot_ms: u64) -> bool {
         !self.record.fenced || (boot_ms != 0 && boot_ms <= self.record.deadline_boot_ms)
     }
 
-    /// Decides what comes next; `is_empty` says whether no process is left, asked only after the main process ended.
-    pub(super) fn decide(&mut self, now: u64, is_empty: impl FnOnce() -> bool) -> Next {
+    /// Decides the next action. `is_empty` reports whether no process remains, and is called only after the
+    /// main process has exited.
+    pub(super) fn decide(&mut self, now: u64, is_empty: impl FnOnce() -> bool) -> NextAction {
         let due = |at: u64| at != 0 && now >= at;
         let (kill_at, deadline) = (self.record.kill_at_boot_ms, self.record.deadline_boot_ms);
-        let tell_at = match deadline {
+        let signal_at = match deadline {
             0 => 0,
             _ if self.record.fenced || self.record.stopping => 0,
             at => at.saturating_sub(self.record.fence_grace_ms).max(1),
         };
-        let first = [kill_at, deadline, tell_at].into_iter().filter(|&at| at != 0).min();
+        let first = [kill_at, deadline, signal_at].into_iter().filter(|&at| at != 0).min();
         if !self.main_alive {
             if is_empty() {
-                return Next::Finish;
+                return NextAction::Finish;
             }
             if kill_at == 0 {
                 self.record.kill_at_boot_ms = now + self.record.stop_timeout_ms.max(1);
             }
-            if !self.leftovers_told && !due(kill_at) && !due(deadline) {
-                self.leftovers_told = true;
-                return Next::TellLeftovers(now + LEFTOVER_POLL.as_millis() as u64);
+            if !self.leftovers_signaled && !due(kill_at) && !due(deadline) {
+                self.leftovers_signaled = true;
+                return NextAction::SignalLeftovers(now + LEFTOVER_POLL.as_millis() as u64);
             }
         }
-        if self.main_alive && due(tell_at) && !due(deadline) && !due(kill_at) {
+        if self.main_alive && due(signal_at) && !due(deadline) && !due(kill_at) {
             self.record.fenced = true;
-            return Next::TellFenced(deadline);
+            return NextAction::SignalFenced(deadline);
         }
         if due(deadline) || due(kill_at) {
             let pause = (KILL_REPEAT.as_millis() as u64) << self.kills.min(5);
             self.kills += 1;
             let cause = if due(kill_at) { Cause::Killed } else { Cause::Lease };
-            return Next::Kill(cause, now + pause);
+            return NextAction::Kill(cause, now + pause);
         }
         if self.main_alive {
-            return Next::Wait(first);
+            return NextAction::Wait(first);
         }
         let poll = now + LEFTOVER_POLL.as_millis() as u64;
-        Next::Wait(Some(first.map_or(poll, |first| first.min(poll))))
+        NextAction::Wait(Some(first.map_or(poll, |first| first.min(poll))))
     }
 
     /// Appends output to the tail.
-    pub(super) fn remember(&mut self, bytes: &[u8]) {
+    pub(super) fn append_tail(&mut self, bytes: &[u8]) {
         let bytes = &bytes[bytes.len().saturating_sub(TAIL_BYTES_MAX)..];
         let overflow = (self.tail.len() + bytes.len()).saturating_sub(TAIL_BYTES_MAX);
         self.tail.drain(..overflow);
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Whether output was seen since this executor holds the attempt.
+    /// Returns whether this executor has seen any output from the attempt.
     pub(super) fn has_tail(&self) -> bool {
         !self.tail.is_empty()
     }
 
-    /// Makes the end and remembers it in the record. `oom` is asked only for a SIGKILL that was not ours.
-    pub(super) fn end(&mut self, wall_ms: u64, boot_ms: u64, oom: impl FnOnce() -> bool) -> Ended {
+    /// Builds the exit report and stores it in the record. `oom` is called only for a SIGKILL that the
+    /// executor did not send.
+    pub(super) fn record_exit(&mut self, wall_ms: u64, boot_ms: u64, oom: impl FnOnce() -> bool) -> Exited {
         self.extra.finish();
         let record = &self.record;
         let (cause, code) = match record.external {
-            // The status is its parent's to know.
+            // Only the parent of an external process knows its exit status.
             true => (record.killed.and_then(|cause| Cause::try_from(cause).ok()).unwrap_or(Cause::Lost), 0),
             false => cause(record.wait_status, record.killed, oom),
         };
-        // However it ended after that: it did so because of the fence.
+        // Once the fence has sent the stop signal, any exit is attributed to the fence.
         let fenced_off = record.fenced && !record.stopping && (record.external || cause != Cause::Lost);
         let cause = if fenced_off { Cause::Lease } else { cause };
-        let ended = Ended {
+        let ended = Exited {
             id: record.id.clone(),
             cause: cause.into(),
             code,
@@ -167,17 +169,26 @@ impl Attempt {
             pid: record.pid,
             external: record.external,
         };
-        self.record.ended = Some(ended.clone());
+        self.record.exit = Some(ended.clone());
         ended
     }
 }
 
-/// Where output of an attempt goes beside its files.
-pub(super) fn extra_of(also: Option<&protocol::Also>, user: Option<&protocol::User>) -> Extra {
-    let Some(also) = also else { return Extra::default() };
-    let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+/// Creates the writer for an attempt's additional output destinations.
+pub(super) fn extra_writer(
+    extra_output: Option<&protocol::ExtraOutput>,
+    user: Option<&protocol::User>,
+) -> ExtraWriter {
+    let Some(extra_output) = extra_output else { return ExtraWriter::default() };
+    let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
     let owner = user.map(|user| Owner { uid: user.uid, gid: user.gid, groups: user.groups.clone() });
-    Extra::new(Also { file: given(&also.file).map(Into::into), journal: given(&also.journal) }, owner)
+    ExtraWriter::new(
+        Destinations {
+            file: non_empty(&extra_output.file).map(Into::into),
+            journal: non_empty(&extra_output.journal),
+        },
+        owner,
+    )
 }
 
 fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -> (Cause, i32) {
@@ -193,13 +204,14 @@ fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -
     }
 }
 
-/// Turns the last bytes into text of at most [`TAIL_BYTES_MAX`] bytes that begins with a whole line where it was cut.
+/// Converts the tail to a string of at most [`TAIL_BYTES_MAX`] bytes. A truncated tail starts at a line
+/// boundary if possible.
 fn tail_text(bytes: &[u8]) -> String {
     let mut text = String::from_utf8_lossy(bytes).into_owned();
     if bytes.len() < TAIL_BYTES_MAX {
         return text;
     }
-    // Replacement characters take three bytes where one was.
+    // Each invalid byte becomes a three-byte replacement character, so the string can exceed the limit.
     let least = text.len().saturating_sub(TAIL_BYTES_MAX);
     let from = (least..text.len()).find(|&at| text.is_char_boundary(at)).unwrap_or(0);
     let line = text[from..].find('\n').map(|at| from + at + 1).filter(|&line| line < text.len());
@@ -223,67 +235,67 @@ mod tests {
     }
 
     fn never() -> bool {
-        panic!("asked for the tree of a living main process")
+        panic!("is_empty must not be called while the main process is alive")
     }
 
     #[test]
-    fn a_running_attempt_waits_for_the_nearest_of_its_deadlines() {
-        assert_eq!(running(0, 0).decide(1000, never), Next::Wait(None));
-        assert_eq!(running(5000, 4000).decide(1000, never), Next::Wait(Some(4000)));
+    fn running_attempt_waits_for_its_earliest_deadline() {
+        assert_eq!(running(0, 0).decide(1000, never), NextAction::Wait(None));
+        assert_eq!(running(5000, 4000).decide(1000, never), NextAction::Wait(Some(4000)));
     }
 
     #[test]
-    fn a_passed_deadline_kills_and_goes_on_killing() {
+    fn expired_deadline_repeats_sigkill() {
         let mut attempt = running(0, 900);
-        assert_eq!(attempt.decide(1000, never), Next::Kill(Cause::Lease, 1020));
-        assert_eq!(attempt.decide(1020, never), Next::Kill(Cause::Lease, 1060));
-        assert_eq!(running(1000, 0).decide(1000, never), Next::Kill(Cause::Killed, 1020));
+        assert_eq!(attempt.decide(1000, never), NextAction::Kill(Cause::Lease, 1020));
+        assert_eq!(attempt.decide(1020, never), NextAction::Kill(Cause::Lease, 1060));
+        assert_eq!(running(1000, 0).decide(1000, never), NextAction::Kill(Cause::Killed, 1020));
     }
 
     #[test]
-    fn a_fence_tells_before_it_kills_and_the_end_is_its_own() {
+    fn fence_signals_before_killing_and_sets_the_cause() {
         let mut attempt = running(0, 5000);
         attempt.record.fence_grace_ms = 1000;
-        assert_eq!(attempt.decide(3999, never), Next::Wait(Some(4000)));
-        assert_eq!(attempt.decide(4000, never), Next::TellFenced(5000));
-        assert_eq!(attempt.decide(4001, never), Next::Wait(Some(5000)));
-        assert!(!attempt.may_move_fence(9000), "it is on its way out");
-        assert!(attempt.may_move_fence(4500), "nearer is safe");
+        assert_eq!(attempt.decide(3999, never), NextAction::Wait(Some(4000)));
+        assert_eq!(attempt.decide(4000, never), NextAction::SignalFenced(5000));
+        assert_eq!(attempt.decide(4001, never), NextAction::Wait(Some(5000)));
+        assert!(!attempt.may_move_fence(9000), "the attempt is already stopping");
+        assert!(attempt.may_move_fence(4500), "an earlier deadline is safe");
         attempt.record.wait_status = Some(0);
-        assert_eq!(attempt.end(0, 0, || false).cause, i32::from(Cause::Lease));
+        assert_eq!(attempt.record_exit(0, 0, || false).cause, i32::from(Cause::Lease));
     }
 
     #[test]
-    fn what_was_told_to_stop_is_not_told_again_by_its_fence_but_killed_by_it() {
+    fn fence_kills_stopping_attempt_without_second_signal() {
         let mut attempt = running(0, 5000);
         attempt.record.fence_grace_ms = 1000;
-        attempt.want_stop(60_000);
-        assert_eq!(attempt.decide(4000, never), Next::Wait(Some(5000)));
-        assert!(matches!(attempt.decide(5000, never), Next::Kill(Cause::Lease, _)));
+        attempt.request_stop(60_000);
+        assert_eq!(attempt.decide(4000, never), NextAction::Wait(Some(5000)));
+        assert!(matches!(attempt.decide(5000, never), NextAction::Kill(Cause::Lease, _)));
     }
 
     #[test]
-    fn leftovers_are_told_once_then_killed_after_the_stop_timeout() {
+    fn leftovers_are_signaled_once_then_killed() {
         let mut attempt = running(0, 0);
         attempt.main_alive = false;
-        assert_eq!(attempt.decide(1000, || false), Next::TellLeftovers(1100));
-        assert_eq!(attempt.decide(1100, || false), Next::Wait(Some(1200)));
-        assert!(matches!(attempt.decide(4000, || false), Next::Kill(Cause::Killed, _)));
-        assert_eq!(attempt.decide(4020, || true), Next::Finish);
+        assert_eq!(attempt.decide(1000, || false), NextAction::SignalLeftovers(1100));
+        assert_eq!(attempt.decide(1100, || false), NextAction::Wait(Some(1200)));
+        assert!(matches!(attempt.decide(4000, || false), NextAction::Kill(Cause::Killed, _)));
+        assert_eq!(attempt.decide(4020, || true), NextAction::Finish);
     }
 
     #[test]
-    fn a_second_stop_only_brings_the_kill_nearer() {
+    fn second_stop_only_shortens_the_timeout() {
         let mut attempt = running(0, 0);
-        attempt.want_stop(5000);
-        attempt.want_stop(9000);
+        attempt.request_stop(5000);
+        attempt.request_stop(9000);
         assert_eq!(attempt.record.kill_at_boot_ms, 5000);
-        attempt.want_stop(2000);
+        attempt.request_stop(2000);
         assert_eq!(attempt.record.kill_at_boot_ms, 2000);
     }
 
     #[test]
-    fn a_stop_that_needed_sigkill_is_not_an_oom_kill() {
+    fn sigkill_after_stop_timeout_is_not_an_oom_kill() {
         let killed = Some(Cause::Killed.into());
         assert_eq!(cause(Some(libc::SIGKILL), killed, || true), (Cause::Killed, 9));
         assert_eq!(cause(Some(libc::SIGKILL), None, || true), (Cause::Oom, 9));
@@ -294,16 +306,16 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_is_bounded_and_begins_with_a_whole_line() {
+    fn tail_is_bounded_and_starts_with_a_whole_line() {
         let mut attempt = running(0, 0);
         for line in 0..10_000 {
-            attempt.remember(format!("line {line}\n").as_bytes());
+            attempt.append_tail(format!("line {line}\n").as_bytes());
         }
-        attempt.remember(&[0xff; 100]);
-        let text = attempt.end(0, 0, || false).tail;
+        attempt.append_tail(&[0xff; 100]);
+        let text = attempt.record_exit(0, 0, || false).tail;
         assert!(text.len() <= TAIL_BYTES_MAX);
         assert!(text.starts_with("line "), "{text:.20}");
-        attempt.remember(&[b'x'; 100_000]);
-        assert_eq!(attempt.end(0, 0, || false).tail.len(), TAIL_BYTES_MAX);
+        attempt.append_tail(&[b'x'; 100_000]);
+        assert_eq!(attempt.record_exit(0, 0, || false).tail.len(), TAIL_BYTES_MAX);
     }
 }

@@ -7,30 +7,30 @@ use bytes::BytesMut;
 use nix::sys::epoll::EpollFlags;
 
 use crate::protocol::frame::{self, FrameError};
-use crate::protocol::{Answer, Request};
+use crate::protocol::{Request, Response};
 
 /// Queued response bytes at which the executor stops reading requests from a connection.
 const OUT_BYTES_MAX: usize = 1 << 20;
 
-/// A connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stream: UnixStream,
     input: BytesMut,
     output: Vec<u8>,
     sent: usize,
-    /// Whether a hello was accepted.
-    pub(super) greeted: bool,
-    /// Whether ends are pushed.
+    /// Whether the handshake succeeded.
+    pub(super) handshake_done: bool,
+    /// Whether the peer subscribed to exit notifications.
     pub(super) watches: bool,
-    /// The first end not pushed yet. Ends wait in the executor's state, not in a queue: a slow agent costs nothing.
-    pub(super) next_end: u64,
-    /// What epoll was last told to look for.
+    /// The sequence number of the next exit to push. This is a cursor into the executor's state, so a slow
+    /// agent needs no queue.
+    pub(super) next_exit_seq: u64,
+    /// The events currently registered with epoll.
     pub(super) interest: EpollFlags,
 }
 
 impl Connection {
-    /// Takes over a freshly accepted `stream`.
+    /// Wraps a newly accepted stream and makes it nonblocking.
     pub(super) fn new(stream: UnixStream) -> io::Result<Connection> {
         stream.set_nonblocking(true)?;
         Ok(Connection {
@@ -38,17 +38,17 @@ impl Connection {
             input: BytesMut::new(),
             output: Vec::new(),
             sent: 0,
-            greeted: false,
+            handshake_done: false,
             watches: false,
-            next_end: 0,
+            next_exit_seq: 0,
             interest: EpollFlags::EPOLLIN,
         })
     }
 
-    /// Reads once.
+    /// Reads from the socket once.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the agent is gone.
+    /// `UnexpectedEof` if the agent has disconnected.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         match self.stream.read(buffer) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -63,28 +63,29 @@ impl Connection {
         }
     }
 
-    /// Takes the next request, unless its answer might not find room.
+    /// Returns the next buffered request, unless the output queue is full.
     pub(super) fn next_request(&mut self) -> Result<Option<Request>, FrameError> {
-        let request = if self.has_room() { frame::decode(&mut self.input)? } else { None };
+        let request = if self.has_capacity() { frame::decode(&mut self.input)? } else { None };
         if self.input.is_empty() {
-            // One start with a large environment must not be remembered as capacity for ever.
+            // Release the buffer, so that one large request does not pin its capacity.
             self.input = BytesMut::new();
         }
         Ok(request)
     }
 
-    /// Whether more may be queued.
-    pub(super) fn has_room(&self) -> bool {
+    /// Returns whether the output queue accepts more responses.
+    pub(super) fn has_capacity(&self) -> bool {
         self.output.len() - self.sent < OUT_BYTES_MAX
     }
 
-    /// Queues `answer`.
-    pub(super) fn push(&mut self, answer: &Answer) {
-        // Nothing the executor says comes near the limit of a frame: pages are bounded, an end carries 4 KiB.
-        let _ = frame::encode(answer, &mut self.output);
+    /// Queues a response.
+    pub(super) fn push(&mut self, response: &Response) {
+        // No response can exceed the frame limit: pages are bounded and an exit carries at most 4 KiB of
+        // output.
+        let _ = frame::encode(response, &mut self.output);
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much queued output as the socket accepts.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         while self.sent < self.output.len() {
             match self.stream.write(&self.output[self.sent..]) {
@@ -105,11 +106,11 @@ impl Connection {
         Ok(())
     }
 
-    /// What epoll should look for now.
-    pub(super) fn wanted(&self) -> EpollFlags {
-        let mut wanted = EpollFlags::empty();
-        wanted.set(EpollFlags::EPOLLIN, self.has_room());
-        wanted.set(EpollFlags::EPOLLOUT, self.sent < self.output.len());
-        wanted
+    /// Returns the epoll events that the connection currently needs.
+    pub(super) fn desired_interest(&self) -> EpollFlags {
+        let mut interest = EpollFlags::empty();
+        interest.set(EpollFlags::EPOLLIN, self.has_capacity());
+        interest.set(EpollFlags::EPOLLOUT, self.sent < self.output.len());
+        interest
     }
 }

@@ -16,21 +16,23 @@ use crate::process::{pidfd, tree};
 use crate::protocol::{ExternalProcess, Start, StartFailed, Started, failed};
 
 impl Executor {
-    /// Takes in the process that a start names, which runs already.
+    /// Starts supervising a process that is already running.
     ///
     /// # Errors
-    /// When it has ended: then there is nothing to keep, and the engine knows why.
-    pub(super) fn take_in(
+    /// Fails if the process has already exited, in which case Docker knows the reason, or if the reaper is
+    /// unreachable.
+    pub(super) fn attach_external(
         &mut self,
         start: &Start,
         external: &ExternalProcess,
     ) -> Result<Started, StartFailed> {
         let now = clock::boot_ms();
-        // In this order: what is held cannot become another process while its birth is looked at.
-        let held = pidfd::open(external.pid).filter(|_| tree::born(external.pid) == Some(external.born));
-        let Some(held) = held else {
-            let gone = failed("guest", libc::ESRCH, "guest: the process has ended");
-            return Err(StartFailed { hopeless: false, ..gone });
+        // Open the pidfd before checking the start time, so that PID reuse cannot slip in between.
+        let handle = pidfd::open(external.pid)
+            .filter(|_| tree::start_ticks(external.pid) == Some(external.start_ticks));
+        let Some(handle) = handle else {
+            let gone = failed("attach", libc::ESRCH, "attach: the process has already exited");
+            return Err(StartFailed { permanent: false, ..gone });
         };
         let slot = self.next_slot;
         self.next_slot += 1;
@@ -44,8 +46,8 @@ impl Executor {
             started_boot_ms: now.saturating_sub(ran.as_millis() as u64),
             ..new_record(start, slot, now)
         };
-        self.watch_external(&record, held).map_err(|error| {
-            failed("guard", error.raw_os_error().unwrap_or(0), &format!("guard: {error}"))
+        self.watch_external(&record, handle).map_err(|error| {
+            failed("reaper", error.raw_os_error().unwrap_or(0), &format!("reaper: {error}"))
         })?;
         self.journal.put(&record);
         self.by_id.insert(record.id.clone(), slot);
@@ -55,10 +57,10 @@ impl Executor {
         Ok(Started { pid: external.pid, at_wall_ms: external.started_wall_ms })
     }
 
-    /// Has the reaper watch it: its handle is the only way to learn of its end.
-    fn watch_external(&self, record: &Record, held: std::os::fd::OwnedFd) -> std::io::Result<()> {
+    /// Passes the pidfd to the reaper, which has no other way to detect the exit.
+    fn watch_external(&self, record: &Record, handle: std::os::fd::OwnedFd) -> std::io::Result<()> {
         let bytes = prost::Message::encode_to_vec(record);
-        self.link.send(&Message::Keep { slot: record.slot, record: bytes, pipes: vec![held] })?;
+        self.link.send(&Message::Keep { slot: record.slot, record: bytes, pipes: vec![handle] })?;
         self.link.send(&Message::Watch { slot: record.slot, pid: record.pid })
     }
 }

@@ -25,22 +25,21 @@ struct Entry {
     delete: u64,
 }
 
-/// The open journal.
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
     /// `None` until the first rewrite has succeeded.
     file: Option<File>,
     bytes: u64,
-    /// Size after the last rewrite: grown to twice that, it is mostly history.
+    /// The size after the last rewrite. At twice this size, most entries are obsolete.
     bytes_live: u64,
-    /// Whether an entry could not be written, so that only a rewrite makes the file true again.
-    behind: bool,
-    /// Whether there was a change since the last rewrite was tried.
+    /// Whether an entry was not written, so that the file is stale until the next rewrite.
+    stale: bool,
+    /// Whether anything changed since the last attempted rewrite.
     changed: bool,
 }
 
-/// Reads the records that stand in the journal at `path`, in the order of their slots. A torn or damaged end is ignored,
+/// Returns the live records in the journal at `path`, ordered by slot. A torn or corrupt tail is ignored, and
 /// a missing file is empty.
 pub(super) fn load(path: &Path) -> Vec<Record> {
     let bytes = fs::read(path).unwrap_or_default();
@@ -57,9 +56,9 @@ pub(super) fn load(path: &Path) -> Vec<Record> {
 }
 
 impl Journal {
-    /// Prepares the journal at `path`; the file is left alone until [`Journal::rewrite`].
+    /// Creates a handle for the journal at `path`. The file is not touched until [`Journal::rewrite`].
     pub(super) fn new(path: &Path) -> Journal {
-        Journal { path: path.to_owned(), file: None, bytes: 0, bytes_live: 0, behind: true, changed: false }
+        Journal { path: path.to_owned(), file: None, bytes: 0, bytes_live: 0, stale: true, changed: false }
     }
 
     fn create<'a>(path: &Path, records: impl Iterator<Item = &'a Record>) -> io::Result<Journal> {
@@ -75,34 +74,34 @@ impl Journal {
             file: Some(file),
             bytes,
             bytes_live: bytes,
-            behind: false,
+            stale: false,
             changed: false,
         })
     }
 
-    /// Notes that `record` is as it is now.
+    /// Appends the current state of `record`.
     pub(super) fn put(&mut self, record: &Record) {
         self.write(&Entry { put: Some(record.clone()), delete: 0 });
     }
 
-    /// Notes that `slot` is forgotten.
+    /// Appends a deletion of `slot`.
     pub(super) fn delete(&mut self, slot: u64) {
         self.write(&Entry { put: None, delete: slot });
     }
 
-    /// Whether the caller should [`Journal::rewrite`] now.
-    pub(super) fn wants_rewrite(&self) -> bool {
-        self.behind && self.changed || self.bytes > JOURNAL_COMPACT_BYTES.max(2 * self.bytes_live)
+    /// Returns whether the caller should call [`Journal::rewrite`] now.
+    pub(super) fn needs_rewrite(&self) -> bool {
+        self.stale && self.changed || self.bytes > JOURNAL_COMPACT_BYTES.max(2 * self.bytes_live)
     }
 
-    /// Makes the file hold exactly `records`. A failure (a full disk) leaves the old one, and the next change wants this
-    /// again.
+    /// Replaces the file's contents with `records`. On failure, such as a full disk, the old file stays and
+    /// the next change triggers another rewrite.
     pub(super) fn rewrite<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         match Journal::create(&self.path, records) {
             Ok(journal) => *self = journal,
             Err(error) => {
-                crate::process::note(&format!("journal: {error}"));
-                self.behind = true;
+                crate::process::log_line(&format!("journal: {error}"));
+                self.stale = true;
                 self.changed = false;
             }
         }
@@ -110,16 +109,16 @@ impl Journal {
 
     fn write(&mut self, entry: &Entry) {
         self.changed = true;
-        let Some(file) = self.file.as_mut().filter(|_| !self.behind) else { return };
+        let Some(file) = self.file.as_mut().filter(|_| !self.stale) else { return };
         let mut bytes = Vec::new();
         append(&mut bytes, entry);
         match file.write_all(&bytes) {
             Ok(()) => self.bytes += bytes.len() as u64,
             Err(error) => {
-                crate::process::note(&format!("journal: {error}"));
-                // A torn entry in the middle would hide all that follow.
+                crate::process::log_line(&format!("journal: {error}"));
+                // Truncate the partial entry, because it would hide all later ones.
                 let _ = file.set_len(self.bytes);
-                self.behind = true;
+                self.stale = true;
             }
         }
     }
@@ -134,8 +133,8 @@ fn append(out: &mut Vec<u8>, entry: &Entry) {
 
 fn parse(bytes: &[u8]) -> Option<(Entry, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
-    let length = u32::from_le_bytes(head[..4].try_into().expect("four of eight")) as usize;
-    let sum = u32::from_le_bytes(head[4..].try_into().expect("four of eight"));
+    let length = u32::from_le_bytes(head[..4].try_into().expect("the slice has four bytes")) as usize;
+    let sum = u32::from_le_bytes(head[4..].try_into().expect("the slice has four bytes"));
     let body = rest.get(..length)?;
     if crc32fast::hash(body) != sum {
         return None;
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_tail_never_costs_an_older_entry() {
+    fn torn_tail_preserves_earlier_entries() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let mut journal = Journal::create(&path, [record(1)].iter()).unwrap();
@@ -170,23 +169,23 @@ mod tests {
     }
 
     #[test]
-    fn a_rewrite_keeps_what_lives_and_only_that() {
+    fn rewrite_keeps_only_live_records() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let mut journal = Journal::create(&path, [].iter()).unwrap();
         let mut slot = 0;
-        while !journal.wants_rewrite() {
+        while !journal.needs_rewrite() {
             slot += 1;
             journal.put(&record(slot));
             journal.delete(slot);
         }
         journal.rewrite([record(7)].iter());
-        assert!(!journal.wants_rewrite());
+        assert!(!journal.needs_rewrite());
         assert_eq!(load(&path), [record(7)]);
     }
 
     #[test]
-    fn no_file_is_no_record() {
+    fn missing_file_loads_no_records() {
         assert!(load(Path::new("/no/such/journal")).is_empty());
     }
 }

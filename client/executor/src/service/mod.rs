@@ -34,10 +34,10 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 use token::Token;
 
-use crate::cgroup::Groups;
+use crate::cgroup::Cgroups;
 use crate::clock;
-use crate::link::{Held, Link, Message};
-use crate::process::{Origin, note};
+use crate::link::{Link, Message, ReaperEntry};
+use crate::process::{Inherited, log_line};
 use crate::protocol::Id;
 use crate::spawn::clone::Stack;
 
@@ -50,19 +50,20 @@ const READ_BUDGET: usize = 256 << 10;
 /// Size of the copy buffer: the default capacity of a pipe.
 const COPY_BYTES: usize = 64 << 10;
 
-/// A file or directory that goes with the executor.
+/// A file or directory to remove when the executor exits.
 #[derive(Debug, Clone)]
 pub struct Removal {
-    /// Which. What is gone already is no error.
+    /// The path to remove. It may already be gone.
     pub path: PathBuf,
-    /// Only a file that holds this text is removed: another process may have written its own there meanwhile.
-    pub if_it_holds: Option<String>,
+    /// If set, `path` is a file that is removed only if it still contains this text, because another process
+    /// may have replaced it.
+    pub if_contains: Option<String>,
 }
 
 impl Removal {
-    /// Removes it. What cannot be removed stays: nobody is left who could be told.
+    /// Removes the path. Errors are ignored, because no process is left to report them to.
     pub(crate) fn perform(&self) {
-        let Some(text) = &self.if_it_holds else {
+        let Some(text) = &self.if_contains else {
             let _ = fs::remove_dir_all(&self.path);
             return;
         };
@@ -72,41 +73,40 @@ impl Removal {
     }
 }
 
-/// What reaper and executor share: set up once by `ensure`, inherited by each executor.
+/// State shared by the reaper and the executor. `ensure` sets it up once, and each executor inherits it.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) listener: UnixListener,
-    /// Held for as long as reaper or executor live.
+    /// The lock file, held until both the reaper and the executor have exited.
     pub(crate) _lock: OwnedFd,
     pub(crate) socket: PathBuf,
-    /// Directory of journal and name.
+    /// The directory of the journal and name files.
     pub(crate) dir: PathBuf,
-    /// Random name of this data directory's executors; part of marks and control groups.
+    /// The random name of this data directory's executors, used in process marks and cgroup paths.
     pub(crate) name: String,
-    pub(crate) end_with_agent: Option<Duration>,
-    pub(crate) remove_at_end: Vec<Removal>,
-    pub(crate) cgroups: Groups,
-    pub(crate) origin: Origin,
+    pub(crate) exit_with_agent: Option<Duration>,
+    pub(crate) remove_on_exit: Vec<Removal>,
+    pub(crate) cgroups: Cgroups,
+    pub(crate) inherited: Inherited,
     pub(crate) reaper_pid: u32,
-    pub(crate) deaths: u32,
-    /// The program all of this was forked from.
-    pub(crate) image: String,
-    /// Where the first executor says that it serves, or why not.
+    pub(crate) crashes: u32,
+    /// Identifies the binary from which the reaper was forked.
+    pub(crate) binary_id: String,
+    /// The pipe on which the first executor reports success or a startup error.
     pub(crate) ready: Option<File>,
 }
 
 impl Shared {
-    /// Tells the waiting agent, once, that the executor serves or why it does not.
+    /// Reports the startup result to the waiting agent. Only the first call has an effect.
     pub(crate) fn report_ready(&mut self, outcome: &Result<(), String>) {
         if let Some(mut ready) = self.ready.take() {
-            let line = outcome.as_ref().map_or_else(|why| format!("{why}\n"), |()| "ok\n".into());
-            // An agent that died meanwhile will find the socket next time.
+            let line = outcome.as_ref().map_or_else(|message| format!("{message}\n"), |()| "ok\n".into());
+            // Ignore errors. If the agent has died, it finds the socket on its next start.
             let _ = ready.write_all(line.as_bytes());
         }
     }
 }
 
-/// The executor's state.
 #[derive(Debug)]
 struct Executor {
     shared: Shared,
@@ -121,57 +121,59 @@ struct Executor {
     attempts: BTreeMap<u64, Attempt>,
     by_id: HashMap<Id, u64>,
     by_pid: HashMap<u32, u64>,
-    /// Attempts whose main process has ended and whose tree has not.
-    leftovers: BTreeSet<u64>,
-    /// Ends that are not collected, in the order in which they came.
-    ends: BTreeMap<u64, u64>,
-    next_end: u64,
+    /// Slots whose main process has exited while other processes remain.
+    lingering: BTreeSet<u64>,
+    /// Uncollected exits, as a map from sequence number to slot.
+    exits: BTreeMap<u64, u64>,
+    next_exit_seq: u64,
     next_slot: u64,
     timers: BTreeSet<(u64, u64)>,
     timer_set: u64,
-    /// Control groups that could not be removed yet.
-    old_groups: Vec<u64>,
+    /// Slots whose cgroups could not be removed yet.
+    busy_cgroups: Vec<u64>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     idle: idle::Idle,
     reaper_lost: bool,
-    /// Attempts that may run at once: each has two pipes and up to two log files, and some room must be left.
+    /// The maximum number of running attempts, derived from the open-file limit. Each attempt needs two
+    /// pipes, up to two log files, and headroom.
     running_max: usize,
 }
 
-/// The slot of timers that concern the executor itself.
+/// The pseudo-slot for the executor's own timers.
 const HOUSEKEEPING: u64 = 0;
 
-/// How an executor's time ends.
+/// The reason why the executor's loop ended.
 pub(crate) enum Outcome {
-    /// The process exits with this code; 0 is on purpose.
+    /// Exit with this code. 0 tells the reaper that the exit is deliberate.
     Exit(i32),
-    /// The reaper died: this process has to take its place, with all that is to be held.
-    Orphaned(Box<Shared>, Vec<Held>),
+    /// The reaper died, so this process must become the reaper with these entries.
+    Orphaned(Box<Shared>, Vec<ReaperEntry>),
 }
 
-/// Serves until there is nothing left to keep, or the reaper is gone.
-pub(crate) fn run(mut shared: Shared, link: Link, held: Vec<Held>) -> Outcome {
-    crate::process::rename(c"minijob keeper");
+/// Runs the executor until it is no longer needed or the reaper dies.
+pub(crate) fn run(mut shared: Shared, link: Link, entries: Vec<ReaperEntry>) -> Outcome {
+    crate::process::rename(c"minijob executor");
     let mut ready = shared.ready.take();
     let mut executor = match Executor::new(shared, link) {
         Ok(executor) => executor,
         Err(error) => {
-            note(&format!("the keeper cannot serve: {error}"));
+            log_line(&format!("cannot start the executor: {error}"));
             let Some(mut ready) = ready else { return Outcome::Exit(1) };
             let _ = ready.write_all(format!("{error}\n").as_bytes());
-            // Nothing is kept yet: the agent reports this, a reaper that tries for ever would hide it.
+            // No tasks exist yet. Exit with 0 so that the agent reports the error, instead of the reaper
+            // retrying forever.
             return Outcome::Exit(0);
         }
     };
-    executor.restore(held);
+    executor.restore(entries);
     executor.shared.ready = ready.take();
     executor.shared.report_ready(&Ok(()));
     match executor.serve() {
         Some(code) => Outcome::Exit(code),
         None => {
-            let (shared, held) = executor.hand_over();
-            Outcome::Orphaned(Box::new(shared), held)
+            let (shared, entries) = executor.hand_over();
+            Outcome::Orphaned(Box::new(shared), entries)
         }
     }
 }
@@ -193,7 +195,7 @@ impl Executor {
         watch(signals.as_fd(), Token::Signals)?;
         let journal = Journal::new(&shared.dir.join("journal"));
         let now = clock::boot_ms();
-        let idle = idle::Idle::new(shared.end_with_agent, now);
+        let idle = idle::Idle::new(shared.exit_with_agent, now);
         Ok(Executor {
             shared,
             link,
@@ -207,13 +209,13 @@ impl Executor {
             attempts: BTreeMap::new(),
             by_id: HashMap::new(),
             by_pid: HashMap::new(),
-            leftovers: BTreeSet::new(),
-            ends: BTreeMap::new(),
-            next_end: 1,
+            lingering: BTreeSet::new(),
+            exits: BTreeMap::new(),
+            next_exit_seq: 1,
             next_slot: clock::wall_ms() << 16,
             timers: BTreeSet::new(),
             timer_set: 0,
-            old_groups: Vec::new(),
+            busy_cgroups: Vec::new(),
             connections: BTreeMap::new(),
             next_connection: 1,
             idle,
@@ -222,39 +224,41 @@ impl Executor {
         })
     }
 
-    /// Returns the exit code, or `None` when the reaper is gone.
+    /// Runs the event loop. Returns the exit code, or `None` if the reaper has died.
     fn serve(&mut self) -> Option<i32> {
         let mut events = [EpollEvent::empty(); 64];
         while !self.reaper_lost {
             let now = clock::boot_ms();
-            if let Some(code) = self.keep_house(now) {
+            if let Some(code) = self.housekeeping(now) {
                 return Some(code);
             }
             self.set_timer();
             let count = self.epoll.wait(&mut events, EpollTimeout::NONE).unwrap_or(0);
             let ready: Vec<(Token, EpollFlags)> =
                 events[..count].iter().map(|event| (Token::unpack(event.data()), event.events())).collect();
-            // Ends first: neither timer nor request must signal a process that is known to have ended.
-            self.hear_reaper();
+            // Handle exits first, so that no timer or request signals a process that has already exited.
+            self.read_reaper();
             let mut touched = HashSet::new();
             for (token, flags) in ready {
                 match token {
                     Token::Reaper => {}
-                    Token::Timer => self.fire(clock::boot_ms()),
-                    Token::Signals => self.hear_signals(),
+                    Token::Timer => self.fire_timers(clock::boot_ms()),
+                    Token::Signals => self.read_signals(),
                     Token::Listener => self.accept(),
-                    Token::Connection(number) => {
+                    Token::Connection(connection_id) => {
                         if flags.intersects(EpollFlags::EPOLLIN | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR)
                         {
-                            self.read_connection(number);
+                            self.read_connection(connection_id);
                         }
-                        touched.insert(number);
+                        touched.insert(connection_id);
                     }
-                    Token::Output(slot, which) => self.pump(slot, which, crate::service::READ_BUDGET),
+                    Token::Output(slot, stream_index) => {
+                        self.pump(slot, stream_index, crate::service::READ_BUDGET)
+                    }
                 }
             }
-            self.settle(&touched);
-            if self.journal.wants_rewrite() {
+            self.service_connections(&touched);
+            if self.journal.needs_rewrite() {
                 let Executor { journal, attempts, .. } = self;
                 journal.rewrite(attempts.values().map(|attempt| &attempt.record));
             }
@@ -262,34 +266,34 @@ impl Executor {
         None
     }
 
-    /// Takes all that the reaper has to say.
-    pub(crate) fn hear_reaper(&mut self) {
+    /// Handles all queued messages from the reaper.
+    pub(crate) fn read_reaper(&mut self) {
         let mut orphans = false;
         while !self.reaper_lost {
             match self.link.receive() {
                 Ok(Some(Message::Reaped { pid, status })) => match self.by_pid.remove(&pid) {
-                    Some(slot) => self.main_ended(slot, Some(status)),
+                    Some(slot) => self.main_exited(slot, Some(status)),
                     None => orphans = true,
                 },
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(error) => {
-                    note(&format!("the guard is gone: {error}"));
+                    log_line(&format!("lost the connection to the reaper: {error}"));
                     self.reaper_lost = true;
                 }
             }
         }
         if orphans {
             let now = clock::boot_ms();
-            for slot in self.leftovers.clone() {
+            for slot in self.lingering.clone() {
                 self.drive(slot, now);
             }
         }
     }
 
-    fn hear_signals(&mut self) {
+    fn read_signals(&mut self) {
         while let Ok(Some(_)) = self.signals.read_signal() {
-            self.idle.wish_to_leave(clock::boot_ms());
+            self.idle.on_sigterm(clock::boot_ms());
         }
     }
 
@@ -299,95 +303,96 @@ impl Executor {
                 Ok((stream, _)) => stream,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => {
-                    // Out of descriptors: the listener stays ready, and the loop must not spin on it.
+                    // Probably out of descriptors. The listener stays readable, so sleep to avoid a busy
+                    // loop.
                     std::thread::sleep(Duration::from_millis(2));
                     return;
                 }
             };
             if self.connections.len() >= CONNECTIONS_MAX {
-                note("too many connections; one was refused");
+                log_line("rejected a connection: too many open connections");
                 continue;
             }
-            let number = self.next_connection;
+            let connection_id = self.next_connection;
             self.next_connection += 1;
             let Ok(connection) = Connection::new(stream) else { continue };
-            let event = EpollEvent::new(connection.interest, Token::Connection(number).pack());
+            let event = EpollEvent::new(connection.interest, Token::Connection(connection_id).pack());
             if self.epoll.add(&connection.stream, event).is_ok() {
-                self.connections.insert(number, connection);
+                self.connections.insert(connection_id, connection);
             }
         }
     }
 
-    fn read_connection(&mut self, number: u64) {
-        let Some(connection) = self.connections.get_mut(&number) else { return };
-        if connection.has_room() && connection.read(&mut self.buffer).is_err() {
-            self.drop_connection(number);
+    fn read_connection(&mut self, connection_id: u64) {
+        let Some(connection) = self.connections.get_mut(&connection_id) else { return };
+        if connection.has_capacity() && connection.read(&mut self.buffer).is_err() {
+            self.drop_connection(connection_id);
         }
     }
 
-    /// Answers what was asked, pushes ends, and tells epoll what each connection waits for.
-    fn settle(&mut self, touched: &HashSet<u64>) {
+    /// Handles buffered requests, pushes exit notifications and updates each connection's epoll interest.
+    fn service_connections(&mut self, touched: &HashSet<u64>) {
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
-        for number in numbers {
-            let Some(connection) = self.connections.get(&number) else { continue };
-            let news = connection.watches && connection.next_end < self.next_end;
-            if !touched.contains(&number) && !news {
+        for connection_id in numbers {
+            let Some(connection) = self.connections.get(&connection_id) else { continue };
+            let has_new_exits = connection.watches && connection.next_exit_seq < self.next_exit_seq;
+            if !touched.contains(&connection_id) && !has_new_exits {
                 continue;
             }
-            // A flush may make room for requests that were left in the buffer; two rounds are the end of it, for
-            // epoll calls again when the socket takes more.
+            // A flush can free queue space for buffered requests. Two rounds are enough, because epoll fires
+            // again when the socket becomes writable.
             for _ in 0..2 {
-                if self.answer_requests(number).is_err() || self.push_ends(number).is_err() {
-                    self.drop_connection(number);
+                if self.handle_requests(connection_id).is_err() || self.push_exits(connection_id).is_err() {
+                    self.drop_connection(connection_id);
                     break;
                 }
             }
-            self.update_interest(number);
+            self.update_interest(connection_id);
         }
     }
 
-    fn update_interest(&mut self, number: u64) {
-        let Some(connection) = self.connections.get_mut(&number) else { return };
-        let wanted = connection.wanted();
-        if wanted != connection.interest {
-            connection.interest = wanted;
-            let mut event = EpollEvent::new(wanted, Token::Connection(number).pack());
+    fn update_interest(&mut self, connection_id: u64) {
+        let Some(connection) = self.connections.get_mut(&connection_id) else { return };
+        let interest = connection.desired_interest();
+        if interest != connection.interest {
+            connection.interest = interest;
+            let mut event = EpollEvent::new(interest, Token::Connection(connection_id).pack());
             if self.epoll.modify(&connection.stream, &mut event).is_err() {
-                self.drop_connection(number);
+                self.drop_connection(connection_id);
             }
         }
     }
 
-    fn push_ends(&mut self, number: u64) -> io::Result<()> {
-        let Some(connection) = self.connections.get_mut(&number) else { return Ok(()) };
-        while connection.watches && connection.has_room() {
-            let Some((&seq, slot)) = self.ends.range(connection.next_end..).next() else {
-                connection.next_end = self.next_end;
+    fn push_exits(&mut self, connection_id: u64) -> io::Result<()> {
+        let Some(connection) = self.connections.get_mut(&connection_id) else { return Ok(()) };
+        while connection.watches && connection.has_capacity() {
+            let Some((&seq, slot)) = self.exits.range(connection.next_exit_seq..).next() else {
+                connection.next_exit_seq = self.next_exit_seq;
                 break;
             };
-            connection.next_end = seq + 1;
-            if let Some(ended) = self.attempts.get(slot).and_then(|attempt| attempt.record.ended.clone()) {
-                let say = Some(crate::protocol::Say::Ended(ended));
-                connection.push(&crate::protocol::Answer { seq: 0, say });
+            connection.next_exit_seq = seq + 1;
+            if let Some(ended) = self.attempts.get(slot).and_then(|attempt| attempt.record.exit.clone()) {
+                let body = Some(crate::protocol::ResponseBody::Exited(ended));
+                connection.push(&crate::protocol::Response { seq: 0, body });
             }
         }
         connection.flush()
     }
 
-    pub(crate) fn drop_connection(&mut self, number: u64) {
-        if let Some(connection) = self.connections.remove(&number) {
+    pub(crate) fn drop_connection(&mut self, connection_id: u64) {
+        if let Some(connection) = self.connections.remove(&connection_id) {
             let _ = self.epoll.delete(&connection.stream);
         }
-        self.idle.note_agents(self.agents(), clock::boot_ms());
+        self.idle.set_agents(self.agents(), clock::boot_ms());
     }
 
-    /// Counts the agents: connections that watch for ends. One that only asks who is there is none.
+    /// Returns the number of connected agents. Only connections that subscribe to exits count.
     pub(crate) fn agents(&self) -> usize {
         self.connections.values().filter(|connection| connection.watches).count()
     }
 
-    /// Plans the next look at `slot`, in place of the one planned before.
-    pub(crate) fn plan(&mut self, slot: u64, at: Option<u64>) {
+    /// Sets or clears the timer of `slot`, replacing the previous one.
+    pub(crate) fn schedule(&mut self, slot: u64, at: Option<u64>) {
         let Some(attempt) = self.attempts.get_mut(&slot) else { return };
         if let Some(old) = attempt.wake.take() {
             self.timers.remove(&(old, slot));
@@ -398,17 +403,17 @@ impl Executor {
         }
     }
 
-    /// Plans a look at the executor itself.
-    pub(crate) fn plan_housekeeping(&mut self, at: Option<u64>) {
+    /// Sets or clears the executor's own timer.
+    pub(crate) fn schedule_housekeeping(&mut self, at: Option<u64>) {
         self.timers.retain(|&(_, slot)| slot != HOUSEKEEPING);
         if let Some(at) = at {
             self.timers.insert((at, HOUSEKEEPING));
         }
     }
 
-    fn fire(&mut self, now: u64) {
-        let mut spent = [0u8; 8];
-        let _ = nix::unistd::read(&self.timer, &mut spent);
+    fn fire_timers(&mut self, now: u64) {
+        let mut expirations = [0u8; 8];
+        let _ = nix::unistd::read(&self.timer, &mut expirations);
         self.timer_set = 0;
         while let Some(&(at, slot)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, slot));
@@ -431,7 +436,7 @@ impl Executor {
         let spec = Itimerspec { it_interval: zero, it_value: value };
         match rustix::time::timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &spec) {
             Ok(_) => self.timer_set = at,
-            Err(error) => note(&format!("the timer cannot be set: {error}")),
+            Err(error) => log_line(&format!("cannot set the timer: {error}")),
         }
     }
 }

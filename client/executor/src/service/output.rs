@@ -9,26 +9,26 @@ use super::attempt::Attempt;
 use super::token::Token;
 use crate::logs::files::{self, Policy, Stream};
 use crate::logs::writer::LogTarget;
-use crate::process::note;
+use crate::process::log_line;
 use crate::protocol::TAIL_BYTES_MAX;
 
 impl Attempt {
-    /// Writes output of one stream to its files and remembers the last of it.
-    pub(super) fn take_output(&mut self, which: usize, bytes: &[u8]) {
+    /// Writes output from one stream to all destinations and appends it to the tail.
+    pub(super) fn write_output(&mut self, stream_index: usize, bytes: &[u8]) {
         let record = &self.record;
-        let place = LogTarget {
+        let target = LogTarget {
             dir: record.log_dir.as_ref(),
             task: &record.id.task,
-            stream: Stream::ALL[which],
+            stream: Stream::ALL[stream_index],
             policy: Policy { files: record.log_files, file_bytes: record.log_file_bytes },
         };
-        self.sinks[which].write(place, bytes);
-        self.extra.write(Stream::ALL[which], bytes);
-        self.remember(bytes);
+        self.sinks[stream_index].write(target, bytes);
+        self.extra.write(Stream::ALL[stream_index], bytes);
+        self.append_tail(bytes);
     }
 
-    /// Takes the last output from the files, where the executor that saw it has died.
-    pub(super) fn recall_tail(&mut self) {
+    /// Rebuilds the tail from the log files, after the executor that saw the output has died.
+    pub(super) fn reload_tail(&mut self) {
         let record = &self.record;
         let since = UNIX_EPOCH + Duration::from_millis(record.started_wall_ms);
         let mut last = Vec::new();
@@ -41,39 +41,39 @@ impl Attempt {
                 TAIL_BYTES_MAX / 2,
             ));
         }
-        self.remember(&last);
+        self.append_tail(&last);
     }
 }
 
 impl Executor {
-    /// Registers the pipes of an attempt.
+    /// Registers the output pipes of an attempt with epoll.
     pub(super) fn watch_output(&mut self, slot: u64) {
         let Some(attempt) = self.attempts.get(&slot) else { return };
-        for (which, pipe) in attempt.pipes.iter().enumerate() {
+        for (stream_index, pipe) in attempt.pipes.iter().enumerate() {
             let Some(pipe) = pipe else { continue };
-            let event = EpollEvent::new(EpollFlags::EPOLLIN, Token::Output(slot, which).pack());
+            let event = EpollEvent::new(EpollFlags::EPOLLIN, Token::Output(slot, stream_index).pack());
             if let Err(errno) = self.epoll.add(pipe, event) {
-                note(&format!("output of a task is not read: {}", errno.desc()));
+                log_line(&format!("cannot watch the output of a task: {}", errno.desc()));
             }
         }
     }
 
-    /// Reads at most `budget` bytes of a stream into its files; closes it at its end.
-    pub(super) fn pump(&mut self, slot: u64, which: usize, budget: usize) {
+    /// Copies about `budget` bytes at most from a stream to its log files, and closes the stream at EOF.
+    pub(super) fn pump(&mut self, slot: u64, stream_index: usize, budget: usize) {
         let Executor { attempts, buffer, epoll, .. } = self;
         let Some(attempt) = attempts.get_mut(&slot) else { return };
         let mut taken = 0;
         while taken < budget {
-            let Some(pipe) = &attempt.pipes[which] else { return };
+            let Some(pipe) = &attempt.pipes[stream_index] else { return };
             match nix::unistd::read(pipe, buffer) {
                 Ok(0) => {
-                    // The reaper holds the same pipe, so closing it here would leave it in the epoll.
+                    // The reaper holds a duplicate of the pipe, so closing it would not remove it from epoll.
                     let _ = epoll.delete(pipe);
-                    attempt.pipes[which] = None;
+                    attempt.pipes[stream_index] = None;
                 }
                 Ok(bytes) => {
                     taken += bytes;
-                    attempt.take_output(which, &buffer[..bytes]);
+                    attempt.write_output(stream_index, &buffer[..bytes]);
                 }
                 Err(nix::errno::Errno::EINTR) => {}
                 Err(_) => return,

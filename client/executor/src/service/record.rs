@@ -1,93 +1,92 @@
 //! The persistent record of an attempt, kept by the reaper and in the journal.
 
 use crate::isolation::pid_namespace::Init;
-use crate::protocol::{Also, Cause, Ended, Id, Usage, User};
+use crate::protocol::{Cause, Exited, ExtraOutput, Id, Usage, User};
 
-/// What reaper and journal keep of an attempt, so that the next executor can go on with it.
+/// The state of an attempt that a new executor needs to resume supervising it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Record {
-    /// The attempt.
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    /// The executor's own number of it; names its control group and is never reused.
+    /// The executor's number for the attempt. It names the cgroup and is never reused.
     #[prost(uint64, tag = "2")]
     pub slot: u64,
-    /// Main process; 0 until it is known.
+    /// The PID of the main process, or 0 until it is known.
     #[prost(uint32, tag = "3")]
     pub pid: u32,
     /// Whether `exec` succeeded.
     #[prost(bool, tag = "4")]
     pub confirmed: bool,
-    /// Wall time of the start.
+    /// The wall-clock start time.
     #[prost(uint64, tag = "5")]
     pub started_wall_ms: u64,
-    /// Boot time of the start.
+    /// The start time on the boot clock.
     #[prost(uint64, tag = "6")]
     pub started_boot_ms: u64,
-    /// Directory of the log files.
     #[prost(string, tag = "7")]
     pub log_dir: String,
-    /// Log files kept per stream.
+    /// The number of log files to keep per stream.
     #[prost(uint32, tag = "8")]
     pub log_files: u32,
-    /// Size of one log file.
+    /// The maximum size of one log file in bytes.
     #[prost(uint64, tag = "9")]
     pub log_file_bytes: u64,
-    /// Signal for leftovers.
+    /// The default stop signal, also sent to processes that outlive the main process.
     #[prost(int32, tag = "10")]
     pub stop_signal: i32,
-    /// Time for leftovers.
+    /// Milliseconds between the stop signal and SIGKILL.
     #[prost(uint64, tag = "11")]
     pub stop_timeout_ms: u64,
-    /// Fence in boot time, 0 for none.
+    /// The fence deadline in boot time. 0 means no fence.
     #[prost(uint64, tag = "12")]
     pub deadline_boot_ms: u64,
-    /// Whether a stop was asked for.
+    /// Whether a stop was requested.
     #[prost(bool, tag = "13")]
     pub stopping: bool,
-    /// When SIGKILL is due, in boot time; 0 for never.
+    /// When SIGKILL is due, in boot time. 0 means never.
     #[prost(uint64, tag = "14")]
     pub kill_at_boot_ms: u64,
-    /// Set when our SIGKILL went out: why.
+    /// Why the executor sent SIGKILL, if it did.
     #[prost(enumeration = "Cause", optional, tag = "15")]
     pub killed: Option<i32>,
-    /// The main process' wait status, once reaped.
+    /// The wait status of the main process, once it has been reaped.
     #[prost(int32, optional, tag = "16")]
     pub wait_status: Option<i32>,
-    /// The end.
+    /// The exit report, once all processes are gone.
     #[prost(message, optional, tag = "17")]
-    pub ended: Option<Ended>,
-    /// Whether its reaper has died, so that nobody here is its parent.
+    pub exit: Option<Exited>,
+    /// Whether the main process is not a child of the current reaper, because it is external or its reaper
+    /// died.
     #[prost(bool, tag = "18")]
     pub foreign: bool,
-    /// The init of its pid namespace; 0 without one.
+    /// The PID of the pid namespace's init, or 0 without a namespace.
     #[prost(uint32, tag = "19")]
     pub init_pid: u32,
-    /// Number of that namespace.
+    /// The inode number of the pid namespace.
     #[prost(uint64, tag = "20")]
     pub init_namespace: u64,
-    /// What it had used when that was last asked for, or at its end.
+    /// The resource usage at the last measurement or at exit.
     #[prost(message, optional, boxed, tag = "21")]
-    pub used: Option<Box<Usage>>,
-    /// How long before the fence's deadline it is told to stop.
+    pub usage: Option<Box<Usage>>,
+    /// How many milliseconds before the fence deadline the stop signal is sent.
     #[prost(uint64, tag = "22")]
     pub fence_grace_ms: u64,
-    /// Whether it was told to stop by its fence: from then on that cannot be moved.
+    /// Whether the fence has sent the stop signal. The deadline cannot be extended after that.
     #[prost(bool, tag = "23")]
     pub fenced: bool,
-    /// Whether somebody else started it.
+    /// Whether another program started the process.
     #[prost(bool, tag = "24")]
     pub external: bool,
-    /// Where output goes beside the log files.
+    /// Output destinations in addition to the log files.
     #[prost(message, optional, tag = "30")]
-    pub also: Option<Also>,
-    /// With whose rights; the executor's own without.
+    pub extra_output: Option<ExtraOutput>,
+    /// The user as whom the extra output file is opened. Defaults to the executor's user.
     #[prost(message, optional, tag = "31")]
     pub user: Option<User>,
 }
 
 impl Record {
-    /// Returns the init of its pid namespace while that lives.
+    /// Returns the init of the attempt's pid namespace if it is still running.
     pub(super) fn init(&self) -> Option<Init> {
         let init = Init { pid: self.init_pid, namespace: self.init_namespace };
         init.is_alive().then_some(init)

@@ -5,7 +5,8 @@ use std::io;
 use super::Executor;
 use crate::clock;
 use crate::protocol::{
-    Answer, Ask, Done, Hello, Id, Item, Listing, Refused, Request, Say, Signal, Start, Stop, VERSION, Welcome,
+    Done, Hello, Id, Item, Listing, Refused, Request, RequestBody, Response, ResponseBody, Signal, Start,
+    Stop, VERSION, Welcome,
 };
 
 /// Maximum number of running and uncollected attempts: twice the 10,000 allocations of the largest group.
@@ -15,168 +16,173 @@ const ATTEMPTS_MAX: usize = 20_000;
 const LIST_PAGE: usize = 500;
 
 impl Executor {
-    /// Answers what a connection has asked, as far as its queue has room.
+    /// Handles a connection's buffered requests until its output queue is full.
     ///
     /// # Errors
-    /// When the connection must be closed.
-    pub(super) fn answer_requests(&mut self, number: u64) -> io::Result<()> {
+    /// Fails on an invalid frame or a write error. The caller must close the connection.
+    pub(super) fn handle_requests(&mut self, connection_id: u64) -> io::Result<()> {
         loop {
-            let Some(connection) = self.connections.get_mut(&number) else { return Ok(()) };
+            let Some(connection) = self.connections.get_mut(&connection_id) else { return Ok(()) };
             let request = connection
                 .next_request()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            let Some(Request { seq, ask }) = request else { break };
-            let greeted = connection.greeted;
-            let say = match ask {
-                Some(Ask::Hello(hello)) => self.greet(number, &hello),
+            let Some(Request { seq, body }) = request else { break };
+            let handshake_done = connection.handshake_done;
+            let response = match body {
+                Some(RequestBody::Hello(hello)) => self.handle_hello(connection_id, &hello),
                 // An agent with another protocol version may still replace an idle executor.
-                Some(ask) if greeted || matches!(ask, Ask::Leave(_)) => self.answer(ask),
+                Some(body) if handshake_done || matches!(body, RequestBody::Shutdown(_)) => {
+                    self.handle_request(body)
+                }
                 Some(_) => refuse("invalid", "the first request must be a hello"),
-                None => refuse("invalid", "this keeper does not know the request"),
+                None => refuse("invalid", "this executor does not support the request"),
             };
-            if let Some(connection) = self.connections.get_mut(&number) {
-                connection.push(&Answer { seq, say: Some(say) });
+            if let Some(connection) = self.connections.get_mut(&connection_id) {
+                connection.push(&Response { seq, body: Some(response) });
             }
         }
-        match self.connections.get_mut(&number) {
+        match self.connections.get_mut(&connection_id) {
             Some(connection) => connection.flush(),
             None => Ok(()),
         }
     }
 
-    fn greet(&mut self, number: u64, hello: &Hello) -> Say {
+    fn handle_hello(&mut self, connection_id: u64, hello: &Hello) -> ResponseBody {
         let compatible = hello.version == VERSION;
-        if let Some(connection) = self.connections.get_mut(&number) {
-            connection.greeted = compatible;
+        if let Some(connection) = self.connections.get_mut(&connection_id) {
+            connection.handshake_done = compatible;
             connection.watches = compatible && hello.watch;
         }
-        self.idle.note_agents(self.agents(), clock::boot_ms());
-        Say::Welcome(Welcome {
+        self.idle.set_agents(self.agents(), clock::boot_ms());
+        ResponseBody::Welcome(Welcome {
             version: VERSION,
             executor_pid: std::process::id(),
             reaper_pid: self.shared.reaper_pid,
             attempts: self.attempts.len() as u32,
-            deaths: self.shared.deaths,
-            image: self.shared.image.clone(),
+            crashes: self.shared.crashes,
+            binary_id: self.shared.binary_id.clone(),
         })
     }
 
-    fn answer(&mut self, ask: Ask) -> Say {
-        match ask {
-            Ask::Hello(_) => refuse("invalid", "one hello is enough"),
-            Ask::Start(start) => self.answer_start(&start),
-            Ask::Signal(Signal { id, signal }) => match self.running(&id) {
-                Err(refusal) => refusal,
-                Ok(_) if !(1..=64).contains(&signal) => refuse("invalid", "there is no such signal"),
+    fn handle_request(&mut self, body: RequestBody) -> ResponseBody {
+        match body {
+            RequestBody::Hello(_) => refuse("invalid", "duplicate hello"),
+            RequestBody::Start(start) => self.handle_start(&start),
+            RequestBody::Signal(Signal { id, signal }) => match self.running(&id) {
+                Err(response) => response,
+                Ok(_) if !(1..=64).contains(&signal) => refuse("invalid", "invalid signal number"),
                 Ok(slot) => {
                     self.signal_main(slot, signal);
-                    Say::Done(Done {})
+                    ResponseBody::Done(Done {})
                 }
             },
-            Ask::Stop(Stop { id, signal, timeout_ms }) => match self.running(&id) {
-                Err(refusal) => refusal,
-                Ok(_) if !(0..=64).contains(&signal) => refuse("invalid", "there is no such signal"),
+            RequestBody::Stop(Stop { id, signal, timeout_ms }) => match self.running(&id) {
+                Err(response) => response,
+                Ok(_) if !(0..=64).contains(&signal) => refuse("invalid", "invalid signal number"),
                 Ok(slot) => {
                     self.stop(slot, signal, timeout_ms);
-                    Say::Done(Done {})
+                    ResponseBody::Done(Done {})
                 }
             },
-            Ask::List(list) => self.list(list.after),
-            Ask::Collect(collect) => match self.by_id.get(&collect.id) {
-                None => Say::Done(Done {}),
-                Some(slot) if self.leftovers.contains(slot) || !self.ended(*slot) => {
-                    refuse("running", "an attempt that has not ended cannot be collected")
+            RequestBody::List(list) => self.list(list.after),
+            RequestBody::Collect(collect) => match self.by_id.get(&collect.id) {
+                None => ResponseBody::Done(Done {}),
+                Some(slot) if self.lingering.contains(slot) || !self.has_exited(*slot) => {
+                    refuse("running", "cannot collect an attempt that is still running")
                 }
                 Some(&slot) => {
                     self.collect(slot);
-                    Say::Done(Done {})
+                    ResponseBody::Done(Done {})
                 }
             },
-            Ask::SetDeadline(fence) => match self.running(&fence.id) {
-                Err(refusal) => refusal,
+            RequestBody::SetDeadline(fence) => match self.running(&fence.id) {
+                Err(response) => response,
                 Ok(slot) => {
                     self.set_deadline(slot, fence.boot_ms);
-                    Say::Done(Done {})
+                    ResponseBody::Done(Done {})
                 }
             },
-            Ask::Stats(stats) => match self.by_id.get(&stats.id) {
-                None => refuse("unknown", "the keeper does not know this attempt"),
-                Some(&slot) => Say::Usage(self.measure(slot)),
+            RequestBody::Stats(stats) => match self.by_id.get(&stats.id) {
+                None => refuse("unknown", "attempt not found in the executor"),
+                Some(&slot) => ResponseBody::Usage(self.measure(slot)),
             },
-            Ask::Leave(_) if !self.attempts.is_empty() => refuse("busy", "the keeper holds attempts"),
-            Ask::Leave(_) => {
-                self.idle.order_to_leave();
-                Say::Done(Done {})
+            RequestBody::Shutdown(_) if !self.attempts.is_empty() => {
+                refuse("busy", "the executor still has attempts")
+            }
+            RequestBody::Shutdown(_) => {
+                self.idle.request_shutdown();
+                ResponseBody::Done(Done {})
             }
         }
     }
 
-    fn answer_start(&mut self, start: &Start) -> Say {
+    fn handle_start(&mut self, start: &Start) -> ResponseBody {
         if let Some(attempt) = self.by_id.get(&start.id).and_then(|slot| self.attempts.get(slot)) {
             let record = &attempt.record;
-            return Say::Started(crate::protocol::Started {
+            return ResponseBody::Started(crate::protocol::Started {
                 pid: record.pid,
                 at_wall_ms: record.started_wall_ms,
             });
         }
-        if self.idle.is_leaving() {
-            return refuse("leaving", "the keeper is about to leave");
+        if self.idle.is_shutting_down() {
+            return refuse("leaving", "the executor is shutting down");
         }
         if self.attempts.len() >= ATTEMPTS_MAX {
-            return refuse("full", "the keeper holds as many attempts as it may; collect the ended ones");
+            return refuse("full", "the executor has reached its attempt limit; collect the exited attempts");
         }
-        if self.attempts.len() - self.ends.len() >= self.running_max {
+        if self.attempts.len() - self.exits.len() >= self.running_max {
             return refuse(
                 "full",
-                "the keeper has no descriptors left for another task; raise the limit of open files",
+                "the executor has no file descriptors left for another task; raise the open-file limit",
             );
         }
         match self.start(start) {
-            Ok(started) => Say::Started(started),
-            Err(failure) => Say::StartFailed(failure),
+            Ok(started) => ResponseBody::Started(started),
+            Err(failure) => ResponseBody::StartFailed(failure),
         }
     }
 
-    fn list(&self, after: u64) -> Say {
+    fn list(&self, after: u64) -> ResponseBody {
         let mut items = Vec::new();
         for (&slot, attempt) in self.attempts.range(after + 1..) {
             if items.len() == LIST_PAGE {
                 break;
             }
             let record = &attempt.record;
-            // Tails travel with the pushed ends: a page must stay small.
-            let ended =
-                record.ended.clone().map(|ended| crate::protocol::Ended { tail: String::new(), ..ended });
+            // Omit the tail to keep pages small. Exit notifications include it.
+            let exit =
+                record.exit.clone().map(|ended| crate::protocol::Exited { tail: String::new(), ..ended });
             items.push((
                 slot,
                 Item {
                     id: record.id.clone(),
                     pid: record.pid,
                     started_wall_ms: record.started_wall_ms,
-                    ended,
+                    exit,
                     stopping: record.stopping,
                     external: record.external,
                 },
             ));
         }
         let next = if items.len() == LIST_PAGE { items.last().map_or(0, |(slot, _)| *slot) } else { 0 };
-        Say::Listing(Listing { items: items.into_iter().map(|(_, item)| item).collect(), next })
+        ResponseBody::Listing(Listing { items: items.into_iter().map(|(_, item)| item).collect(), next })
     }
 
-    fn ended(&self, slot: u64) -> bool {
-        self.attempts.get(&slot).is_some_and(super::attempt::Attempt::has_ended)
+    fn has_exited(&self, slot: u64) -> bool {
+        self.attempts.get(&slot).is_some_and(super::attempt::Attempt::has_exited)
     }
 
-    /// Finds an attempt that has not ended. One that has is no error: what was asked for can no longer be missed.
-    fn running(&self, id: &Id) -> Result<u64, Say> {
+    /// Returns the slot of a running attempt, or the response to send instead. A request for an exited
+    /// attempt succeeds, because nothing is left to do.
+    fn running(&self, id: &Id) -> Result<u64, ResponseBody> {
         match self.by_id.get(id) {
-            None => Err(refuse("unknown", "the keeper does not know this attempt")),
-            Some(&slot) if self.ended(slot) => Err(Say::Done(Done {})),
+            None => Err(refuse("unknown", "attempt not found in the executor")),
+            Some(&slot) if self.has_exited(slot) => Err(ResponseBody::Done(Done {})),
             Some(&slot) => Ok(slot),
         }
     }
 }
 
-fn refuse(kind: &str, message: &str) -> Say {
-    Say::Refused(Refused { kind: kind.into(), message: message.into() })
+fn refuse(kind: &str, message: &str) -> ResponseBody {
+    ResponseBody::Refused(Refused { kind: kind.into(), message: message.into() })
 }

@@ -6,61 +6,63 @@ use super::attempt::Attempt;
 use super::record::Record;
 use super::{Executor, Shared, journal};
 use crate::clock;
-use crate::link::{Held, Message};
-use crate::process::note;
+use crate::link::{Message, ReaperEntry};
+use crate::process::log_line;
 
 impl Executor {
-    /// Takes over what the reaper holds and what the journal tells beyond that.
-    pub(super) fn restore(&mut self, held: Vec<Held>) {
+    /// Restores the attempts that the reaper holds, and any others that the journal records.
+    pub(super) fn restore(&mut self, entries: Vec<ReaperEntry>) {
         let mut journaled = journal::load(&self.shared.dir.join("journal"));
         let mut records = 0;
-        for held in held {
-            journaled.retain(|record| record.slot != held.slot);
-            records += usize::from(self.restore_held(held));
+        for entry in entries {
+            journaled.retain(|record| record.slot != entry.slot);
+            records += usize::from(self.restore_entry(entry));
         }
         for record in journaled {
             self.next_slot = self.next_slot.max(record.slot + 1);
-            if record.external && record.ended.is_none() {
-                // It may well run on: the agent finds it at its engine, and brings it again.
+            if record.external && record.exit.is_none() {
+                // The container may still be running. The agent finds it through Docker and attaches it
+                // again.
                 continue;
             }
             records += 1;
             let slot = record.slot;
             let record = Record { foreign: true, ..record };
-            self.adopt(Attempt::new(record, [None, None], false));
-            if self.attempts.get(&slot).is_some_and(|attempt| !attempt.has_ended()) {
-                // Its reaper is gone, and its pipes with it: what still runs of it is ended, then it is lost.
-                self.main_ended(slot, None);
+            self.insert_restored(Attempt::new(record, [None, None], false));
+            if self.attempts.get(&slot).is_some_and(|attempt| !attempt.has_exited()) {
+                // The attempt's reaper and pipes are gone. Stop any remaining processes and report the
+                // attempt as lost.
+                self.main_exited(slot, None);
             }
         }
         for slot in self.shared.cgroups.slots() {
             if !self.attempts.contains_key(&slot) {
-                // The journal was behind (a full disk) when reaper and executor died. Nobody will ever ask for it, and its
-                // replacement may already be on its way.
+                // The journal was stale (a full disk) when the reaper and the executor died. Kill the
+                // untracked attempt, because its replacement may already be starting.
                 self.shared.cgroups.kill(slot);
                 self.remove_group(slot);
             }
         }
         if records > 0 {
-            note(&format!("took over {records} attempts"));
+            log_line(&format!("restored {records} attempts"));
         }
         let Executor { journal, attempts, .. } = self;
         journal.rewrite(attempts.values().map(|attempt| &attempt.record));
     }
 
-    fn restore_held(&mut self, held: Held) -> bool {
-        let Ok(mut record) = Record::decode(&held.record[..]) else {
-            note("a record held by the guard cannot be read");
+    fn restore_entry(&mut self, entry: ReaperEntry) -> bool {
+        let Ok(mut record) = Record::decode(&entry.record[..]) else {
+            log_line("cannot decode a record from the reaper");
             return false;
         };
-        let slot = held.slot;
+        let slot = entry.slot;
         self.next_slot = self.next_slot.max(slot + 1);
-        // A program that ran, exited with 127 and lost its executor between exec and the next message looks like one that did
-        // not run; that instant is what a second run costs to exclude.
-        let never_ran = held.pid == 0 && record.pid == 0;
-        let failed_to_run = !record.confirmed && held.status.is_some_and(|status| status == 127 << 8);
-        if record.ended.is_none() && (never_ran || failed_to_run) {
-            // The agent had no answer and asks again. Only an init may have been made for it.
+        // If the executor died right after `exec` and the program then exited with 127, this looks like a
+        // failed `exec`. The program runs a second time in that rare case.
+        let never_ran = entry.pid == 0 && record.pid == 0;
+        let failed_to_run = !record.confirmed && entry.status.is_some_and(|status| status == 127 << 8);
+        if record.exit.is_none() && (never_ran || failed_to_run) {
+            // The agent got no response and will retry. At most a namespace init was created.
             if let Some(init) = record.init() {
                 init.kill();
             }
@@ -68,19 +70,19 @@ impl Executor {
             self.remove_group(slot);
             return false;
         }
-        if record.ended.is_some() {
-            self.adopt(Attempt::new(record, [None, None], false));
+        if record.exit.is_some() {
+            self.insert_restored(Attempt::new(record, [None, None], false));
             return true;
         }
-        record.pid = held.pid.max(record.pid);
+        record.pid = entry.pid.max(record.pid);
         record.confirmed = true;
-        let (pid, status) = (record.pid, held.status);
-        let mut pipes = held.pipes.into_iter();
+        let (pid, status) = (record.pid, entry.status);
+        let mut pipes = entry.pipes.into_iter();
         let attempt = Attempt::new(record, [pipes.next(), pipes.next()], status.is_none());
-        self.adopt(attempt);
+        self.insert_restored(attempt);
         self.watch_output(slot);
         if status.is_some() {
-            self.main_ended(slot, status);
+            self.main_exited(slot, status);
         } else {
             self.by_pid.insert(pid, slot);
             self.drive(slot, clock::boot_ms());
@@ -88,28 +90,33 @@ impl Executor {
         true
     }
 
-    fn adopt(&mut self, mut attempt: Attempt) {
-        let (slot, ended) = (attempt.record.slot, attempt.has_ended());
-        attempt.adopted = true;
+    fn insert_restored(&mut self, mut attempt: Attempt) {
+        let (slot, ended) = (attempt.record.slot, attempt.has_exited());
+        attempt.restored = true;
         self.by_id.insert(attempt.record.id.clone(), slot);
         self.attempts.insert(slot, attempt);
         if ended {
-            self.remember_end(slot);
+            self.queue_exit(slot);
         }
     }
 
-    /// Gives up all it has, for the next executor under this process as its reaper.
-    pub(super) fn hand_over(self) -> (Shared, Vec<Held>) {
-        let held = self.attempts.into_values().map(|mut attempt| {
+    /// Converts the state into reaper entries, so that this process can become the reaper.
+    pub(super) fn hand_over(self) -> (Shared, Vec<ReaperEntry>) {
+        let entries = self.attempts.into_values().map(|mut attempt| {
             attempt.record.foreign = true;
             let Attempt { record, pipes, main_alive, .. } = attempt;
-            let over = !main_alive;
+            let exited = !main_alive;
             let bytes = record.encode_to_vec();
-            let mut held =
-                Held::foreign(record.slot, bytes, pipes.into_iter().flatten().collect(), record.pid, over);
-            held.status = held.status.or(record.wait_status);
-            held
+            let mut entry = ReaperEntry::inherited(
+                record.slot,
+                bytes,
+                pipes.into_iter().flatten().collect(),
+                record.pid,
+                exited,
+            );
+            entry.status = entry.status.or(record.wait_status);
+            entry
         });
-        (self.shared, held.collect())
+        (self.shared, entries.collect())
     }
 }

@@ -8,49 +8,50 @@ use std::ffi::c_void;
 use std::io;
 use std::os::fd::RawFd;
 
-/// What runs in the child. It must not return, allocate, unwind or touch thread-local state of libc.
+/// The function that runs in the child. It must not return, allocate, unwind or touch libc's thread-local
+/// state.
 pub(crate) type Body = extern "C" fn(*mut c_void) -> i32;
 
-/// The stack children run on, one after the other.
+/// The stack on which children run until `exec`, one at a time.
 #[derive(Debug)]
 pub(crate) struct Stack {
     memory: Box<[u128]>,
 }
 
-/// How a child came to be.
+/// A newly created child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Born {
-    /// Its process id.
+pub(crate) struct Spawned {
     pub(crate) pid: u32,
-    /// Whether it is in the control group already.
+    /// Whether the child was created directly in its cgroup.
     pub(crate) in_cgroup: bool,
 }
 
 const STACK_BYTES: usize = 64 << 10;
 
 impl Stack {
-    /// Reserves the stack; its pages cost memory from the first child on.
+    /// Allocates the stack. Its pages use memory only once a child has run.
     pub(crate) fn new() -> Stack {
         Stack { memory: vec![0u128; STACK_BYTES / 16].into_boxed_slice() }
     }
 
-    /// Runs `body(argument)` in a new child and returns when that has executed a program or ended.
+    /// Runs `body(argument)` in a new child and returns once the child has called `exec` or exited.
     ///
-    /// `before_fallback` is called when the child will not be born into `cgroup`, so that `body` can join it.
+    /// `before_fallback` is called if the child cannot be created in `cgroup`, so that `body` can join the
+    /// cgroup itself.
     ///
     /// # Safety
-    /// `argument` must be what `body` expects and stay valid during the call, this process must have one thread, and all
-    /// signals must be blocked, so that no handler runs in the child on this process' memory.
+    /// `argument` must be what `body` expects and stay valid during the call. This process must have one
+    /// thread, and all signals must be blocked so that no handler runs in the child on this process's memory.
     pub(crate) unsafe fn run(
         &mut self,
         body: Body,
         argument: *mut c_void,
         cgroup: Option<RawFd>,
         before_fallback: impl FnOnce(),
-    ) -> io::Result<Born> {
+    ) -> io::Result<Spawned> {
         // SAFETY: `clone3` has the same requirements as this function.
         match unsafe { self.clone3(body, argument, cgroup) } {
-            Ok(pid) => return Ok(Born { pid, in_cgroup: cgroup.is_some() }),
+            Ok(pid) => return Ok(Spawned { pid, in_cgroup: cgroup.is_some() }),
             Err(error) if may_be_unsupported(&error) => {}
             Err(error) => return Err(error),
         }
@@ -62,14 +63,18 @@ impl Stack {
             let top = self.memory.as_mut_ptr_range().end.cast::<c_void>();
             libc::clone(body, top, flags, argument)
         };
-        if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(Born { pid: pid as u32, in_cgroup: false }) }
+        if pid < 0 {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(Spawned { pid: pid as u32, in_cgroup: false })
+        }
     }
 
     /// # Safety
     /// Same requirements as [`Stack::run`].
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     unsafe fn clone3(&mut self, body: Body, argument: *mut c_void, cgroup: Option<RawFd>) -> io::Result<u32> {
-        /// `struct clone_args` of the kernel, version 2 (88 bytes).
+        /// Version 2 of the kernel's `struct clone_args` (88 bytes).
         #[repr(C)]
         #[derive(Default)]
         struct Arguments {
@@ -86,7 +91,7 @@ impl Stack {
             cgroup: u64,
         }
         const INTO_CGROUP: u64 = 0x2_0000_0000;
-        // With CLONE_PARENT the exit signal is that of the caller, and must be 0 here.
+        // With CLONE_PARENT the child inherits the caller's exit signal, and `exit_signal` must be 0.
         let mut arguments = Arguments {
             flags: (libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_PARENT) as u64,
             stack: self.memory.as_mut_ptr() as u64,
@@ -112,8 +117,9 @@ impl Stack {
     }
 }
 
-/// Whether another way to make the child may work where `clone3` did not: not known (ENOSYS), filtered by seccomp
-/// (EPERM), without this flag (EINVAL, E2BIG), or a group that takes no process that way (EBUSY, EOPNOTSUPP, EACCES).
+/// Returns whether plain `clone` may succeed after this `clone3` error: the call is missing (ENOSYS),
+/// filtered by seccomp (EPERM), lacks the flag (EINVAL, E2BIG), or the cgroup does not accept it (EBUSY,
+/// EOPNOTSUPP, EACCES).
 fn may_be_unsupported(error: &io::Error) -> bool {
     let known =
         [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::E2BIG, libc::EBUSY, libc::EOPNOTSUPP, libc::EACCES];

@@ -1,4 +1,5 @@
-//! What has a fence starts with a deadline, lives on what servers confirm, and ends for good without it.
+//! Tests of fencing. A fenced task starts with a deadline, runs while the servers renew its lease, and stops
+//! permanently when the lease expires.
 
 use client_core::spec::Fence;
 use proto::model::Lifecycle;
@@ -6,70 +7,74 @@ use proto::time::{BootTime, boottime};
 
 use super::*;
 
-const AFTER: Duration = Duration::from_secs(2);
+const FENCE_AFTER: Duration = Duration::from_secs(2);
 
 fn fenced(scripts: &[(&str, &str)]) -> Spec {
     let mut spec = scripted(JobType::Service, scripts);
-    spec.fence = Some(Fence { after: AFTER, token: 42 });
+    spec.fence = Some(Fence { after: FENCE_AFTER, token: 42 });
     spec.group.tasks.values_mut().for_each(|task| task.stop_timeout = Duration::ZERO);
     spec
 }
 
-impl Rig {
+impl Fixture {
     async fn confirm(&self, sent: BootTime) {
-        self.manager().confirmed(sent).await.expect("it runs");
+        self.manager().confirm_heartbeat(sent).await.expect("agent is running");
     }
 }
 
-async fn some_time() {
+async fn short_sleep() {
     tokio::time::sleep(Duration::from_millis(200)).await;
 }
 
 #[tokio::test]
-async fn what_has_a_fence_waits_for_the_servers_and_ends_without_them() {
-    let mut rig = Rig::with_clock(Clock::Machine).await;
+async fn fenced_task_needs_lease_to_start_and_keep_running() {
+    let mut fixture = Fixture::with_clock(Clock::System).await;
     let mut spec = fenced(&[("sweep", "run 10ms"), ("web", "run forever")]);
-    spec.group.tasks.get_mut("sweep").expect("it is there").lifecycle = Lifecycle::Poststop;
-    rig.run(1, spec).await;
-    some_time().await;
-    assert!(rig.attempts().is_empty(), "it has no deadline");
-    rig.confirm(BootTime(boottime().0 - 1_900)).await;
-    some_time().await;
-    assert!(rig.attempts().is_empty(), "this one has all but passed");
+    spec.group.tasks.get_mut("sweep").expect("task exists").lifecycle = Lifecycle::Poststop;
+    fixture.run(1, spec).await;
+    short_sleep().await;
+    assert!(fixture.attempts().is_empty(), "there is no deadline yet");
+    fixture.confirm(BootTime(boottime().0 - 1_900)).await;
+    short_sleep().await;
+    assert!(fixture.attempts().is_empty(), "the deadline is about to expire");
 
-    rig.confirm(boottime()).await;
-    rig.until(1, "runs", |status| status.state == AllocState::Running).await;
-    let start = rig.mock.starts().remove(0);
+    fixture.confirm(boottime()).await;
+    fixture.until(1, "runs", |status| status.state == AllocState::Running).await;
+    let start = fixture.mock.starts().remove(0);
     assert!(start.deadline_boot_ms.is_some_and(|at| at <= boottime().0 + 2_000), "{start:?}");
     assert!(start.env.contains(&("MINIJOB_FENCE_TOKEN".into(), "42".into())), "{:?}", start.env);
     for _ in 0..15 {
-        some_time().await;
-        rig.confirm(boottime()).await;
+        short_sleep().await;
+        fixture.confirm(boottime()).await;
     }
-    assert_eq!(*rig.manager().fence().borrow(), Some(AFTER));
+    assert_eq!(*fixture.manager().fence().borrow(), Some(FENCE_AFTER));
     let last = Instant::now();
-    let status = rig.until_ended(1).await;
-    assert!(last.elapsed() <= AFTER + Duration::from_millis(500), "{:?}", last.elapsed());
-    assert_eq!((status.state, reason(&status, "web")), (AllocState::Failed, Some(EndReason::Lease)));
-    rig.confirm(boottime()).await;
-    some_time().await;
-    assert_eq!(rig.attempts(), [1], "neither another try nor what comes after: a replacement may run");
-    assert_eq!(*rig.manager().fence().borrow(), None, "what has ended needs no heartbeats");
+    let status = fixture.until_ended(1).await;
+    assert!(last.elapsed() <= FENCE_AFTER + Duration::from_millis(500), "{:?}", last.elapsed());
+    assert_eq!((status.state, reason(&status, "web")), (AllocState::Failed, Some(ExitReason::Lease)));
+    fixture.confirm(boottime()).await;
+    short_sleep().await;
+    assert_eq!(
+        fixture.attempts(),
+        [1],
+        "no restart and no poststop task, because a replacement may be running"
+    );
+    assert_eq!(*fixture.manager().fence().borrow(), None, "a terminal allocation needs no lease");
 }
 
 #[tokio::test]
-async fn an_agent_that_is_back_knows_no_deadline_before_servers_say_so() {
-    let mut rig = Rig::with_clock(Clock::Machine).await;
-    rig.run(1, fenced(&[("web", "run forever")])).await;
-    rig.confirm(boottime()).await;
-    rig.until(1, "runs", |status| status.state == AllocState::Running).await;
-    rig.stop().await;
-    rig.start().await;
-    rig.confirm(boottime()).await;
+async fn restarted_agent_extends_deadline_after_lease_renewal() {
+    let mut fixture = Fixture::with_clock(Clock::System).await;
+    fixture.run(1, fenced(&[("web", "run forever")])).await;
+    fixture.confirm(boottime()).await;
+    fixture.until(1, "runs", |status| status.state == AllocState::Running).await;
+    fixture.stop().await;
+    fixture.start().await;
+    fixture.confirm(boottime()).await;
     for _ in 0..15 {
-        some_time().await;
-        rig.confirm(boottime()).await;
+        short_sleep().await;
+        fixture.confirm(boottime()).await;
     }
-    let status = rig.until(1, "runs", |status| status.state == AllocState::Running).await;
-    assert_eq!(task(&status, "web").attempt, 1, "its fence was moved on");
+    let status = fixture.until(1, "runs", |status| status.state == AllocState::Running).await;
+    assert_eq!(task(&status, "web").attempt, 1, "the deadline was extended");
 }

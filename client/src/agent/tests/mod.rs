@@ -1,14 +1,14 @@
-//! Whole allocations on a driver that plays scripts, with time that passes only when nothing else is left to do.
+//! Tests of whole allocations, with a scripted mock driver and paused time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use client_core::assignments::{DesiredStatus, Position, Wanted};
+use client_core::assignments::{AssignmentUpdate, DesiredStatus, Position};
 use client_core::spec::Spec;
 use client_core::testing::spec;
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::model::{
-    AllocState, AllocStatus, EndReason, Interval, JobType, TaskPhase, TaskStatus, Volume, VolumeSource,
+    AllocState, AllocStatus, ExitReason, Interval, JobType, TaskPhase, TaskStatus, Volume, VolumeSource,
 };
 use proto::time::BootTime;
 use tokio::time::Instant;
@@ -16,25 +16,27 @@ use tokio::time::Instant;
 use super::*;
 use crate::clock::Clock;
 use crate::drivers::testing::mock::Mock;
-use crate::drivers::{self, AttemptId, BoxFuture, Ends, Known, Reply, StartFailure, StartSpec, Started};
+use crate::drivers::{
+    self, AttemptId, AttemptInfo, BoxFuture, ExitStream, Reply, StartFailure, StartSpec, Started,
+};
 use crate::node::disk_usage::DiskUsage;
-use crate::runner::allocs::manager::Followed;
+use crate::runner::allocs::manager::ApplyOutcome;
 use crate::runner::tasks::user::DefaultUser;
 
 mod checks;
 mod fences;
-mod halts;
-mod leftovers;
 mod lifecycle;
+mod orphans;
+mod shutdown;
 
-const CLUSTER: Incarnation = Incarnation(77);
-/// No state takes longer to come than this, of the runtime's time.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const CLUSTER: ClusterEpoch = ClusterEpoch(77);
+/// Maximum time to wait for a state, on tokio's clock.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The mock, which can be made to list nothing.
-struct Lossy(Mock, Arc<AtomicBool>);
+/// A mock driver that can be made to return an empty list of attempts.
+struct LossyDriver(Mock, Arc<AtomicBool>);
 
-impl Driver for Lossy {
+impl Driver for LossyDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         self.0.start(spec)
     }
@@ -44,11 +46,11 @@ impl Driver for Lossy {
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
         self.0.stop(id, signal, timeout)
     }
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, drivers::Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, drivers::Unavailable>> {
         if self.1.load(Ordering::Relaxed) { Box::pin(async { Ok(Vec::new()) }) } else { self.0.list() }
     }
-    fn ends(&self) -> Ends {
-        self.0.ends()
+    fn exits(&self) -> ExitStream {
+        self.0.exits()
     }
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>> {
         self.0.collect(id)
@@ -67,27 +69,27 @@ impl Driver for Lossy {
     }
 }
 
-struct Rig {
-    /// The boot of the machine: the agent may begin anew, its clock does not.
+struct Fixture {
+    /// Shared across agent restarts, like the host's boot clock.
     clock: Clock,
     dir: tempfile::TempDir,
     mock: Mock,
     lists_nothing: Arc<AtomicBool>,
-    /// Bytes that are free on its disk.
+    /// Free disk space in bytes.
     free: Arc<AtomicU64>,
     agent: Option<Handle>,
     revision: u64,
 }
 
-impl Rig {
+impl Fixture {
     async fn new() -> Self {
         Self::with_clock(Clock::Runtime { start: Instant::now() }).await
     }
 
     async fn with_clock(clock: Clock) -> Self {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let (mock, lists_nothing) = (Mock::default(), Arc::default());
-        let mut rig = Self {
+        let mut fixture = Self {
             clock,
             dir,
             mock,
@@ -96,34 +98,34 @@ impl Rig {
             agent: None,
             revision: 10,
         };
-        rig.start().await;
-        rig
+        fixture.start().await;
+        fixture
     }
 
     async fn start(&mut self) {
         let config = Config {
             default_user: DefaultUser::SameAsAgent,
             clock: self.clock,
-            gauge: DiskUsage::Set(self.free.clone()),
+            disk_usage: DiskUsage::Fake(self.free.clone()),
             ..Config::new(self.dir.path().to_owned())
         };
-        let driver = Lossy(self.mock.clone(), self.lists_nothing.clone());
-        self.agent = Some(Agent::start(config, Arc::new(driver)).await.expect("it starts"));
+        let driver = LossyDriver(self.mock.clone(), self.lists_nothing.clone());
+        self.agent = Some(Agent::start(config, Arc::new(driver)).await.expect("agent starts"));
     }
 
     async fn stop(&mut self) {
-        self.agent.take().expect("it runs").stop().await;
+        self.agent.take().expect("agent is running").stop().await;
     }
 
-    /// Another boot: no process is left, and the records are of the one before.
+    /// Simulates a reboot: no process survives, and the records carry the previous boot ID.
     async fn reboot(&mut self) {
         self.stop().await;
         {
-            let dir = Arc::new(DataDir::open(self.dir.path()).expect("it is free"));
-            let store = Allocs::new(dir);
-            for mut record in store.load(proto::time::now()).expect("it loads").records {
-                record.boot_id = "the boot before".into();
-                store.save(&record).expect("it is saved");
+            let dir = Arc::new(DataDir::open(self.dir.path()).expect("data directory is unlocked"));
+            let store = AllocStore::new(dir);
+            for mut record in store.load(proto::time::now()).expect("records load").records {
+                record.boot_id = "previous-boot".into();
+                store.save(&record).expect("record is saved");
             }
         }
         self.mock = Mock::default();
@@ -131,59 +133,74 @@ impl Rig {
     }
 
     fn manager(&self) -> &manager::Handle {
-        &self.agent.as_ref().expect("it runs").manager
+        &self.agent.as_ref().expect("agent is running").manager
     }
 
-    /// Gives orders as servers with a newer state would.
-    async fn order(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>) {
-        self.order_part(orders, released, false).await;
+    /// Sends assignments at a new revision, as a server would.
+    async fn assign(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>) {
+        self.assign_part(orders, released, false).await;
     }
 
-    async fn order_part(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>, more: bool) {
+    async fn assign_part(&mut self, orders: Vec<(u64, DesiredStatus)>, released: Vec<u64>, more: bool) {
         self.revision += 1;
         let position =
-            Position { incarnation: CLUSTER, reign: Revision(1), revision: Revision(self.revision) };
-        self.manager().greet(position, None).await.expect("it runs").expect("they are ours");
-        let wanted = Wanted {
+            Position { cluster_epoch: CLUSTER, leader_epoch: Revision(1), revision: Revision(self.revision) };
+        self.manager()
+            .handshake(position, None)
+            .await
+            .expect("agent is running")
+            .expect("cluster epoch matches");
+        let assignments = AssignmentUpdate {
             position,
             base: None,
             more,
-            orders: orders.into_iter().map(|(id, order)| (AllocId(id), order)).collect(),
+            desired: orders.into_iter().map(|(id, order)| (AllocId(id), order)).collect(),
             released: released.into_iter().map(AllocId).collect(),
         };
-        let followed = self.manager().follow(wanted, None).await.expect("it runs");
-        assert!(matches!(followed, Followed::Base(_)), "{followed:?}");
+        let outcome = self.manager().apply(assignments, None).await.expect("agent is running");
+        assert!(matches!(outcome, ApplyOutcome::Applied(_)), "{outcome:?}");
     }
 
     async fn run(&mut self, id: u64, spec: Spec) {
-        self.order(vec![(id, DesiredStatus::Run(Box::new(spec)))], vec![]).await;
+        self.assign(vec![(id, DesiredStatus::Run(Box::new(spec)))], vec![]).await;
     }
 
-    async fn until(&self, id: u64, what: &str, holds: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
-        let watched = self.manager().watch(AllocId(id)).await.expect("it runs");
-        let mut watched = watched.unwrap_or_else(|| panic!("allocation {id} is not here ({what})"));
+    async fn until(
+        &self,
+        id: u64,
+        description: &str,
+        predicate: impl Fn(&AllocStatus) -> bool,
+    ) -> AllocStatus {
+        let watched = self.manager().watch(AllocId(id)).await.expect("agent is running");
+        let mut watched =
+            watched.unwrap_or_else(|| panic!("allocation {id} not found while waiting for: {description}"));
         let found = async {
-            watched.wait_for(|view| holds(&view.status)).await.expect("it is watched").status.clone()
+            watched
+                .wait_for(|view| predicate(&view.status))
+                .await
+                .expect("view sender is alive")
+                .status
+                .clone()
         };
-        if let Ok(status) = tokio::time::timeout(PATIENCE, found).await {
+        if let Ok(status) = tokio::time::timeout(WAIT_TIMEOUT, found).await {
             return status;
         }
-        panic!("never {what}: {:?}", watched.borrow().status)
+        panic!("timed out waiting for {description}: {:?}", watched.borrow().status)
     }
 
     async fn until_ended(&self, id: u64) -> AllocStatus {
-        self.until(id, "ended", |status| status.state.has_ended()).await
+        self.until(id, "ended", |status| status.state.is_terminal()).await
     }
 
-    /// Waits until the driver has nothing left of an allocation.
-    async fn until_forgotten(&self, id: u64) {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until the driver has no attempts of the allocation left.
+    async fn until_collected(&self, id: u64) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let held = self.mock.list().await.expect("it answers");
-            if !held.iter().any(|known| known.id.alloc == id) {
+            let attempts = self.mock.list().await.expect("driver responds");
+            if !attempts.iter().any(|attempt| attempt.id.alloc == id) {
                 return;
             }
-            assert!(Instant::now() < deadline, "the driver still holds {held:?}");
+            assert!(Instant::now() < deadline, "the driver still holds {attempts:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -193,12 +210,12 @@ impl Rig {
     }
 }
 
-/// A spec whose tasks play these scripts.
+/// Builds a spec whose tasks run the given mock scripts.
 fn scripted(kind: JobType, scripts: &[(&str, &str)]) -> Spec {
     let names: Vec<&str> = scripts.iter().map(|(name, _)| *name).collect();
     let mut spec = spec(kind, &names);
     for (name, script) in scripts {
-        let task = spec.group.tasks.get_mut(*name).expect("it is there");
+        let task = spec.group.tasks.get_mut(*name).expect("task exists");
         task.args = vec![(*script).to_owned()];
     }
     spec
@@ -210,363 +227,368 @@ fn with_attempts(attempts: u32, mut spec: Spec) -> Spec {
 }
 
 fn task<'a>(status: &'a AllocStatus, name: &str) -> &'a TaskStatus {
-    status.tasks.iter().find(|task| task.name == name).expect("it is there")
+    status.tasks.iter().find(|task| task.name == name).expect("task exists")
 }
 
-fn reason(status: &AllocStatus, name: &str) -> Option<EndReason> {
-    task(status, name).last_end.as_ref().map(|end| end.reason.clone())
+fn reason(status: &AllocStatus, name: &str) -> Option<ExitReason> {
+    task(status, name).last_exit.as_ref().map(|end| end.reason.clone())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_is_tried_four_times_and_then_given_up() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "run 50ms; print no database; exit 3")])).await;
-    let waiting = rig
-        .until(1, "between two tries", |status| {
+async fn service_fails_after_four_attempts() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run 50ms; print no database; exit 3")])).await;
+    let waiting = fixture
+        .until(1, "backoff after the first attempt", |status| {
             matches!(task(status, "web").phase, TaskPhase::Backoff(_)) && task(status, "web").attempt == 1
         })
         .await;
-    assert_eq!(waiting.state, AllocState::Running, "a task between two tries counts as running");
-    assert_eq!((task(&waiting, "web").window_try, task(&waiting, "web").window_tries), (2, Some(4)));
+    assert_eq!(waiting.state, AllocState::Running, "a task in backoff counts as running");
+    assert_eq!((task(&waiting, "web").restart_attempt, task(&waiting, "web").max_attempts), (2, Some(4)));
 
-    let status = rig.until_ended(1).await;
+    let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
-    assert_eq!(reason(&status, "web"), Some(EndReason::Exit(3)));
-    assert_eq!(task(&status, "web").last_end.as_ref().map(|end| end.tail.trim()), Some("no database"));
-    assert_eq!(rig.attempts(), [1, 2, 3, 4]);
-    rig.until_forgotten(1).await;
+    assert_eq!(reason(&status, "web"), Some(ExitReason::Exit(3)));
+    assert_eq!(task(&status, "web").last_exit.as_ref().map(|end| end.tail.trim()), Some("no database"));
+    assert_eq!(fixture.attempts(), [1, 2, 3, 4]);
+    fixture.until_collected(1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_is_complete_with_exit_0_and_failed_with_7() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Batch, &[("work", "run 1s; print done; exit 0")])).await;
-    rig.run(2, with_attempts(0, scripted(JobType::Batch, &[("work", "run 1s; print why; exit 7")]))).await;
-    let complete = rig.until_ended(1).await;
+async fn batch_completes_on_exit_0_and_fails_on_exit_7() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Batch, &[("work", "run 1s; print done; exit 0")])).await;
+    fixture
+        .run(2, with_attempts(0, scripted(JobType::Batch, &[("work", "run 1s; print why; exit 7")])))
+        .await;
+    let complete = fixture.until_ended(1).await;
     assert_eq!(complete.state, AllocState::Complete);
-    assert_eq!(task(&complete, "work").last_end.as_ref().map(|end| end.tail.as_str()), Some(""));
-    let failed = rig.until_ended(2).await;
-    assert_eq!((failed.state, reason(&failed, "work")), (AllocState::Failed, Some(EndReason::Exit(7))));
+    assert_eq!(task(&complete, "work").last_exit.as_ref().map(|end| end.tail.as_str()), Some(""));
+    let failed = fixture.until_ended(2).await;
+    assert_eq!((failed.state, reason(&failed, "work")), (AllocState::Failed, Some(ExitReason::Exit(7))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_program_fails_at_once_by_its_name() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "fail-start ENOENT")])).await;
-    let status = rig.until_ended(1).await;
+async fn missing_program_fails_immediately_and_is_named() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "fail-start ENOENT")])).await;
+    let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
-    let Some(EndReason::StartFailed { message, .. }) = reason(&status, "web") else { panic!("{status:?}") };
+    let Some(ExitReason::StartFailed { message, .. }) = reason(&status, "web") else { panic!("{status:?}") };
     assert!(message.contains("/bin/true"), "{message}");
-    assert_eq!(rig.attempts(), [1], "no spinning");
+    assert_eq!(fixture.attempts(), [1], "a permanent error is not retried");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_user_fails_at_once_by_its_name() {
-    let mut rig = Rig::new().await;
+async fn unknown_user_fails_immediately_and_is_named() {
+    let mut fixture = Fixture::new().await;
     let mut spec = scripted(JobType::Service, &[("web", "run forever")]);
-    spec.group.tasks.get_mut("web").expect("it is there").user = Some("no-such-user-here".into());
-    rig.run(1, spec).await;
-    let status = rig.until_ended(1).await;
-    let Some(EndReason::StartFailed { step, message, .. }) = reason(&status, "web") else {
+    spec.group.tasks.get_mut("web").expect("task exists").user = Some("no-such-user-here".into());
+    fixture.run(1, spec).await;
+    let status = fixture.until_ended(1).await;
+    let Some(ExitReason::StartFailed { step, message, .. }) = reason(&status, "web") else {
         panic!("{status:?}")
     };
     assert_eq!((step.as_str(), message.contains("no-such-user-here")), ("user", true));
-    assert_eq!(rig.attempts(), [0u32; 0]);
+    assert_eq!(fixture.attempts(), [0u32; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_volume_that_the_node_does_not_have_fails_at_once_and_says_what_to_add() {
-    let mut rig = Rig::new().await;
+async fn missing_host_volume_fails_immediately_with_hint() {
+    let mut fixture = Fixture::new().await;
     let mut spec = scripted(JobType::Service, &[("web", "run forever")]);
-    let volume = Volume::of(VolumeSource::Host("pg".into()));
+    let volume = Volume::new(VolumeSource::Host("pg".into()));
     spec.group.volumes.insert("data".into(), volume);
-    rig.run(1, spec.clone()).await;
-    let status = rig.until_ended(1).await;
-    let Some(EndReason::StartFailed { step, message, .. }) = reason(&status, "web") else {
+    fixture.run(1, spec.clone()).await;
+    let status = fixture.until_ended(1).await;
+    let Some(ExitReason::StartFailed { step, message, .. }) = reason(&status, "web") else {
         panic!("{status:?}")
     };
     assert_eq!((step.as_str(), message.contains("volumes: {pg: ")), ("volume", true), "{message}");
-    let mut config = Config::new(rig.dir.path().to_owned());
+    let mut config = Config::new(fixture.dir.path().to_owned());
     config.default_user = DefaultUser::SameAsAgent;
-    config.volumes.named.insert("pg".into(), rig.dir.path().to_owned());
-    rig.agent.as_ref().expect("it runs").adopt(&config);
-    rig.run(2, spec).await;
-    rig.until(2, "running", |status| status.state == AllocState::Running).await;
+    config.volumes.named.insert("pg".into(), fixture.dir.path().to_owned());
+    fixture.agent.as_ref().expect("agent is running").reload(&config);
+    fixture.run(2, spec).await;
+    fixture.until(2, "running", |status| status.state == AllocState::Running).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_ignores_the_signal_is_killed_and_counts_as_stopped() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "ignore-term; run forever")])).await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
+async fn task_ignoring_stop_signal_is_killed_and_reported_stopped() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "ignore-term; run forever")])).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
     let before = Instant::now();
-    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
-    let status = rig.until_ended(1).await;
-    assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(EndReason::Stopped)));
-    assert!(before.elapsed() >= Duration::from_secs(5), "it had its stop_timeout");
+    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    let status = fixture.until_ended(1).await;
+    assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(ExitReason::Stopped)));
+    assert!(before.elapsed() >= Duration::from_secs(5), "the kill waits for stop_timeout");
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(rig.attempts(), [1], "what was stopped never starts again");
+    assert_eq!(fixture.attempts(), [1], "a stopped task is not restarted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_task_takes_its_siblings_with_it() {
-    let mut rig = Rig::new().await;
+async fn failed_task_stops_its_siblings() {
+    let mut fixture = Fixture::new().await;
     let spec = scripted(JobType::Service, &[("shipper", "run forever"), ("web", "run 1s; exit 1")]);
-    rig.run(1, with_attempts(0, spec)).await;
-    let status = rig.until_ended(1).await;
+    fixture.run(1, with_attempts(0, spec)).await;
+    let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
-    assert_eq!(reason(&status, "shipper"), Some(EndReason::Stopped));
-    assert_eq!(reason(&status, "web"), Some(EndReason::Exit(1)));
+    assert_eq!(reason(&status, "shipper"), Some(ExitReason::Stopped));
+    assert_eq!(reason(&status, "web"), Some(ExitReason::Exit(1)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_agents_restart_touches_no_task_and_misses_no_end() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.run(2, scripted(JobType::Batch, &[("work", "run 60s; exit 0")])).await;
+async fn agent_restart_keeps_tasks_and_misses_no_exit() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.run(2, scripted(JobType::Batch, &[("work", "run 60s; exit 0")])).await;
     for id in [1, 2] {
-        rig.until(id, "running", |status| status.state == AllocState::Running).await;
+        fixture.until(id, "running", |status| status.state == AllocState::Running).await;
     }
-    let pid = task(&rig.until(1, "here", |_| true).await, "web").pid;
-    rig.stop().await;
+    let pid = task(&fixture.until(1, "here", |_| true).await, "web").pid;
+    fixture.stop().await;
     tokio::time::sleep(Duration::from_secs(120)).await;
-    rig.start().await;
-    let found = rig.until(1, "running", |status| status.state == AllocState::Running).await;
+    fixture.start().await;
+    let found = fixture.until(1, "running", |status| status.state == AllocState::Running).await;
     assert_eq!(task(&found, "web").pid, pid);
-    let ended = rig.until_ended(2).await;
+    let ended = fixture.until_ended(2).await;
     assert_eq!(ended.state, AllocState::Complete);
-    assert_eq!(task(&ended, "work").last_end.as_ref().map(|end| end.ran), Some(Duration::from_secs(60)));
-    assert_eq!(rig.attempts(), [1, 1], "nothing was started again");
+    assert_eq!(task(&ended, "work").last_exit.as_ref().map(|end| end.ran), Some(Duration::from_secs(60)));
+    assert_eq!(fixture.attempts(), [1, 1], "no task was restarted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_between_the_saved_number_and_the_start_runs_one_attempt() {
-    let mut rig = Rig::new().await;
-    rig.mock.set_away(true);
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.until(1, "starting", |status| task(status, "web").attempt == 1).await;
-    rig.stop().await;
-    rig.mock.set_away(false);
-    rig.start().await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    assert_eq!(rig.attempts(), [1]);
+async fn crash_between_save_and_start_runs_one_attempt() {
+    let mut fixture = Fixture::new().await;
+    fixture.mock.set_unavailable(true);
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(1, "starting", |status| task(status, "web").attempt == 1).await;
+    fixture.stop().await;
+    fixture.mock.set_unavailable(false);
+    fixture.start().await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    assert_eq!(fixture.attempts(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_while_the_driver_is_away_starts_nothing_later() {
-    let mut rig = Rig::new().await;
-    rig.mock.set_away(true);
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.until(1, "starting", |status| task(status, "web").attempt == 1).await;
-    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
-    rig.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
-    rig.mock.set_away(false);
-    let status = rig.until_ended(1).await;
+async fn stop_while_driver_is_unavailable_cancels_start() {
+    let mut fixture = Fixture::new().await;
+    fixture.mock.set_unavailable(true);
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(1, "starting", |status| task(status, "web").attempt == 1).await;
+    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
+    fixture.mock.set_unavailable(false);
+    let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Stopped);
-    assert_eq!(rig.attempts(), [0u32; 0]);
+    assert_eq!(fixture.attempts(), [0u32; 0]);
 }
 
-/// `down` ends what runs after the agent is gone.
+/// `down` uses this to stop tasks after the original agent has exited.
 #[tokio::test(start_paused = true)]
-async fn another_agent_without_servers_ends_all_that_it_finds() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    rig.stop().await;
-    rig.start().await;
-    rig.agent.as_ref().expect("it runs").stop_tasks().await.expect("it runs");
-    let status = rig.until_ended(1).await;
-    assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(EndReason::Stopped)));
-    assert_eq!(rig.attempts(), [1], "nothing is started again");
+async fn serverless_agent_stops_all_reattached_tasks() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    fixture.stop().await;
+    fixture.start().await;
+    fixture.agent.as_ref().expect("agent is running").stop_tasks().await.expect("agent is running");
+    let status = fixture.until_ended(1).await;
+    assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(ExitReason::Stopped)));
+    assert_eq!(fixture.attempts(), [1], "no task was restarted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_to_stop_survives_the_agents_death() {
-    let mut rig = Rig::new().await;
+async fn stop_request_survives_agent_restart() {
+    let mut fixture = Fixture::new().await;
     let spec = scripted(JobType::Service, &[("a", "ignore-term; run forever"), ("b", "run forever")]);
-    rig.run(1, spec).await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
-    rig.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
-    rig.stop().await;
-    rig.start().await;
-    assert_eq!(rig.until_ended(1).await.state, AllocState::Stopped);
-    assert_eq!(rig.attempts(), [1, 1]);
+    fixture.run(1, spec).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
+    fixture.stop().await;
+    fixture.start().await;
+    assert_eq!(fixture.until_ended(1).await.state, AllocState::Stopped);
+    assert_eq!(fixture.attempts(), [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_reboot_nothing_starts_before_servers_have_said_what_they_want() {
-    let mut rig = Rig::new().await;
+async fn tasks_wait_for_assignments_after_reboot() {
+    let mut fixture = Fixture::new().await;
     for id in [1, 2] {
-        rig.run(id, scripted(JobType::Service, &[("web", "run forever")])).await;
-        rig.until(id, "running", |status| status.state == AllocState::Running).await;
+        fixture.run(id, scripted(JobType::Service, &[("web", "run forever")])).await;
+        fixture.until(id, "running", |status| status.state == AllocState::Running).await;
     }
-    rig.reboot().await;
+    fixture.reboot().await;
     for id in [1, 2] {
-        rig.until(id, "about to start", |status| task(status, "web").attempt == 2).await;
+        fixture.until(id, "about to start", |status| task(status, "web").attempt == 2).await;
     }
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(rig.attempts(), [0u32; 0], "nobody said that it may");
+    assert_eq!(fixture.attempts(), [0u32; 0], "no assignments have arrived yet");
 
-    rig.order_part(vec![], vec![], true).await;
+    fixture.assign_part(vec![], vec![], true).await;
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(rig.attempts(), [0u32; 0], "half of a set does not say everything");
+    assert_eq!(fixture.attempts(), [0u32; 0], "a partial assignment set is not enough");
 
-    rig.order(vec![(2, DesiredStatus::Stop)], vec![]).await;
-    rig.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
-    let first = rig.until(1, "here", |_| true).await;
-    assert_eq!(reason(&first, "web"), Some(EndReason::EngineGone));
-    assert_eq!(rig.until_ended(2).await.state, AllocState::Stopped);
-    assert_eq!(rig.attempts(), [2], "what was ordered to stop did not start first");
+    fixture.assign(vec![(2, DesiredStatus::Stop)], vec![]).await;
+    fixture.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
+    let first = fixture.until(1, "here", |_| true).await;
+    assert_eq!(reason(&first, "web"), Some(ExitReason::DockerUnavailable));
+    assert_eq!(fixture.until_ended(2).await.state, AllocState::Stopped);
+    assert_eq!(fixture.attempts(), [2], "the stopped allocation was never started");
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_saved_number_nothing_starts_and_room_on_the_disk_heals_it() {
-    let mut rig = Rig::new().await;
-    // A file where the folder should be: no record can be written.
-    let in_the_way = rig.dir.path().join("allocs").join(AllocId(1).to_string());
-    std::fs::write(&in_the_way, "").expect("it is written");
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+async fn start_waits_until_attempt_number_is_saved() {
+    let mut fixture = Fixture::new().await;
+    // A file in place of the directory makes every record write fail.
+    let blocker = fixture.dir.path().join("allocs").join(AllocId(1).to_string());
+    std::fs::write(&blocker, "").expect("write file");
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    assert_eq!(rig.attempts(), [0u32; 0]);
-    std::fs::remove_file(&in_the_way).expect("it goes");
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    assert_eq!(rig.attempts(), [1]);
+    assert_eq!(fixture.attempts(), [0u32; 0]);
+    std::fs::remove_file(&blocker).expect("remove file");
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    assert_eq!(fixture.attempts(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_stays_full_is_a_start_that_failed_and_the_policy_decides() {
-    let mut rig = Rig::new().await;
-    let in_the_way = rig.dir.path().join("allocs").join(AllocId(1).to_string());
-    std::fs::write(&in_the_way, "").expect("it is written");
-    rig.run(1, with_attempts(2, scripted(JobType::Service, &[("web", "run forever")]))).await;
-    let status = rig.until_ended(1).await;
+async fn persistently_full_disk_counts_as_failed_start() {
+    let mut fixture = Fixture::new().await;
+    let blocker = fixture.dir.path().join("allocs").join(AllocId(1).to_string());
+    std::fs::write(&blocker, "").expect("write file");
+    fixture.run(1, with_attempts(2, scripted(JobType::Service, &[("web", "run forever")]))).await;
+    let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
-    let Some(EndReason::StartFailed { step, errno, message }) = reason(&status, "web") else {
+    let Some(ExitReason::StartFailed { step, errno, message }) = reason(&status, "web") else {
         panic!("{status:?}")
     };
     assert_eq!((step.as_str(), task(&status, "web").attempt), ("save", 3));
     assert!(errno != 0 && message.contains("cannot write"), "{errno} {message}");
-    assert_eq!(rig.attempts(), [0u32; 0], "what is not on disk is not started");
+    assert_eq!(fixture.attempts(), [0u32; 0], "an attempt that is not saved must not start");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_task_that_the_driver_lost_is_noticed_and_started_again() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    rig.lists_nothing.store(true, Ordering::Relaxed);
-    let lost = rig.until(1, "noticed", |status| task(status, "web").last_end.is_some()).await;
-    assert_eq!(reason(&lost, "web"), Some(EndReason::EngineGone));
-    rig.lists_nothing.store(false, Ordering::Relaxed);
-    rig.until(1, "running again", |status| {
-        task(status, "web").attempt == 2 && task(status, "web").phase == TaskPhase::Running
-    })
-    .await;
+async fn task_lost_by_driver_is_detected_and_restarted() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    fixture.lists_nothing.store(true, Ordering::Relaxed);
+    let lost = fixture.until(1, "noticed", |status| task(status, "web").last_exit.is_some()).await;
+    assert_eq!(reason(&lost, "web"), Some(ExitReason::DockerUnavailable));
+    fixture.lists_nothing.store(false, Ordering::Relaxed);
+    fixture
+        .until(1, "running again", |status| {
+            task(status, "web").attempt == 2 && task(status, "web").phase == TaskPhase::Running
+        })
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn dev_stops_everything_it_started() {
-    let mut rig = Rig::new().await;
+async fn dev_stops_all_tasks() {
+    let mut fixture = Fixture::new().await;
     for id in 1..=3 {
-        rig.run(id, scripted(JobType::Service, &[("web", "run forever")])).await;
-        rig.until(id, "running", |status| status.state == AllocState::Running).await;
+        fixture.run(id, scripted(JobType::Service, &[("web", "run forever")])).await;
+        fixture.until(id, "running", |status| status.state == AllocState::Running).await;
     }
-    rig.agent.as_ref().expect("it runs").stop_tasks().await.expect("it runs");
-    let status = rig.agent.as_ref().expect("it runs").status().await.expect("it runs");
+    fixture.agent.as_ref().expect("agent is running").stop_tasks().await.expect("agent is running");
+    let status = fixture.agent.as_ref().expect("agent is running").status().await.expect("agent is running");
     assert!(status.allocs.values().all(|view| view.status.state == AllocState::Stopped), "{status:?}");
-    rig.run(4, scripted(JobType::Service, &[("web", "run forever")])).await;
-    assert_eq!(rig.attempts(), [1, 1, 1], "nothing is begun while all is being stopped");
+    fixture.run(4, scripted(JobType::Service, &[("web", "run forever")])).await;
+    assert_eq!(fixture.attempts(), [1, 1, 1], "no task starts during shutdown");
 }
 
 #[tokio::test(start_paused = true)]
-async fn logs_outlive_an_allocation_by_a_day_and_no_more() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Batch, &[("work", "exit 0")])).await;
-    rig.until_ended(1).await;
-    let folder = rig.dir.path().join("allocs").join(AllocId(1).to_string());
-    rig.until_forgotten(1).await;
+async fn logs_are_deleted_after_retention_period() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Batch, &[("work", "exit 0")])).await;
+    fixture.until_ended(1).await;
+    let dir = fixture.dir.path().join("allocs").join(AllocId(1).to_string());
+    fixture.until_collected(1).await;
     tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN * 2).await;
-    assert!(folder.is_dir(), "nobody released it");
+    assert!(dir.is_dir(), "the allocation is not released yet");
 
-    rig.order(vec![], vec![1]).await;
-    let registration = rig.manager().registration().await.expect("it runs");
+    fixture.assign(vec![], vec![1]).await;
+    let registration = fixture.manager().registration().await.expect("agent is running");
     tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN / 2).await;
-    assert!(folder.is_dir(), "its time is not over");
+    assert!(dir.is_dir(), "the retention period has not expired");
     tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN).await;
-    assert!(!folder.exists(), "its time is over");
+    assert!(!dir.exists(), "the retention period has expired");
     drop(registration);
-    assert!(rig.manager().registration().await.expect("it runs").held.is_empty());
+    assert!(fixture.manager().registration().await.expect("agent is running").allocs.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_order_to_stop_what_was_never_here_is_answered_with_its_end() {
-    let mut rig = Rig::new().await;
-    rig.order(vec![(9, DesiredStatus::Stop)], vec![]).await;
-    let outbox = rig.agent.as_ref().expect("it runs").outbox.clone();
-    let told = tokio::time::timeout(PATIENCE, outbox.changed()).await;
-    assert!(told.is_ok(), "nobody was told");
-    let batch = outbox.take(1, BootTime(0)).expect("it is there");
+async fn stop_of_unknown_allocation_is_reported_as_stopped() {
+    let mut fixture = Fixture::new().await;
+    fixture.assign(vec![(9, DesiredStatus::Stop)], vec![]).await;
+    let outbox = fixture.agent.as_ref().expect("agent is running").outbox.clone();
+    let changed = tokio::time::timeout(WAIT_TIMEOUT, outbox.changed()).await;
+    assert!(changed.is_ok(), "no status was queued");
+    let batch = outbox.take(1, BootTime(0)).expect("entry exists");
     assert_eq!((batch.statuses[0].id, batch.statuses[0].state()), (9, proto::wire::v1::AllocState::Stopped));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_that_never_gives_up_keeps_its_pace() {
-    let mut rig = Rig::new().await;
+async fn unlimited_restarts_follow_backoff() {
+    let mut fixture = Fixture::new().await;
     let mut spec = scripted(JobType::Service, &[("web", "exit 1")]);
     spec.group.restart.attempts = None;
     spec.group.restart.interval = Interval::Forever;
     spec.group.restart.max_delay = Duration::from_secs(60);
-    rig.run(1, spec).await;
+    fixture.run(1, spec).await;
     let before = Instant::now();
-    let status = rig.until(1, "fifty tries", |status| task(status, "web").attempt == 50).await;
-    assert_eq!(task(&status, "web").window_tries, None);
+    let status = fixture.until(1, "fifty attempts", |status| task(status, "web").attempt == 50).await;
+    assert_eq!(task(&status, "web").max_attempts, None);
     // 1 + 2 + 4 + 8 + 16 + 32 s, then a minute each.
     assert_eq!(before.elapsed().as_secs(), 63 + 43 * 60);
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_a_full_disk_the_oldest_ended_allocation_loses_its_logs_first() {
-    let mut rig = Rig::new().await;
-    let path = |rig: &Rig, id: u64| rig.dir.path().join("allocs").join(AllocId(id).to_string());
+async fn full_disk_deletes_logs_of_oldest_terminal_allocation_first() {
+    let mut fixture = Fixture::new().await;
+    let path = |fixture: &Fixture, id: u64| fixture.dir.path().join("allocs").join(AllocId(id).to_string());
     for id in 1..=12 {
-        rig.run(id, scripted(JobType::Batch, &[("work", "run 1s")])).await;
-        rig.until_ended(id).await;
-        rig.until_forgotten(id).await;
+        fixture.run(id, scripted(JobType::Batch, &[("work", "run 1s")])).await;
+        fixture.until_ended(id).await;
+        fixture.until_collected(id).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    rig.run(13, scripted(JobType::Service, &[("web", "run forever")])).await;
-    rig.until(13, "running", |status| status.state == AllocState::Running).await;
-    rig.order(vec![], vec![1]).await;
-    let logs = |rig: &Rig| (1..=13).filter(|id| path(rig, *id).join("logs").is_dir()).collect::<Vec<u64>>();
-    assert_eq!(logs(&rig), (1..=13).collect::<Vec<u64>>());
+    fixture.run(13, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(13, "running", |status| status.state == AllocState::Running).await;
+    fixture.assign(vec![], vec![1]).await;
+    let logs = |fixture: &Fixture| {
+        (1..=13).filter(|id| path(fixture, *id).join("logs").is_dir()).collect::<Vec<u64>>()
+    };
+    assert_eq!(logs(&fixture), (1..=13).collect::<Vec<u64>>());
 
-    rig.free.store(1000, Ordering::Relaxed);
-    let deadline = Instant::now() + PATIENCE;
-    while logs(&rig) != [11, 12, 13] {
-        assert!(Instant::now() < deadline, "{:?}", logs(&rig));
+    fixture.free.store(1000, Ordering::Relaxed);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while logs(&fixture) != [11, 12, 13] {
+        assert!(Instant::now() < deadline, "{:?}", logs(&fixture));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    rig.free.store(1 << 40, Ordering::Relaxed);
+    fixture.free.store(1 << 40, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(logs(&rig), [11, 12, 13], "there is room again");
-    assert!(!path(&rig, 1).exists(), "servers know its end");
-    assert!(path(&rig, 2).join("record").is_file(), "servers have still to learn its end");
-    rig.free.store(0, Ordering::Relaxed);
+    assert_eq!(logs(&fixture), [11, 12, 13], "the disk has free space again");
+    assert!(!path(&fixture, 1).exists(), "the servers have released the allocation");
+    assert!(path(&fixture, 2).join("record").is_file(), "the record stays until the allocation is released");
+    fixture.free.store(0, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(logs(&rig), [13], "what runs keeps its logs");
+    assert_eq!(logs(&fixture), [13], "a running allocation keeps its logs");
 }
 
-/// Makes the position unwritable, for root as well.
-fn block_position(rig: &Rig) -> std::path::PathBuf {
-    let path = rig.dir.path().join("position");
-    std::fs::remove_file(&path).expect("a position was remembered");
-    std::fs::create_dir(&path).expect("its place is free");
+/// Makes the position file unwritable, even for root.
+fn block_position(fixture: &Fixture) -> std::path::PathBuf {
+    let path = fixture.dir.path().join("position");
+    std::fs::remove_file(&path).expect("position file exists");
+    std::fs::create_dir(&path).expect("create directory");
     path
 }
 
 async fn until_position_is_a_file(path: &std::path::Path) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !path.is_file() {
         assert!(Instant::now() < deadline, "the position was never written again");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -574,47 +596,72 @@ async fn until_position_is_a_file(path: &std::path::Path) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_refuses_the_position_keeps_nothing_from_being_stopped() {
-    let mut rig = Rig::new().await;
-    rig.run(1, scripted(JobType::Service, &[("web", "run 1000s")])).await;
-    rig.until(1, "running", |status| status.state == AllocState::Running).await;
-    let path = block_position(&rig);
-    rig.order(vec![(1, DesiredStatus::Stop)], vec![]).await;
-    assert_eq!(rig.until_ended(1).await.state, AllocState::Stopped);
+async fn unwritable_position_does_not_block_stops() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run 1000s")])).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    let path = block_position(&fixture);
+    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    assert_eq!(fixture.until_ended(1).await.state, AllocState::Stopped);
 
-    // Older servers stay unheard, although only memory knows that they are older.
-    let older = Position { incarnation: CLUSTER, reign: Revision(1), revision: Revision(rig.revision - 1) };
-    rig.manager().greet(older, None).await.expect("it runs").expect("they are ours");
-    let wanted =
-        Wanted { position: older, base: None, more: false, orders: BTreeMap::new(), released: [].into() };
-    let followed = rig.manager().follow(wanted, None).await.expect("it runs");
-    assert!(matches!(followed, Followed::AskComplete), "{followed:?}");
+    // Older positions are still rejected, even though the newer position is only in memory.
+    let older = Position {
+        cluster_epoch: CLUSTER,
+        leader_epoch: Revision(1),
+        revision: Revision(fixture.revision - 1),
+    };
+    fixture.manager().handshake(older, None).await.expect("agent is running").expect("cluster epoch matches");
+    let assignments = AssignmentUpdate {
+        position: older,
+        base: None,
+        more: false,
+        desired: BTreeMap::new(),
+        released: [].into(),
+    };
+    let outcome = fixture.manager().apply(assignments, None).await.expect("agent is running");
+    assert!(matches!(outcome, ApplyOutcome::NeedFullSync), "{outcome:?}");
 
-    // What the disk refused is written by itself once it takes it, and outlives the agent.
-    std::fs::remove_dir(&path).expect("it is empty");
+    // The failed write is retried automatically, so the position survives the agent.
+    std::fs::remove_dir(&path).expect("remove directory");
     until_position_is_a_file(&path).await;
-    rig.stop().await;
-    let dir = DataDir::open(rig.dir.path()).expect("nobody has it");
-    let newest = position::load(&dir).expect("it is read").expect("it is there");
-    assert_eq!(newest.revision, Revision(rig.revision));
+    fixture.stop().await;
+    let dir = DataDir::open(fixture.dir.path()).expect("data directory is unlocked");
+    let newest = position::load(&dir).expect("position loads").expect("position exists");
+    assert_eq!(newest.revision, Revision(fixture.revision));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_here_is_reported_stopped_only_once_the_order_is_durable() {
-    let mut rig = Rig::new().await;
-    rig.order(vec![], vec![]).await;
-    let path = block_position(&rig);
-    rig.order(vec![(7, DesiredStatus::Stop)], vec![]).await;
-    rig.order(vec![(7, DesiredStatus::Stop)], vec![]).await;
+async fn unknown_allocation_is_reported_stopped_after_position_is_saved() {
+    let mut fixture = Fixture::new().await;
+    fixture.assign(vec![], vec![]).await;
+    let path = block_position(&fixture);
+    fixture.assign(vec![(7, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(7, DesiredStatus::Stop)], vec![]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let unreported = rig.agent.as_ref().expect("it runs").status().await.expect("it runs").unreported;
-    assert_eq!(unreported, 0, "an older order to run it could be obeyed after a restart");
+    let unreported = fixture
+        .agent
+        .as_ref()
+        .expect("agent is running")
+        .status()
+        .await
+        .expect("agent is running")
+        .unreported;
+    assert_eq!(unreported, 0, "an older run assignment could still be applied after a restart");
 
     std::fs::remove_dir(&path).expect("it is empty");
     until_position_is_a_file(&path).await;
-    let deadline = Instant::now() + PATIENCE;
-    while rig.agent.as_ref().expect("it runs").status().await.expect("it runs").unreported != 1 {
-        assert!(Instant::now() < deadline, "the end was never reported");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while fixture
+        .agent
+        .as_ref()
+        .expect("agent is running")
+        .status()
+        .await
+        .expect("agent is running")
+        .unreported
+        != 1
+    {
+        assert!(Instant::now() < deadline, "the stop was never reported");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

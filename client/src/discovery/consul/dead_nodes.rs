@@ -14,18 +14,18 @@ use tokio::time::Instant;
 
 use super::Consul;
 use crate::discovery::RegistryError;
-use crate::discovery::http::escaped;
+use crate::discovery::http::percent_encode;
 
 /// How long a node's Consul agent must be down before other nodes deregister its services. It may only be
 /// restarting.
-const LEFT_BEHIND_AFTER: Duration = Duration::from_secs(60);
+const DEAD_NODE_GRACE: Duration = Duration::from_secs(60);
 
-/// The check by which Consul says whether a node answers.
-const FAILED: &str = "/v1/health/state/critical?filter=CheckID%20==%20%22serfHealth%22";
+/// Query for nodes whose `serfHealth` check is critical.
+const FAILED_NODES_PATH: &str = "/v1/health/state/critical?filter=CheckID%20==%20%22serfHealth%22";
 
-/// Consul's nodes that do not answer, each since when that was seen.
+/// Unreachable Consul nodes, with the time that each was first seen failing.
 #[derive(Default)]
-pub(super) struct Failed(BTreeMap<String, Instant>);
+pub(super) struct FailedNodes(BTreeMap<String, Instant>);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -33,8 +33,8 @@ struct Check {
     node: String,
 }
 
-/// None: the node is gone.
-type Listed = Option<Node>;
+/// `None` if the node no longer exists.
+type CatalogNode = Option<Node>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -49,35 +49,40 @@ struct Service {
 }
 
 impl Consul {
-    /// Takes out what is ours of nodes that have not answered for a while.
-    pub(super) async fn take_out_left(&mut self) -> Result<(), RegistryError> {
-        let failed: Vec<Check> = self.read_json(FAILED).await?;
+    /// Deregisters the minijob services of nodes that have been unreachable for `DEAD_NODE_GRACE`.
+    pub(super) async fn deregister_dead_nodes(&mut self) -> Result<(), RegistryError> {
+        let failed: Vec<Check> = self.read_json(FAILED_NODES_PATH).await?;
         let now = Instant::now();
         let seen = &mut self.failed.0;
         seen.retain(|node, _| failed.iter().any(|check| check.node == *node));
         for check in failed {
             seen.entry(check.node).or_insert(now);
         }
-        let due = |since: &Instant| now.duration_since(*since) >= LEFT_BEHIND_AFTER;
+        let due = |since: &Instant| now.duration_since(*since) >= DEAD_NODE_GRACE;
         let due: Vec<String> =
             seen.iter().filter(|(_, since)| due(since)).map(|(node, _)| node.clone()).collect();
         for node in due {
-            let listed: Listed = self.read_json(&format!("/v1/catalog/node/{}", escaped(&node))).await?;
+            let listed: CatalogNode =
+                self.read_json(&format!("/v1/catalog/node/{}", percent_encode(&node))).await?;
             let services = listed.into_iter().flat_map(|node| node.services);
-            let ours =
-                services.filter(|(_, service)| service.meta.as_ref().is_some_and(|it| it.contains_key(NODE)));
+            let ours = services
+                .filter(|(_, service)| service.meta.as_ref().is_some_and(|meta| meta.contains_key(NODE)));
             for (id, _) in ours {
-                tracing::info!(node, service = id, "taken out of Consul: its machine does not answer");
-                let what = json!({"Node": node, "ServiceID": id}).to_string();
-                self.put("/v1/catalog/deregister", what).await?;
+                tracing::info!(
+                    node,
+                    service = id,
+                    "deregistered service from Consul: its node is unreachable"
+                );
+                let body = json!({"Node": node, "ServiceID": id}).to_string();
+                self.put("/v1/catalog/deregister", body).await?;
             }
         }
         Ok(())
     }
 
     async fn read_json<T: for<'de> Deserialize<'de>>(&mut self, path: &str) -> Result<T, RegistryError> {
-        let answer = self.ask(Method::GET, path, String::new()).await?;
-        serde_json::from_slice(&answer)
-            .map_err(|error| RegistryError::Away(format!("this is no Consul: {error}")))
+        let response = self.request(Method::GET, path, String::new()).await?;
+        serde_json::from_slice(&response)
+            .map_err(|error| RegistryError::Unavailable(format!("invalid response from Consul: {error}")))
     }
 }

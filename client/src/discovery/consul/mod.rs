@@ -16,38 +16,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client_core::registry::diff::{Shown, Step, difference};
-use client_core::registry::{Asks, Entry};
+use client_core::registry::diff::{Registered, Step, difference};
+use client_core::registry::{Checker, Entry};
 use hyper::{Method, StatusCode};
 use proto::ids::NodeId;
 use proto::time::BootTime;
 
-use super::http::{Endpoint, Link, Question};
+use super::http::{Endpoint, HttpClient, HttpRequest};
 use super::{Registry, RegistryError};
 
-/// Where Consul's agent listens, and what lets us in.
+/// Connection settings for the local Consul agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where.
-    pub place: Endpoint,
-    /// The token, if one is needed.
+    pub endpoint: Endpoint,
     pub token: Token,
 }
 
-/// What lets an agent write to Consul.
+/// A Consul ACL token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Token {
-    /// Nothing is needed.
     #[default]
     None,
-    /// This one.
     Text(String),
-    /// What is in a file. It is read whenever a connection begins, so that it may be replaced.
+    /// A file that contains the token. It is read again on every reconnect, so the token can be rotated.
     File(PathBuf),
 }
 
 impl Token {
-    /// Returns what every request says; a file is read anew.
+    /// Returns the authentication header, if any. A token file is read on every call.
     pub(super) async fn header(&self) -> Result<Vec<(&'static str, String)>, RegistryError> {
         let token = match self {
             Self::None => None,
@@ -55,7 +51,7 @@ impl Token {
             Self::File(path) => {
                 let read = tokio::fs::read_to_string(path).await;
                 Some(read.map_err(|error| {
-                    RegistryError::Away(format!("cannot read {}: {error}", path.display()))
+                    RegistryError::Unavailable(format!("cannot read {}: {error}", path.display()))
                 })?)
             }
         };
@@ -64,143 +60,148 @@ impl Token {
     }
 }
 
-/// See the module.
+/// The Consul registry backend.
 pub(super) struct Consul {
     node: NodeId,
-    link: Link,
+    client: HttpClient,
     token: Token,
     headers: Vec<(&'static str, String)>,
-    /// Whether our own service is as this version has it.
-    has_begun: bool,
-    failed: dead_nodes::Failed,
+    /// Whether this process has registered the agent's liveness service.
+    is_registered: bool,
+    failed: dead_nodes::FailedNodes,
 }
 
 impl Consul {
     pub(super) fn new(config: Config, node: NodeId) -> Self {
-        let Config { place, token } = config;
+        let Config { endpoint, token } = config;
         Self {
             node,
-            link: Link::new(place),
+            client: HttpClient::new(endpoint),
             token,
             headers: Vec::new(),
-            has_begun: false,
-            failed: dead_nodes::Failed::default(),
+            is_registered: false,
+            failed: dead_nodes::FailedNodes::default(),
         }
     }
 
-    /// Asks Consul.
+    /// Sends a request to Consul and returns the response body.
     ///
     /// # Errors
-    /// Refused with what it says when it answers with anything but success.
-    async fn ask(&mut self, method: Method, path: &str, body: String) -> Result<Bytes, RegistryError> {
-        let question = Question { method, path, headers: &self.headers, body };
-        let (status, answer) = self.link.ask(question).await.map_err(RegistryError::Away)?;
+    /// `Unavailable` if Consul is unreachable or responds with 429, 503 or 504. `Rejected` for any other
+    /// failure status.
+    async fn request(&mut self, method: Method, path: &str, body: String) -> Result<Bytes, RegistryError> {
+        let request = HttpRequest { method, path, headers: &self.headers, body };
+        let (status, response) = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
         if status.is_success() {
-            return Ok(answer);
+            return Ok(response);
         }
-        let said = String::from_utf8_lossy(&answer);
-        let said = said.lines().next().unwrap_or_default().trim();
+        let message = String::from_utf8_lossy(&response);
+        let message = message.lines().next().unwrap_or_default().trim();
         match status {
-            // A server that it needs is away; that is nobody's refusal.
+            // The Consul servers are unavailable or overloaded, so a retry may succeed.
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
-                Err(RegistryError::Away(format!("{status}: {said}")))
+                Err(RegistryError::Unavailable(format!("{status}: {message}")))
             }
-            _ if said.is_empty() => Err(RegistryError::Refused(status.to_string())),
-            _ => Err(RegistryError::Refused(said.to_owned())),
+            _ if message.is_empty() => Err(RegistryError::Rejected(status.to_string())),
+            _ => Err(RegistryError::Rejected(message.to_owned())),
         }
     }
 
-    /// Lists what is there of this node; with `host` all of the machine.
+    /// Lists this node's services, or all services of the Consul agent if `host` is set.
     async fn services(
         &mut self,
         host: Option<&str>,
-    ) -> Result<BTreeMap<String, wire::Listed>, RegistryError> {
+    ) -> Result<BTreeMap<String, wire::ListedService>, RegistryError> {
         self.headers = self.token.header().await?;
         let path = if host.is_some() { wire::SERVICES.into() } else { wire::services_path(self.node) };
-        wire::services(&self.ask(Method::GET, &path, String::new()).await?)
+        wire::parse_services(&self.request(Method::GET, &path, String::new()).await?)
     }
 
-    /// Returns what a machine shows, without a word of our own.
-    async fn read(&mut self, host: &str) -> Result<BTreeMap<String, Shown>, RegistryError> {
+    /// Returns the services registered on `host` without writing to Consul.
+    async fn read(&mut self, host: &str) -> Result<BTreeMap<String, Registered>, RegistryError> {
         let services = self.services(Some(host)).await?;
-        wire::shown(self.node, Some(host), services, b"{}")
+        wire::join_checks(self.node, Some(host), services, b"{}")
     }
 
     async fn put(&mut self, path: &str, body: String) -> Result<(), RegistryError> {
-        self.ask(Method::PUT, path, body).await.map(drop)
+        self.request(Method::PUT, path, body).await.map(drop)
     }
 }
 
 impl Registry for Consul {
-    async fn begin(&mut self, host: Option<&str>) -> Result<BTreeMap<String, Shown>, RegistryError> {
+    async fn fetch(&mut self, host: Option<&str>) -> Result<BTreeMap<String, Registered>, RegistryError> {
         let services = self.services(host).await?;
-        // What hangs on a service that is not there counts as passing: ours is there before any other.
-        if !(self.has_begun && services.contains_key(&wire::own_id(self.node))) {
-            self.put(wire::REGISTER, wire::own_service(self.node)).await?;
-            self.has_begun = true;
+        // An alias of a missing service counts as passing, so the liveness service must be registered first.
+        if !(self.is_registered && services.contains_key(&wire::liveness_id(self.node))) {
+            self.put(wire::REGISTER, wire::liveness_service(self.node)).await?;
+            self.is_registered = true;
         }
-        // One that was there keeps what it said: that nobody lives.
+        // An existing liveness check keeps its old status, which may be critical.
         self.renew().await?;
-        // Others see it too, and a token may not allow it: that is no reason to leave our own undone.
-        if let Err(error) = self.take_out_left().await {
-            tracing::debug!(%error, "cannot look for what dead machines have left in Consul");
+        // Other agents also do this cleanup, and the token may not permit it, so a failure must not block the
+        // sync.
+        if let Err(error) = self.deregister_dead_nodes().await {
+            tracing::debug!(%error, "cannot deregister the Consul services of dead nodes");
         }
-        let checks = self.ask(Method::GET, &wire::checks_path(self.node), String::new()).await?;
-        wire::shown(self.node, host, services, &checks)
+        let checks = self.request(Method::GET, &wire::checks_path(self.node), String::new()).await?;
+        wire::join_checks(self.node, host, services, &checks)
     }
 
     async fn renew(&mut self) -> Result<(), RegistryError> {
-        let path = format!("{}{}", wire::UPDATE, wire::own_check(self.node));
-        let renewed = self.put(&path, wire::verdict(true, "")).await;
-        self.has_begun &= !matches!(renewed, Err(RegistryError::Refused(_)));
+        let path = format!("{}{}", wire::UPDATE, wire::liveness_check_id(self.node));
+        let renewed = self.put(&path, wire::check_update(true, "")).await;
+        self.is_registered &= !matches!(renewed, Err(RegistryError::Rejected(_)));
         renewed
     }
 
-    async fn perform(&mut self, step: &Step) -> Result<(), RegistryError> {
+    async fn apply(&mut self, step: &Step) -> Result<(), RegistryError> {
         match step {
             Step::Remove(id) => match self.put(&format!("{}{id}", wire::DEREGISTER), String::new()).await {
-                // Somebody else did it. What is not allowed is found when it is compared again.
-                Err(RegistryError::Refused(why)) => {
-                    tracing::warn!(service = id, why, "cannot take a service out of Consul");
+                // The service may already be deregistered. If the cause is a missing permission, the next
+                // full sync finds the service again.
+                Err(RegistryError::Rejected(message)) => {
+                    tracing::warn!(service = id, error = message, "cannot deregister service from Consul");
                     Ok(())
                 }
                 done => done,
             },
             Step::Put(entry, passes) => {
-                let service = match &entry.asks {
-                    Asks::Agent => wire::service(self.node, entry, passes),
-                    Asks::Registry(check) => wire::adopted(entry, check.as_deref()),
+                let service = match &entry.checker {
+                    Checker::Agent => wire::service(self.node, entry, passes),
+                    Checker::Registry(check) => wire::unmanaged_service(entry, check.as_deref()),
                 };
                 self.put(wire::REGISTER, service).await
             }
-            Step::Say { id, check, passes, why } => {
+            Step::UpdateCheck { id, check, passes, message } => {
                 let path = format!("{}{}", wire::UPDATE, wire::check_id(id, *check));
-                self.put(&path, wire::verdict(*passes, why)).await
+                self.put(&path, wire::check_update(*passes, message)).await
             }
         }
     }
 
-    async fn part(&mut self, is_empty: bool) -> Result<(), RegistryError> {
+    async fn close(&mut self, is_empty: bool) -> Result<(), RegistryError> {
         match is_empty {
             true => {
-                self.put(&format!("{}{}", wire::DEREGISTER, wire::own_id(self.node)), String::new()).await
+                self.put(&format!("{}{}", wire::DEREGISTER, wire::liveness_id(self.node)), String::new())
+                    .await
             }
             false => self.renew().await,
         }
     }
 }
 
-/// Returns what a machine shows of containers, by id, and what would make it show `entries`. Changes nothing.
+/// Returns the services registered on `host` by ID, and the steps that would make them match `entries`.
+/// Changes nothing.
 ///
 /// # Errors
-/// Why Consul does not say, in words for people.
+/// If Consul cannot be queried.
 pub(crate) async fn preview(
     config: Config,
     host: &str,
     entries: &[Arc<Entry>],
-) -> Result<(BTreeMap<String, Shown>, Vec<Step>), String> {
-    let shown = Consul::new(config, NodeId(0)).read(host).await.map_err(|trouble| trouble.to_string())?;
-    let wanted = entries.iter().map(|entry| (entry.id.clone(), entry.clone())).collect();
-    let plan = difference(&wanted, &shown, BootTime(0));
-    Ok((shown, plan.steps))
+) -> Result<(BTreeMap<String, Registered>, Vec<Step>), String> {
+    let registered = Consul::new(config, NodeId(0)).read(host).await.map_err(|error| error.to_string())?;
+    let desired = entries.iter().map(|entry| (entry.id.clone(), entry.clone())).collect();
+    let plan = difference(&desired, &registered, BootTime(0));
+    Ok((registered, plan.steps))
 }

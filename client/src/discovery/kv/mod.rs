@@ -8,218 +8,215 @@ mod zookeeper;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client_core::registry::Facts;
-use client_core::registry::diff::{Shown, Step};
+use client_core::registry::ServiceInfo;
+use client_core::registry::diff::{Registered, Step};
 use client_core::registry::key::Layout;
-use store::{Api, Web};
+use store::{Api, HttpStore};
 use zookeeper::ZooKeeper;
 
 use super::consul::Token;
-use super::http::{Endpoint, Link};
+use super::http::{Endpoint, HttpClient};
 use super::{Registry, RegistryError};
 
-/// One tree.
+/// Configuration of a key-value registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Who keeps it.
     pub kind: Kind,
-    /// Tried in turn.
+    /// Endpoints, tried in order.
     pub endpoints: Vec<Endpoint>,
-    /// Where in it services are.
+    /// Layout of the service keys and values.
     pub layout: Layout,
-    /// What lets us in, where that is Consul.
+    /// ACL token. Only used for Consul.
     pub token: Token,
 }
 
-/// Who keeps a tree of keys.
+/// The type of key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// etcd by its API of version 2, which Registrator speaks.
+    /// The etcd v2 API, which Registrator uses.
     Etcd2,
-    /// etcd by that of version 3, through its gateway for HTTP (3.4 or newer).
+    /// The etcd v3 API through its HTTP gateway. Requires etcd 3.4 or newer.
     Etcd3,
-    /// Consul's key-value store.
     Consul,
-    /// ZooKeeper.
     ZooKeeper,
 }
 
-/// See the module.
-pub(super) struct Keys {
+/// The key-value registry backend.
+pub(super) struct KvRegistry {
     layout: Layout,
     endpoints: Vec<Endpoint>,
-    /// Of the endpoint that is asked.
-    at: usize,
+    /// Index of the endpoint in use.
+    current: usize,
     store: Store,
-    /// What it was told, by the ids of services.
-    told: BTreeMap<String, Told>,
+    /// Registered services by ID.
+    services: BTreeMap<String, ServiceKey>,
 }
 
-/// Who is told.
+/// The client for the configured store.
 enum Store {
-    /// By HTTP.
-    Web(Web),
+    Http(HttpStore),
     ZooKeeper(ZooKeeper),
 }
 
 impl Store {
-    fn move_to(&mut self, place: &Endpoint) {
+    fn set_endpoint(&mut self, endpoint: &Endpoint) {
         match self {
-            Self::Web(web) => web.link = Link::new(place.clone()),
-            Self::ZooKeeper(zoo) => zoo.move_to(place.address.clone()),
+            Self::Http(http) => http.client = HttpClient::new(endpoint.clone()),
+            Self::ZooKeeper(zookeeper) => zookeeper.set_address(endpoint.address.clone()),
         }
     }
 
-    /// Makes sure that there is something for keys to hang on.
-    async fn hold(&mut self) -> Result<(), RegistryError> {
+    /// Creates a lease or session for the keys, unless a valid one exists.
+    async fn ensure_lease(&mut self) -> Result<(), RegistryError> {
         match self {
-            Self::Web(web) => web.hold().await,
-            Self::ZooKeeper(zoo) => zoo.hold().await,
+            Self::Http(http) => http.ensure_lease().await,
+            Self::ZooKeeper(zookeeper) => zookeeper.ensure_session().await,
         }
     }
 
-    /// Returns which of our keys are there.
-    async fn held(&mut self, root: &str) -> Result<BTreeSet<String>, RegistryError> {
+    /// Returns the existing keys that belong to this agent.
+    async fn owned_keys(&mut self, root: &str) -> Result<BTreeSet<String>, RegistryError> {
         match self {
-            Self::Web(web) => web.held(root).await,
-            Self::ZooKeeper(zoo) => zoo.held(root).await,
+            Self::Http(http) => http.owned_keys(root).await,
+            Self::ZooKeeper(zookeeper) => zookeeper.owned_keys(root).await,
         }
     }
 
     async fn put(&mut self, key: &str, value: &str) -> Result<(), RegistryError> {
         match self {
-            Self::Web(web) => web.put(key, value).await,
-            Self::ZooKeeper(zoo) => zoo.put(key, value).await,
+            Self::Http(http) => http.put(key, value).await,
+            Self::ZooKeeper(zookeeper) => zookeeper.put(key, value).await,
         }
     }
 
     async fn delete(&mut self, key: &str) -> Result<(), RegistryError> {
         match self {
-            Self::Web(web) => web.delete(key).await,
-            Self::ZooKeeper(zoo) => zoo.delete(key).await,
+            Self::Http(http) => http.delete(key).await,
+            Self::ZooKeeper(zookeeper) => zookeeper.delete(key).await,
         }
     }
 
-    /// Shows that we live.
+    /// Renews the lease, session or key TTLs.
     async fn renew<'a>(&mut self, keys: impl Iterator<Item = &'a str>) -> Result<(), RegistryError> {
         match self {
-            Self::Web(web) => web.renew(keys).await,
-            Self::ZooKeeper(zoo) => zoo.renew().await,
+            Self::Http(http) => http.renew(keys).await,
+            Self::ZooKeeper(zookeeper) => zookeeper.renew().await,
         }
     }
 }
 
-struct Told {
-    facts: Facts,
+struct ServiceKey {
+    facts: ServiceInfo,
     passes: Vec<bool>,
     key: String,
     value: String,
-    /// Whether the key is there.
-    is_in: bool,
+    /// Whether the key exists in the store.
+    exists: bool,
 }
 
-impl Keys {
+impl KvRegistry {
     pub(super) fn new(config: Config) -> Self {
         let Config { kind, endpoints, layout, token } = config;
         let first = endpoints.first().cloned().unwrap_or_default();
         let store = match kind {
-            Kind::ZooKeeper => Store::ZooKeeper(ZooKeeper::at(first.address)),
-            Kind::Etcd2 => Store::Web(Web::new(Api::Etcd2, Link::new(first), token)),
-            Kind::Etcd3 => Store::Web(Web::new(Api::Etcd3, Link::new(first), token)),
-            Kind::Consul => Store::Web(Web::new(Api::Consul, Link::new(first), token)),
+            Kind::ZooKeeper => Store::ZooKeeper(ZooKeeper::new(first.address)),
+            Kind::Etcd2 => Store::Http(HttpStore::new(Api::Etcd2, HttpClient::new(first), token)),
+            Kind::Etcd3 => Store::Http(HttpStore::new(Api::Etcd3, HttpClient::new(first), token)),
+            Kind::Consul => Store::Http(HttpStore::new(Api::Consul, HttpClient::new(first), token)),
         };
-        Self { layout, endpoints, at: 0, store, told: BTreeMap::new() }
+        Self { layout, endpoints, current: 0, store, services: BTreeMap::new() }
     }
 
-    /// The next try asks another endpoint when this one did not answer.
-    fn noted<T>(&mut self, outcome: Result<T, RegistryError>) -> Result<T, RegistryError> {
-        if matches!(outcome, Err(RegistryError::Away(_))) && self.endpoints.len() > 1 {
-            self.at = (self.at + 1) % self.endpoints.len();
-            self.store.move_to(&self.endpoints[self.at]);
+    /// Switches to the next endpoint if the current one is unavailable. Returns `outcome` unchanged.
+    fn fail_over<T>(&mut self, outcome: Result<T, RegistryError>) -> Result<T, RegistryError> {
+        if matches!(outcome, Err(RegistryError::Unavailable(_))) && self.endpoints.len() > 1 {
+            self.current = (self.current + 1) % self.endpoints.len();
+            self.store.set_endpoint(&self.endpoints[self.current]);
         }
         outcome
     }
 
-    /// Makes the key of a service be there while all of its checks pass.
-    async fn settle(&mut self, id: &str) -> Result<(), RegistryError> {
-        let Some(told) = self.told.get_mut(id) else { return Ok(()) };
-        let is_well = told.passes.iter().all(|passes| *passes);
-        if is_well && !told.is_in {
-            self.store.put(&told.key, &told.value).await?;
-        } else if !is_well && told.is_in {
-            self.store.delete(&told.key).await?;
+    /// Writes the key of a service if all of its checks pass, and deletes it otherwise.
+    async fn sync_key(&mut self, id: &str) -> Result<(), RegistryError> {
+        let Some(service) = self.services.get_mut(id) else { return Ok(()) };
+        let is_passing = service.passes.iter().all(|passes| *passes);
+        if is_passing && !service.exists {
+            self.store.put(&service.key, &service.value).await?;
+        } else if !is_passing && service.exists {
+            self.store.delete(&service.key).await?;
         }
-        told.is_in = is_well;
+        service.exists = is_passing;
         Ok(())
     }
 
-    async fn perform_now(&mut self, step: &Step) -> Result<(), RegistryError> {
+    async fn apply_step(&mut self, step: &Step) -> Result<(), RegistryError> {
         match step {
             Step::Remove(id) => {
-                // What cannot be deleted now is still known, and tried again.
-                if let Some(told) = self.told.get(id).filter(|told| told.is_in) {
-                    self.store.delete(&told.key).await?;
+                // If the deletion fails, the service stays in the map and the step is retried.
+                if let Some(service) = self.services.get(id).filter(|service| service.exists) {
+                    self.store.delete(&service.key).await?;
                 }
-                self.told.remove(id);
+                self.services.remove(id);
                 Ok(())
             }
             Step::Put(entry, passes) => {
-                let (key, value) = self.layout.pair(&entry.id, &entry.facts);
-                let before = self.told.get(&entry.id).filter(|before| before.is_in);
-                let is_in = before.is_some_and(|before| (&before.key, &before.value) == (&key, &value));
+                let (key, value) = self.layout.pair(&entry.id, &entry.service);
+                let before = self.services.get(&entry.id).filter(|before| before.exists);
+                let exists = before.is_some_and(|before| (&before.key, &before.value) == (&key, &value));
                 if let Some(before) = before.filter(|before| before.key != key) {
                     self.store.delete(&before.key).await?;
                 }
-                let facts = entry.facts.clone();
-                let told = Told { facts, passes: passes.clone(), key, value, is_in };
-                self.told.insert(entry.id.clone(), told);
-                self.settle(&entry.id).await
+                let facts = entry.service.clone();
+                let service = ServiceKey { facts, passes: passes.clone(), key, value, exists };
+                self.services.insert(entry.id.clone(), service);
+                self.sync_key(&entry.id).await
             }
-            Step::Say { id, check, passes, .. } => {
-                let known = self.told.get_mut(id).and_then(|told| told.passes.get_mut(*check));
-                known.into_iter().for_each(|known| *known = *passes);
-                self.settle(id).await
+            Step::UpdateCheck { id, check, passes, .. } => {
+                let result = self.services.get_mut(id).and_then(|service| service.passes.get_mut(*check));
+                result.into_iter().for_each(|result| *result = *passes);
+                self.sync_key(id).await
             }
         }
     }
 
-    async fn look(&mut self) -> Result<BTreeMap<String, Shown>, RegistryError> {
-        self.store.hold().await?;
-        let there = self.store.held(&self.layout.root()).await?;
-        // What somebody else has removed is put in again, and so is what could not be when it was told.
-        for told in self.told.values_mut() {
-            told.is_in = there.contains(&told.key);
+    async fn resync(&mut self) -> Result<BTreeMap<String, Registered>, RegistryError> {
+        self.store.ensure_lease().await?;
+        let existing = self.store.owned_keys(&self.layout.root()).await?;
+        // Restore keys that were deleted externally or could not be written earlier.
+        for service in self.services.values_mut() {
+            service.exists = existing.contains(&service.key);
         }
-        let ids: Vec<String> = self.told.keys().cloned().collect();
+        let ids: Vec<String> = self.services.keys().cloned().collect();
         for id in ids {
-            self.settle(&id).await?;
+            self.sync_key(&id).await?;
         }
-        let shown = self.told.iter().map(|(id, told)| {
-            let passes = told.passes.iter().map(|passes| Some(*passes)).collect();
-            (id.clone(), Shown { facts: told.facts.clone(), passes, is_ours: true })
+        let registered = self.services.iter().map(|(id, service)| {
+            let passes = service.passes.iter().map(|passes| Some(*passes)).collect();
+            (id.clone(), Registered { service: service.facts.clone(), passes, is_ours: true })
         });
-        Ok(shown.collect())
+        Ok(registered.collect())
     }
 }
 
-impl Registry for Keys {
-    async fn begin(&mut self, _host: Option<&str>) -> Result<BTreeMap<String, Shown>, RegistryError> {
-        let shown = self.look().await;
-        self.noted(shown)
+impl Registry for KvRegistry {
+    async fn fetch(&mut self, _host: Option<&str>) -> Result<BTreeMap<String, Registered>, RegistryError> {
+        let registered = self.resync().await;
+        self.fail_over(registered)
     }
 
     async fn renew(&mut self) -> Result<(), RegistryError> {
-        let keys = self.told.values().filter(|told| told.is_in).map(|told| told.key.as_str());
+        let keys =
+            self.services.values().filter(|service| service.exists).map(|service| service.key.as_str());
         let renewed = self.store.renew(keys).await;
-        self.noted(renewed)
+        self.fail_over(renewed)
     }
 
-    async fn perform(&mut self, step: &Step) -> Result<(), RegistryError> {
-        let done = self.perform_now(step).await;
-        self.noted(done)
+    async fn apply(&mut self, step: &Step) -> Result<(), RegistryError> {
+        let done = self.apply_step(step).await;
+        self.fail_over(done)
     }
 
-    async fn part(&mut self, _is_empty: bool) -> Result<(), RegistryError> {
+    async fn close(&mut self, _is_empty: bool) -> Result<(), RegistryError> {
         self.renew().await
     }
 }

@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::registry::diff::{Plan, Shown, Step, difference};
-use client_core::registry::{Asks, Entry};
+use client_core::registry::diff::{Plan, Registered, Step, difference};
+use client_core::registry::{Checker, Entry};
 use client_core::restart;
 use proto::ids::{AllocId, NodeId};
 use proto::time::BootTime;
@@ -28,91 +28,94 @@ const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the agent renews its liveness in the registry.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Makes a registry show what is on the board, until `stop`.
+/// Keeps a registry in sync with the desired services until `stop` is canceled.
 pub(super) async fn run(
     mut registry: impl Registry,
     name: &'static str,
     node: NodeId,
-    board: &DesiredServices,
+    services: &DesiredServices,
     clock: Clock,
     stop: CancellationToken,
 ) {
-    board.follow(name);
-    let mut past = Past::default();
-    let follow = async {
+    services.add_registry(name);
+    let mut state = SyncState::default();
+    let sync_loop = async {
         loop {
-            let Err(trouble) = follow(&mut registry, name, board, clock, &mut past).await;
-            past.failures += 1;
-            // What worked and broke is asked again before anybody is told: it may have been started anew.
-            if past.failures > 1
-                && board.note_status(name, Status::Away { registry: name, why: trouble.to_string() })
+            let Err(error) = sync_until_error(&mut registry, name, services, clock, &mut state).await;
+            state.failures += 1;
+            // Retry once before reporting a failure, because the registry may just have restarted.
+            if state.failures > 1
+                && services
+                    .set_status(name, Status::Unavailable { registry: name, message: error.to_string() })
             {
-                tracing::warn!(registry = name, error = %trouble, "a registry does not show what it should; tasks run on");
+                tracing::warn!(registry = name, error = %error, "cannot sync registry; tasks keep running");
             }
-            sleep(pause(node, past.failures)).await;
+            sleep(backoff(node, state.failures)).await;
         }
     };
-    if stop.run_until_cancelled(follow).await.is_none() {
-        // Who starts the next agent should not wait for this, and the next agent makes up for it.
-        let _ = timeout(DEREGISTER_TIMEOUT, registry.part(board.is_empty())).await;
+    if stop.run_until_cancelled(sync_loop).await.is_none() {
+        // Do not delay an agent restart for this. The next agent repairs any difference.
+        let _ = timeout(DEREGISTER_TIMEOUT, registry.close(services.is_empty())).await;
     }
 }
 
-/// Pauses grow, and differ from node to node: a Consul that many machines have in common must not be asked by all at once.
-fn pause(node: NodeId, failures: u32) -> Duration {
+/// Returns an exponential backoff with per-node jitter, so that nodes do not retry a shared Consul all at
+/// once.
+fn backoff(node: NodeId, failures: u32) -> Duration {
     let longest = REGISTRY_RETRY_FIRST.saturating_mul(1 << failures.min(10)).min(REGISTRY_RETRY_MAX);
     let share = (restart::seed(AllocId(node.0), "registry", failures) % 1024) as f64 / 1024.0;
     longest / 2 + longest.mul_f64(share / 2.0)
 }
 
-/// What outlives a connection.
+/// State that is kept across reconnects.
 #[derive(Default)]
-struct Past {
-    /// Tries in a row that ended badly.
+struct SyncState {
+    /// Number of consecutive failed attempts.
     failures: u32,
-    /// What containers of others were announced as: some say ids of their own, by which nobody could tell later that they were ours to remove.
+    /// IDs under which unmanaged containers were registered. A custom ID does not identify its owner, so it
+    /// must be remembered for deregistration.
     claimed: BTreeSet<String>,
 }
 
-/// What is known of the registry since it was asked last.
-struct Known {
-    /// As [`DesiredServices::host`] was.
+/// The registry's known contents since the last full sync.
+struct RegistryCache {
+    /// The value of [`DesiredServices::host`] at the last full sync.
     host: Option<Arc<str>>,
-    shown: BTreeMap<String, Shown>,
-    /// What it refused, and why; not tried again before it is compared anew.
-    refused: BTreeMap<String, String>,
-    compare_at: Instant,
+    registered: BTreeMap<String, Registered>,
+    /// Error messages of rejected services, by ID. They are not retried before the next full sync.
+    rejected: BTreeMap<String, String>,
+    full_sync_at: Instant,
     renew_at: Instant,
 }
 
-/// Follows the board until something goes wrong. Forgets earlier failures when the registry shows all that it should.
-async fn follow(
+/// Syncs changes until a request fails. Resets the failure count whenever the registry is in sync.
+async fn sync_until_error(
     registry: &mut impl Registry,
     name: &'static str,
-    board: &DesiredServices,
+    services: &DesiredServices,
     clock: Clock,
-    past: &mut Past,
+    state: &mut SyncState,
 ) -> Result<Infallible, RegistryError> {
-    let mut version = board.version();
-    let mut known = look(registry, board, &mut past.claimed).await?;
+    let mut version = services.version();
+    let mut cache = fetch_registry(registry, services, &mut state.claimed).await?;
     loop {
-        if Instant::now() >= known.compare_at || known.host != board.host() {
-            known = look(registry, board, &mut past.claimed).await?;
+        if Instant::now() >= cache.full_sync_at || cache.host != services.host() {
+            cache = fetch_registry(registry, services, &mut state.claimed).await?;
         }
         version.mark_unchanged();
-        let (number, wanted) = board.wanted(name);
-        claim(&wanted, &mut known.shown, &mut past.claimed);
-        let Plan { steps, wake_at } = difference(&wanted, &known.shown, clock.boot());
+        let (synced_version, desired) = services.snapshot(name);
+        claim(&desired, &mut cache.registered, &mut state.claimed);
+        let Plan { steps, wake_at } = difference(&desired, &cache.registered, clock.boot());
         let steps: Vec<Step> =
-            steps.into_iter().filter(|step| !known.refused.contains_key(step.id())).collect();
+            steps.into_iter().filter(|step| !cache.rejected.contains_key(step.id())).collect();
         let was_busy = !steps.is_empty();
         for step in steps {
             if !matches!(step, Step::Remove(_)) {
-                board.note_withdrawn(name, number);
+                services.set_deregistered(name, synced_version);
             }
-            renew_if_due(registry, &mut known).await?;
-            perform(registry, &mut known, step).await?;
-            // What has changed meanwhile may be more urgent: an end.
+            renew_if_due(registry, &mut cache).await?;
+            apply(registry, &mut cache, step).await?;
+            // A newer change may be more urgent, such as a deregistration.
             if version.has_changed().unwrap_or(false) {
                 break;
             }
@@ -120,79 +123,86 @@ async fn follow(
         if version.has_changed().unwrap_or(false) {
             continue;
         }
-        board.note_withdrawn(name, number);
+        services.set_deregistered(name, synced_version);
         if !was_busy {
-            past.failures = 0;
-            note_rest(name, board, &known.refused);
-            rest(&mut version, known.renew_at.min(known.compare_at), wake_at, clock).await;
-            renew_if_due(registry, &mut known).await?;
+            state.failures = 0;
+            publish_status(name, services, &cache.rejected);
+            wait_for_change(&mut version, cache.renew_at.min(cache.full_sync_at), wake_at, clock).await;
+            renew_if_due(registry, &mut cache).await?;
         }
     }
 }
 
-/// Says how the registry is when nothing is left to do.
-fn note_rest(name: &'static str, board: &DesiredServices, refused: &BTreeMap<String, String>) {
-    let status = match refused.first_key_value() {
-        Some((id, why)) => Status::Refuses { registry: name, why: format!("it refuses {id}: {why}") },
+/// Publishes the registry's status once no steps are pending.
+fn publish_status(name: &'static str, services: &DesiredServices, rejected: &BTreeMap<String, String>) {
+    let status = match rejected.first_key_value() {
+        Some((id, message)) => {
+            Status::Rejected { registry: name, message: format!("rejected service {id}: {message}") }
+        }
         None => Status::Up,
     };
-    if board.note_status(name, status.clone()) && status == Status::Up {
-        tracing::info!(registry = name, "the registry shows what it should");
+    if services.set_status(name, status.clone()) && status == Status::Up {
+        tracing::info!(registry = name, "registry is in sync");
     }
 }
 
-async fn look(
+async fn fetch_registry(
     registry: &mut impl Registry,
-    board: &DesiredServices,
+    services: &DesiredServices,
     claimed: &mut BTreeSet<String>,
-) -> Result<Known, RegistryError> {
-    let host = board.host();
-    let mut shown = registry.begin(host.as_deref()).await?;
-    claimed.retain(|id| shown.get_mut(id).map(|there| there.is_ours = true).is_some());
+) -> Result<RegistryCache, RegistryError> {
+    let host = services.host();
+    let mut registered = registry.fetch(host.as_deref()).await?;
+    claimed.retain(|id| registered.get_mut(id).map(|existing| existing.is_ours = true).is_some());
     let now = Instant::now();
-    let (compare_at, renew_at) = (now + FULL_SYNC_INTERVAL, now + KEEPALIVE_INTERVAL);
-    Ok(Known { host, shown, refused: BTreeMap::new(), compare_at, renew_at })
+    let (full_sync_at, renew_at) = (now + FULL_SYNC_INTERVAL, now + KEEPALIVE_INTERVAL);
+    Ok(RegistryCache { host, registered, rejected: BTreeMap::new(), full_sync_at, renew_at })
 }
 
-/// Notes that what is announced of others' containers is ours to remove, also where Registrator has put it in.
+/// Marks the desired services of unmanaged containers as ours to deregister, even if Registrator registered
+/// them.
 fn claim(
-    wanted: &BTreeMap<String, Arc<Entry>>,
-    shown: &mut BTreeMap<String, Shown>,
+    desired: &BTreeMap<String, Arc<Entry>>,
+    registered: &mut BTreeMap<String, Registered>,
     claimed: &mut BTreeSet<String>,
 ) {
-    for (id, _) in wanted.iter().filter(|(_, entry)| entry.asks != Asks::Agent) {
+    for (id, _) in desired.iter().filter(|(_, entry)| entry.checker != Checker::Agent) {
         if claimed.insert(id.clone())
-            && let Some(there) = shown.get_mut(id)
+            && let Some(existing) = registered.get_mut(id)
         {
-            there.is_ours = true;
+            existing.is_ours = true;
         }
     }
 }
 
-async fn renew_if_due(registry: &mut impl Registry, known: &mut Known) -> Result<(), RegistryError> {
-    if Instant::now() >= known.renew_at {
+async fn renew_if_due(registry: &mut impl Registry, cache: &mut RegistryCache) -> Result<(), RegistryError> {
+    if Instant::now() >= cache.renew_at {
         registry.renew().await?;
-        known.renew_at = Instant::now() + KEEPALIVE_INTERVAL;
+        cache.renew_at = Instant::now() + KEEPALIVE_INTERVAL;
     }
     Ok(())
 }
 
-async fn perform(registry: &mut impl Registry, known: &mut Known, step: Step) -> Result<(), RegistryError> {
-    match registry.perform(&step).await {
-        Ok(()) => step.note(&mut known.shown),
-        // One service that it will not have keeps no other one out.
-        Err(RegistryError::Refused(why)) if matches!(step, Step::Put(..)) => {
-            tracing::warn!(service = step.id(), why, "the registry refuses a service");
-            known.refused.insert(step.id().to_owned(), why);
+async fn apply(
+    registry: &mut impl Registry,
+    cache: &mut RegistryCache,
+    step: Step,
+) -> Result<(), RegistryError> {
+    match registry.apply(&step).await {
+        Ok(()) => step.apply(&mut cache.registered),
+        // One rejected service must not block the others.
+        Err(RegistryError::Rejected(message)) if matches!(step, Step::Put(..)) => {
+            tracing::warn!(service = step.id(), error = message, "registry rejected a service");
+            cache.rejected.insert(step.id().to_owned(), message);
         }
-        // It knows less than we thought.
-        Err(trouble) => return Err(trouble),
+        // The cached contents are out of date, so start over with a full sync.
+        Err(error) => return Err(error),
     }
     Ok(())
 }
 
-/// Waits for a reason to look again: the board has changed, and has had a moment to change further, or it is time.
-async fn rest(
+/// Waits for a debounced change to the desired services, or until `until` or `wake_at`.
+async fn wait_for_change(
     version: &mut tokio::sync::watch::Receiver<u64>,
     until: Instant,
     wake_at: Option<BootTime>,

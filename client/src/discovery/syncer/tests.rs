@@ -1,173 +1,191 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client_core::registry::{Asks, Entry, Facts, Says};
+use client_core::registry::{CheckHealth, Checker, Entry, ServiceInfo};
 
 use super::*;
 
 const NODE: NodeId = NodeId(7);
 
-/// A registry that can be away, and counts what it is asked.
+/// A fake registry that counts requests and can be made unavailable.
 #[derive(Clone, Default)]
-struct Fake(Arc<Mutex<Inner>>);
+struct FakeRegistry(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    shown: BTreeMap<String, Shown>,
-    is_away: bool,
-    refuses: Option<String>,
-    asked: usize,
-    has_parted: Option<bool>,
+    registered: BTreeMap<String, Registered>,
+    is_unavailable: bool,
+    rejected_id: Option<String>,
+    requests: usize,
+    closed_empty: Option<bool>,
 }
 
-impl Fake {
-    fn answer<T>(
+impl FakeRegistry {
+    fn respond<T>(
         &self,
         act: impl FnOnce(&mut Inner) -> Result<T, RegistryError>,
     ) -> Result<T, RegistryError> {
         let mut inner = self.0.lock().unwrap();
-        inner.asked += 1;
-        if inner.is_away { Err(RegistryError::Away("connection refused".into())) } else { act(&mut inner) }
+        inner.requests += 1;
+        if inner.is_unavailable {
+            Err(RegistryError::Unavailable("connection refused".into()))
+        } else {
+            act(&mut inner)
+        }
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.lock().unwrap().shown.keys().cloned().collect()
+        self.0.lock().unwrap().registered.keys().cloned().collect()
     }
 
-    fn set_away(&self, is_away: bool) {
-        self.0.lock().unwrap().is_away = is_away;
+    fn set_unavailable(&self, is_unavailable: bool) {
+        self.0.lock().unwrap().is_unavailable = is_unavailable;
     }
 }
 
-impl Registry for Fake {
-    async fn begin(&mut self, _host: Option<&str>) -> Result<BTreeMap<String, Shown>, RegistryError> {
-        self.answer(|inner| Ok(inner.shown.clone()))
+impl Registry for FakeRegistry {
+    async fn fetch(&mut self, _host: Option<&str>) -> Result<BTreeMap<String, Registered>, RegistryError> {
+        self.respond(|inner| Ok(inner.registered.clone()))
     }
     async fn renew(&mut self) -> Result<(), RegistryError> {
-        self.answer(|_| Ok(()))
+        self.respond(|_| Ok(()))
     }
-    async fn perform(&mut self, step: &Step) -> Result<(), RegistryError> {
-        self.answer(|inner| {
-            if inner.refuses.as_deref() == Some(step.id()) {
-                return Err(RegistryError::Refused("permission denied".into()));
+    async fn apply(&mut self, step: &Step) -> Result<(), RegistryError> {
+        self.respond(|inner| {
+            if inner.rejected_id.as_deref() == Some(step.id()) {
+                return Err(RegistryError::Rejected("permission denied".into()));
             }
-            step.clone().note(&mut inner.shown);
+            step.clone().apply(&mut inner.registered);
             Ok(())
         })
     }
-    async fn part(&mut self, is_empty: bool) -> Result<(), RegistryError> {
-        self.answer(|inner| {
-            inner.has_parted = Some(is_empty);
+    async fn close(&mut self, is_empty: bool) -> Result<(), RegistryError> {
+        self.respond(|inner| {
+            inner.closed_empty = Some(is_empty);
             Ok(())
         })
     }
 }
 
 fn entry(id: &str) -> Entry {
-    let facts = Facts { name: "web".into(), checks: vec!["tcp".into()], ..Facts::default() };
-    Entry { id: id.into(), facts, says: vec![Says::Passing], asks: Asks::Agent, only_in: Vec::new() }
+    let service = ServiceInfo { name: "web".into(), checks: vec!["tcp".into()], ..ServiceInfo::default() };
+    Entry {
+        id: id.into(),
+        service,
+        health: vec![CheckHealth::Passing],
+        checker: Checker::Agent,
+        only_in: Vec::new(),
+    }
 }
 
-struct Rig {
-    fake: Fake,
-    board: Arc<DesiredServices>,
+struct Fixture {
+    fake: FakeRegistry,
+    services: Arc<DesiredServices>,
     stop: CancellationToken,
     running: tokio::task::JoinHandle<()>,
 }
 
-impl Rig {
-    fn new(fake: Fake) -> Self {
-        let (board, stop) = (Arc::new(DesiredServices::default()), CancellationToken::new());
+impl Fixture {
+    fn new(fake: FakeRegistry) -> Self {
+        let (services, stop) = (Arc::new(DesiredServices::default()), CancellationToken::new());
         let clock = Clock::Runtime { start: Instant::now() };
-        let (own, told, ends) = (fake.clone(), board.clone(), stop.clone());
-        let running = tokio::spawn(async move { run(own, "fake", NODE, &told, clock, ends).await });
-        Self { fake, board, stop, running }
+        let (registry, desired, cancel) = (fake.clone(), services.clone(), stop.clone());
+        let running = tokio::spawn(async move { run(registry, "fake", NODE, &desired, clock, cancel).await });
+        Self { fake, services, stop, running }
     }
 
-    async fn pass(&self, seconds: u64) {
+    async fn advance(&self, seconds: u64) {
         sleep(Duration::from_secs(seconds)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_steady_costs_a_request_every_few_seconds() {
-    let rig = Rig::new(Fake::default());
+async fn steady_state_costs_one_request_every_few_seconds() {
+    let fixture = Fixture::new(FakeRegistry::default());
     for id in 0..200 {
-        rig.board.put(AllocId(id), vec![entry(&id.to_string())]);
+        fixture.services.put(AllocId(id), vec![entry(&id.to_string())]);
     }
-    rig.pass(10).await;
-    assert_eq!(rig.fake.names().len(), 200);
-    let before = rig.fake.0.lock().unwrap().asked;
-    rig.pass(600).await;
-    let asked = rig.fake.0.lock().unwrap().asked - before;
-    assert!((100..=200).contains(&asked), "{asked} in ten minutes");
+    fixture.advance(10).await;
+    assert_eq!(fixture.fake.names().len(), 200);
+    let before = fixture.fake.0.lock().unwrap().requests;
+    fixture.advance(600).await;
+    let requests = fixture.fake.0.lock().unwrap().requests - before;
+    assert!((100..=200).contains(&requests), "{requests} in ten minutes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_that_is_over_at_once_was_never_shown() {
-    let rig = Rig::new(Fake::default());
-    rig.pass(1).await;
-    let before = rig.fake.0.lock().unwrap().asked;
-    rig.board.put(AllocId(1), vec![entry("a")]);
+async fn short_lived_attempt_is_never_registered() {
+    let fixture = Fixture::new(FakeRegistry::default());
+    fixture.advance(1).await;
+    let before = fixture.fake.0.lock().unwrap().requests;
+    fixture.services.put(AllocId(1), vec![entry("a")]);
     sleep(SYNC_DEBOUNCE / 2).await;
-    rig.board.put(AllocId(1), vec![]);
-    rig.pass(1).await;
-    assert_eq!(rig.fake.0.lock().unwrap().asked, before);
+    fixture.services.put(AllocId(1), vec![]);
+    fixture.advance(1).await;
+    assert_eq!(fixture.fake.0.lock().unwrap().requests, before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registry_that_was_away_shows_the_truth_ten_seconds_after_its_return() {
-    let rig = Rig::new(Fake::default());
-    rig.board.put(AllocId(1), vec![entry("a")]);
-    rig.pass(1).await;
-    rig.fake.set_away(true);
-    rig.board.put(AllocId(1), vec![]);
-    rig.board.put(AllocId(2), vec![entry("b")]);
-    rig.pass(120).await;
-    assert!(matches!(&*rig.board.status().borrow(), Status::Away { why, .. } if why == "connection refused"));
-    let began = Instant::now();
-    let version = rig.board.put(AllocId(2), vec![entry("b")]);
-    rig.board.withdrawn(version).await;
-    assert!(began.elapsed().is_zero(), "no task waits for a registry that is known to be away");
-    rig.fake.set_away(false);
-    rig.pass(10).await;
-    assert_eq!((rig.fake.names(), &*rig.board.status().borrow()), (vec!["b".to_owned()], &Status::Up));
+async fn registry_is_in_sync_ten_seconds_after_recovery() {
+    let fixture = Fixture::new(FakeRegistry::default());
+    fixture.services.put(AllocId(1), vec![entry("a")]);
+    fixture.advance(1).await;
+    fixture.fake.set_unavailable(true);
+    fixture.services.put(AllocId(1), vec![]);
+    fixture.services.put(AllocId(2), vec![entry("b")]);
+    fixture.advance(120).await;
+    assert!(
+        matches!(&*fixture.services.status().borrow(), Status::Unavailable { message, .. } if message == "connection refused")
+    );
+    let started_at = Instant::now();
+    let version = fixture.services.put(AllocId(2), vec![entry("b")]);
+    fixture.services.wait_deregistered(version).await;
+    assert!(started_at.elapsed().is_zero(), "a stop does not wait for an unavailable registry");
+    fixture.fake.set_unavailable(false);
+    fixture.advance(10).await;
+    assert_eq!(
+        (fixture.fake.names(), &*fixture.services.status().borrow()),
+        (vec!["b".to_owned()], &Status::Up)
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_is_known_when_nobody_is_sent_there_any_more() {
-    let rig = Rig::new(Fake::default());
-    rig.board.put(AllocId(1), vec![entry("a")]);
-    rig.pass(1).await;
-    let version = rig.board.put(AllocId(1), vec![]);
-    let began = Instant::now();
-    rig.board.withdrawn(version).await;
-    assert_eq!(rig.fake.names(), [""; 0]);
-    assert!(began.elapsed() < DEREGISTER_TIMEOUT / 10, "{:?}", began.elapsed());
+async fn wait_deregistered_returns_once_service_is_removed() {
+    let fixture = Fixture::new(FakeRegistry::default());
+    fixture.services.put(AllocId(1), vec![entry("a")]);
+    fixture.advance(1).await;
+    let version = fixture.services.put(AllocId(1), vec![]);
+    let started_at = Instant::now();
+    fixture.services.wait_deregistered(version).await;
+    assert_eq!(fixture.fake.names(), [""; 0]);
+    assert!(started_at.elapsed() < DEREGISTER_TIMEOUT / 10, "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_service_that_is_refused_keeps_no_other_one_out() {
-    let fake = Fake::default();
-    fake.0.lock().unwrap().refuses = Some("a".into());
-    let rig = Rig::new(fake);
-    rig.board.put(AllocId(1), vec![entry("a"), entry("b")]);
-    rig.pass(5).await;
-    assert_eq!(rig.fake.names(), ["b"]);
-    let status = rig.board.status().borrow().clone();
-    assert_eq!(status, Status::Refuses { registry: "fake", why: "it refuses a: permission denied".into() });
-    rig.fake.0.lock().unwrap().refuses = None;
-    rig.pass(FULL_SYNC_INTERVAL.as_secs() + 1).await;
-    assert_eq!((rig.fake.names().len(), &*rig.board.status().borrow()), (2, &Status::Up));
+async fn rejected_service_does_not_block_others() {
+    let fake = FakeRegistry::default();
+    fake.0.lock().unwrap().rejected_id = Some("a".into());
+    let fixture = Fixture::new(fake);
+    fixture.services.put(AllocId(1), vec![entry("a"), entry("b")]);
+    fixture.advance(5).await;
+    assert_eq!(fixture.fake.names(), ["b"]);
+    let status = fixture.services.status().borrow().clone();
+    assert_eq!(
+        status,
+        Status::Rejected { registry: "fake", message: "rejected service a: permission denied".into() }
+    );
+    fixture.fake.0.lock().unwrap().rejected_id = None;
+    fixture.advance(FULL_SYNC_INTERVAL.as_secs() + 1).await;
+    assert_eq!((fixture.fake.names().len(), &*fixture.services.status().borrow()), (2, &Status::Up));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_ends_leaves_what_runs_on() {
-    let rig = Rig::new(Fake::default());
-    rig.board.put(AllocId(1), vec![entry("a")]);
-    rig.pass(1).await;
-    rig.stop.cancel();
-    rig.running.await.unwrap();
-    assert_eq!(rig.fake.names(), ["a"]);
-    assert_eq!(rig.fake.0.lock().unwrap().has_parted, Some(false));
+async fn services_stay_registered_when_agent_stops() {
+    let fixture = Fixture::new(FakeRegistry::default());
+    fixture.services.put(AllocId(1), vec![entry("a")]);
+    fixture.advance(1).await;
+    fixture.stop.cancel();
+    fixture.running.await.unwrap();
+    assert_eq!(fixture.fake.names(), ["a"]);
+    assert_eq!(fixture.fake.0.lock().unwrap().closed_empty, Some(false));
 }

@@ -11,44 +11,44 @@ use proto::model::{self, Healthcheck, Network, Rlimit};
 use super::label::{self, Owner};
 use crate::drivers::{Container, StartSpec};
 
-/// The engine's own network for containers that need nobody.
+/// Docker's default network, for containers without siblings.
 const DEFAULT_NETWORK: &str = "bridge";
-/// What the engine keeps of the output for us to read, per file: what an agent that is away for long misses beyond that is lost.
+/// Size of each Docker log file. If the agent is down for long, output beyond these files is lost.
 const LOG_BYTES: &str = "20m";
 const LOG_FILES: &str = "2";
 
-/// Returns whether a container is on the network of its allocation.
+/// Returns whether a container is attached to its allocation's network.
 pub(super) fn has_own_network(container: &Container) -> bool {
     container.has_siblings && container.settings.network == Network::Bridge
 }
 
-/// Returns what a container is made of. `owner` is who looks after it.
-pub(super) fn body_of(spec: &StartSpec, container: &Container, owner: &Owner) -> ContainerCreateBody {
+/// Builds the create request for a container, labeled as belonging to `owner`.
+pub(super) fn create_body(spec: &StartSpec, container: &Container, owner: &Owner) -> ContainerCreateBody {
     let settings = &container.settings;
-    let given = |list: &[String]| Some(list.to_vec()).filter(|list| !list.is_empty());
+    let non_empty = |list: &[String]| Some(list.to_vec()).filter(|list| !list.is_empty());
     ContainerCreateBody {
         image: Some(settings.reference()),
-        // Who has no address of its own has no name for it.
+        // A container without its own network namespace cannot set a host name.
         hostname: matches!(settings.network, Network::Bridge | Network::None)
             .then(|| settings.hostname.clone().unwrap_or_else(|| spec.id.task.clone())),
         user: container.user.clone(),
         env: Some(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect()),
-        cmd: given(&spec.args),
+        cmd: non_empty(&spec.args),
         entrypoint: settings.entrypoint.clone(),
         working_dir: spec.workdir.as_ref().map(|path| path.display().to_string()),
         tty: Some(settings.tty),
         open_stdin: Some(settings.stdin_open),
         stop_signal: (spec.stop_signal != 0).then(|| spec.stop_signal.to_string()),
-        healthcheck: settings.healthcheck.as_ref().map(health_of),
-        labels: Some(label::of(spec, container, owner)),
+        healthcheck: settings.healthcheck.as_ref().map(health_config),
+        labels: Some(label::for_attempt(spec, container, owner)),
         exposed_ports: Some(ports(container).map(|(inside, _)| inside).collect()),
-        host_config: Some(host_of(spec, container, owner)),
-        networking_config: has_own_network(container).then(|| endpoint_of(spec, settings, owner)),
+        host_config: Some(host_config(spec, container, owner)),
+        networking_config: has_own_network(container).then(|| networking_config(spec, settings, owner)),
         ..ContainerCreateBody::default()
     }
 }
 
-fn health_of(check: &Healthcheck) -> HealthConfig {
+fn health_config(check: &Healthcheck) -> HealthConfig {
     let nanoseconds = |time: Option<std::time::Duration>| time.map(|time| time.as_nanos() as i64);
     HealthConfig {
         test: Some(check.test.clone()).filter(|test| !test.is_empty()),
@@ -60,64 +60,64 @@ fn health_of(check: &Healthcheck) -> HealthConfig {
     }
 }
 
-fn endpoint_of(spec: &StartSpec, settings: &model::Container, owner: &Owner) -> NetworkingConfig {
+fn networking_config(spec: &StartSpec, settings: &model::Container, owner: &Owner) -> NetworkingConfig {
     let names = std::iter::once(&spec.id.task).chain(&settings.aliases).cloned().collect();
     let endpoint = EndpointSettings { aliases: Some(names), ..EndpointSettings::default() };
     NetworkingConfig { endpoints_config: Some(HashMap::from([(owner.network(spec.id.alloc), endpoint)])) }
 }
 
-/// Returns every port inside, `80/tcp`, with what of the node is passed on to it.
+/// Returns each container port, such as `80/tcp`, with its host binding.
 fn ports(container: &Container) -> impl Iterator<Item = (String, PortBinding)> {
     container.publish.iter().flat_map(|port| {
-        port.protocol.each().iter().map(move |protocol| {
+        port.protocol.docker_names().iter().map(move |protocol| {
             let binding = PortBinding {
                 host_ip: port.address.map(|address| address.to_string()),
-                host_port: Some(port.outside.to_string()),
+                host_port: Some(port.host_port.to_string()),
             };
-            (format!("{}/{protocol}", port.inside), binding)
+            (format!("{}/{protocol}", port.container_port), binding)
         })
     })
 }
 
-fn host_of(spec: &StartSpec, container: &Container, owner: &Owner) -> HostConfig {
+fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostConfig {
     let settings = &container.settings;
-    let given = |list: &[String]| Some(list.to_vec()).filter(|list| !list.is_empty());
-    // Whoever holds its address has these, too.
-    let of_address = |list: &[String]| given(list).filter(|_| settings.network != Network::Shared);
+    let non_empty = |list: &[String]| Some(list.to_vec()).filter(|list| !list.is_empty());
+    // With a shared network, these settings belong to the sandbox container.
+    let network_setting = |list: &[String]| non_empty(list).filter(|_| settings.network != Network::Shared);
     let upper =
-        |list: &[String]| given(&list.iter().map(|name| name.to_ascii_uppercase()).collect::<Vec<_>>());
+        |list: &[String]| non_empty(&list.iter().map(|name| name.to_ascii_uppercase()).collect::<Vec<_>>());
     let mut bindings: HashMap<String, Option<Vec<PortBinding>>> = HashMap::new();
     for (inside, binding) in ports(container) {
         bindings.entry(inside).or_default().get_or_insert_default().push(binding);
     }
     let memory = spec.limits.memory_bytes.map(|bytes| bytes as i64);
     HostConfig {
-        // The same share that a process has: of 1024 a whole core.
+        // The same weight as for a process task: 1024 shares per core.
         cpu_shares: Some((spec.cpu_millis * 1024 / 1000).max(2) as i64),
         nano_cpus: spec.limits.cpu_millis.map(|millis| millis as i64 * 1_000_000),
         memory,
-        // What is written is the limit: no more of it in swap.
+        // No swap in addition to the memory limit.
         memory_swap: memory,
         pids_limit: spec.limits.pids.map(i64::from),
         mounts: Some(mounts(spec, container)),
-        log_config: Some(log_of(settings)),
-        network_mode: Some(network_of(spec, container, owner)),
+        log_config: Some(log_config(settings)),
+        network_mode: Some(network_mode(spec, container, owner)),
         port_bindings: Some(bindings),
         init: Some(settings.init),
         privileged: Some(settings.privileged),
         readonly_rootfs: Some(settings.read_only),
         cap_add: upper(&settings.cap_add),
         cap_drop: upper(&settings.cap_drop),
-        dns: of_address(&settings.dns),
-        dns_search: of_address(&settings.dns_search),
-        dns_options: of_address(&settings.dns_options),
-        extra_hosts: of_address(&settings.extra_hosts),
-        group_add: given(&settings.group_add),
-        security_opt: given(&settings.security_opt),
-        devices: Some(settings.devices.iter().map(|device| device_of(device)).collect()),
+        dns: network_setting(&settings.dns),
+        dns_search: network_setting(&settings.dns_search),
+        dns_options: network_setting(&settings.dns_options),
+        extra_hosts: network_setting(&settings.extra_hosts),
+        group_add: non_empty(&settings.group_add),
+        security_opt: non_empty(&settings.security_opt),
+        devices: Some(settings.devices.iter().map(|device| parse_device(device)).collect()),
         tmpfs: Some(settings.tmpfs.iter().map(|text| split_tmpfs(text)).collect()),
         shm_size: settings.shm_bytes.map(|bytes| bytes as i64),
-        ulimits: Some(settings.ulimits.iter().map(|(name, limit)| ulimit_of(name, limit)).collect()),
+        ulimits: Some(settings.ulimits.iter().map(|(name, limit)| to_ulimit(name, limit)).collect()),
         sysctls: Some(settings.sysctls.clone().into_iter().collect()),
         pid_mode: settings.pid.clone(),
         ipc_mode: settings.ipc.clone(),
@@ -128,11 +128,11 @@ fn host_of(spec: &StartSpec, container: &Container, owner: &Owner) -> HostConfig
     }
 }
 
-fn network_of(spec: &StartSpec, container: &Container, owner: &Owner) -> String {
+fn network_mode(spec: &StartSpec, container: &Container, owner: &Owner) -> String {
     match container.settings.network {
         Network::Bridge if has_own_network(container) => owner.network(spec.id.alloc),
         Network::Bridge => DEFAULT_NETWORK.to_owned(),
-        Network::Shared => format!("container:{}", owner.holder(spec.id.alloc)),
+        Network::Shared => format!("container:{}", owner.sandbox(spec.id.alloc)),
         Network::Host => "host".to_owned(),
         Network::None => "none".to_owned(),
     }
@@ -156,8 +156,9 @@ fn mounts(spec: &StartSpec, container: &Container) -> Vec<Mount> {
     binds.chain(volumes).collect()
 }
 
-/// The output is read from the engine, which keeps it also for a driver that sends it elsewhere.
-fn log_of(settings: &model::Container) -> HostConfigLogConfig {
+/// Returns the log configuration. The agent reads output from Docker, which keeps a local copy even for
+/// remote logging drivers.
+fn log_config(settings: &model::Container) -> HostConfigLogConfig {
     match &settings.logging {
         Some(logging) => HostConfigLogConfig {
             typ: Some(logging.driver.clone()),
@@ -173,8 +174,8 @@ fn log_of(settings: &model::Container) -> HostConfigLogConfig {
     }
 }
 
-/// Reads `PATH[:INSIDE[:rwm]]`; the second may be the access, too.
-fn device_of(text: &str) -> DeviceMapping {
+/// Parses `HOST_PATH[:CONTAINER_PATH][:PERMISSIONS]`.
+fn parse_device(text: &str) -> DeviceMapping {
     let mut parts = text.split(':');
     let path = parts.next().unwrap_or_default().to_owned();
     let (mut inside, mut access) = (path.clone(), "rwm".to_owned());
@@ -196,8 +197,8 @@ fn split_tmpfs(text: &str) -> (String, String) {
     (path.to_owned(), options.to_owned())
 }
 
-fn ulimit_of(name: &str, limit: &Rlimit) -> ResourcesUlimits {
-    // What the engine takes for no limit.
+fn to_ulimit(name: &str, limit: &Rlimit) -> ResourcesUlimits {
+    // Docker uses -1 for unlimited.
     let number = |limit: Option<u64>| Some(limit.map_or(-1, |limit| limit as i64));
     ResourcesUlimits { name: Some(name.to_owned()), soft: number(limit.soft), hard: number(limit.hard) }
 }
@@ -209,11 +210,11 @@ mod tests {
     use proto::model::Protocol;
 
     use super::*;
-    use crate::drivers::container::{EngineVolume, Publish};
+    use crate::drivers::container::{DockerVolume, Publish};
     use crate::drivers::{AttemptId, Bind, Program};
 
     fn owner() -> Owner {
-        Owner::of(std::path::Path::new("/data"))
+        Owner::new(std::path::Path::new("/data"))
     }
 
     fn start(change: impl FnOnce(&mut StartSpec, &mut Container)) -> (StartSpec, Container) {
@@ -226,32 +227,32 @@ mod tests {
 
     fn host(change: impl FnOnce(&mut StartSpec, &mut Container)) -> HostConfig {
         let (spec, container) = start(change);
-        body_of(&spec, &container, &owner()).host_config.expect("it has one")
+        create_body(&spec, &container, &owner()).host_config.expect("field is set")
     }
 
     #[test]
-    fn an_image_keeps_what_the_job_does_not_say() {
+    fn unset_fields_keep_image_defaults() {
         let (spec, container) = start(|spec, _| spec.stop_signal = 0);
-        let body = body_of(&spec, &container, &owner());
+        let body = create_body(&spec, &container, &owner());
         assert_eq!((body.cmd, body.entrypoint, body.user, body.working_dir), (None, None, None, None));
         assert_eq!((body.stop_signal, body.healthcheck), (None, None));
         assert_eq!(body.hostname.as_deref(), Some("web"));
-        assert_eq!(body.networking_config, None, "who is alone needs no network of its own");
-        let host = body.host_config.expect("it has one");
+        assert_eq!(body.networking_config, None, "a single container needs no dedicated network");
+        let host = body.host_config.expect("field is set");
         assert_eq!((host.network_mode.as_deref(), host.init), (Some("bridge"), Some(true)));
         assert_eq!((host.memory, host.restart_policy, host.auto_remove), (None, None, None));
     }
 
     #[test]
-    fn ports_are_passed_on_by_number_protocol_and_address() {
+    fn ports_are_published_by_number_protocol_and_address() {
         let host = host(|_, container| {
-            let address = Some("127.0.0.1".parse().expect("an address"));
+            let address = Some("127.0.0.1".parse().expect("valid address"));
             container.publish = vec![
-                Publish { outside: 20_001, inside: 80, protocol: Protocol::Tcp, address },
-                Publish { outside: 53, inside: 53, protocol: Protocol::Both, address: None },
+                Publish { host_port: 20_001, container_port: 80, protocol: Protocol::Tcp, address },
+                Publish { host_port: 53, container_port: 53, protocol: Protocol::Both, address: None },
             ];
         });
-        let bindings = host.port_bindings.expect("it has some");
+        let bindings = host.port_bindings.expect("field is set");
         let first = &bindings["80/tcp"].as_ref().expect("bound")[0];
         assert_eq!(
             (first.host_ip.as_deref(), first.host_port.as_deref()),
@@ -261,28 +262,28 @@ mod tests {
     }
 
     #[test]
-    fn siblings_have_a_network_on_which_they_have_their_names() {
+    fn siblings_share_a_network_with_name_aliases() {
         let (spec, container) = start(|_, container| {
             container.has_siblings = true;
             container.settings.aliases = vec!["database".into()];
         });
-        let body = body_of(&spec, &container, &owner());
+        let body = create_body(&spec, &container, &owner());
         let name = owner().network(5);
         let endpoints =
-            body.networking_config.and_then(|config| config.endpoints_config).expect("it has some");
+            body.networking_config.and_then(|config| config.endpoints_config).expect("field is set");
         assert_eq!(endpoints[&name].aliases, Some(vec!["web".to_owned(), "database".to_owned()]));
         assert_eq!(body.host_config.and_then(|host| host.network_mode), Some(name));
     }
 
     #[test]
-    fn limits_mounts_and_the_rest_arrive() {
+    fn limits_mounts_and_other_settings_are_mapped() {
         let host = host(|spec, container| {
             spec.cpu_millis = 500;
             spec.limits =
                 model::Limits { memory_bytes: Some(64 << 20), cpu_millis: Some(1500), pids: Some(9) };
             spec.binds = vec![Bind { source: "/srv/a".into(), target: "/a".into(), read_only: true }];
             let volume =
-                EngineVolume { name: "pg".into(), target: "/data".into(), read_only: false, shared: false };
+                DockerVolume { name: "pg".into(), target: "/data".into(), read_only: false, shared: false };
             container.volumes = vec![volume];
             let settings = &mut container.settings;
             settings.cap_add = vec!["net_admin".into()];
@@ -295,15 +296,15 @@ mod tests {
             (host.memory, host.memory_swap, host.pids_limit),
             (Some(64 << 20), Some(64 << 20), Some(9))
         );
-        let mounts = host.mounts.expect("it has some");
+        let mounts = host.mounts.expect("field is set");
         assert_eq!((mounts[0].typ, mounts[0].read_only), (Some(MountType::BIND), Some(true)));
         assert_eq!((mounts[1].typ, mounts[1].source.as_deref()), (Some(MountType::VOLUME), Some("pg")));
         assert_eq!(host.cap_add, Some(vec!["NET_ADMIN".to_owned()]));
-        let devices = host.devices.expect("it has some");
+        let devices = host.devices.expect("field is set");
         assert_eq!(devices[0].path_in_container.as_deref(), Some("/dev/a"));
         assert_eq!(devices[0].cgroup_permissions.as_deref(), Some("r"));
         assert_eq!(devices[1].path_in_container.as_deref(), Some("/dev/c"));
-        assert_eq!(host.tmpfs.expect("it has some")["/tmp"], "size=1m");
-        assert_eq!(host.ulimits.expect("it has some")[0].hard, Some(-1));
+        assert_eq!(host.tmpfs.expect("field is set")["/tmp"], "size=1m");
+        assert_eq!(host.ulimits.expect("field is set")[0].hard, Some(-1));
     }
 }

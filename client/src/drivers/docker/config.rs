@@ -3,24 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::images::KEEP_IMAGES;
+use super::images::IMAGE_RETENTION;
 
-/// Where engines listen unless somebody says otherwise.
+/// Default socket path of the Docker daemon.
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
-/// Where the engine is, and what the agent does with its images.
+/// Docker connection and image settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where it listens.
+    /// Socket path of the Docker daemon.
     pub socket: PathBuf,
-    /// Credentials of registries in the format of Docker's `config.json`, which is asked after it.
+    /// Registry credentials in the format of Docker's `config.json`. Takes precedence over that file.
     pub auth_file: Option<PathBuf>,
-    /// How long an image that the agent pulled is kept while no container uses it.
+    /// How long an unused image that the agent pulled is kept.
     pub keep_images: Duration,
 }
 
 impl Config {
-    /// An engine that listens there, and the defaults.
+    /// Returns the default configuration with the given socket.
     #[must_use]
     pub fn at(socket: &Path) -> Self {
         Self { socket: socket.to_owned(), ..Self::default() }
@@ -29,6 +29,6 @@ impl Config {
 
 impl Default for Config {
     fn default() -> Self {
-        Self { socket: DEFAULT_SOCKET.into(), auth_file: None, keep_images: KEEP_IMAGES }
+        Self { socket: DEFAULT_SOCKET.into(), auth_file: None, keep_images: IMAGE_RETENTION }
     }
 }

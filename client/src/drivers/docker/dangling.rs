@@ -10,99 +10,102 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as Phase};
 use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions, RemoveContainerOptions};
 use tokio::time::timeout;
 
-use super::engine::Status;
+use super::daemon::Status;
 use super::{Shared, label, leaked};
 
 /// How often to scan for containers that were created but never started. A scan also runs whenever Docker
 /// comes back.
 const DANGLING_SCAN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// What the engine has of an allocation.
+/// The kind of a Docker object that belongs to an allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// An attempt that was made and never begun.
-    Unborn,
-    /// An attempt that runs, or whose end is asked for.
-    Begun,
-    /// What attempts have in common: an address or a network.
-    Common,
+enum ObjectKind {
+    /// An attempt's container that was created but never started.
+    Dangling,
+    /// An attempt's container that is running, or has exited and awaits collection.
+    Started,
+    /// A sandbox container or network that attempts share.
+    Shared,
 }
 
 impl Shared {
-    /// Removes what interrupted starts have left as soon as the engine is there, and from time to time: one that is slow may finish what it was asked
-    /// for after everybody has given up on it.
-    pub(super) async fn sweep_unborn(self: Arc<Self>) {
-        let mut status = self.engine.status();
+    /// Cleans up after interrupted starts whenever Docker becomes available, and periodically. A slow daemon
+    /// may complete a request after the caller has timed out.
+    pub(super) async fn sweep_dangling(self: Arc<Self>) {
+        let mut status = self.daemon.status();
         while status.wait_for(|status| matches!(status, Status::Up { .. })).await.is_ok() {
-            if let Ok(client) = self.engine.client().await {
-                for alloc in self.interrupted(&client).await {
+            if let Ok(client) = self.daemon.client().await {
+                for alloc in self.dangling_allocs(&client).await {
                     self.sweep_alloc(&client, alloc).await;
                 }
             }
-            let away = status.wait_for(|status| matches!(status, Status::Away { .. }));
-            if matches!(timeout(DANGLING_SCAN_INTERVAL, away).await, Ok(Err(_))) {
+            let error = status.wait_for(|status| matches!(status, Status::Unavailable { .. }));
+            if matches!(timeout(DANGLING_SCAN_INTERVAL, error).await, Ok(Err(_))) {
                 return;
             }
         }
     }
 
-    /// Returns the allocations of which something may be left.
-    async fn interrupted(&self, client: &Docker) -> BTreeSet<u64> {
-        let Some(containers) = list(client, self.owner.all()).await else { return BTreeSet::new() };
-        let options = ListNetworksOptions { filters: Some(self.owner.all()) };
+    /// Returns the allocations that may have dangling objects.
+    async fn dangling_allocs(&self, client: &Docker) -> BTreeSet<u64> {
+        let Some(containers) = list(client, self.owner.filter()).await else { return BTreeSet::new() };
+        let options = ListNetworksOptions { filters: Some(self.owner.filter()) };
         let networks = client.list_networks(Some(options)).await.unwrap_or_default();
-        let networks = networks.into_iter().filter_map(|one| self.owner.alloc_of_network(&one.name?));
-        let containers =
-            containers.iter().filter_map(|one| Some((label::alloc(one.labels.as_ref()?)?, kind(one))));
-        with_leftovers(containers.chain(networks.map(|alloc| (alloc, Kind::Common))))
+        let networks = networks.into_iter().filter_map(|network| self.owner.alloc_of_network(&network.name?));
+        let containers = containers
+            .iter()
+            .filter_map(|container| Some((label::alloc(container.labels.as_ref()?)?, kind(container))));
+        needing_cleanup(containers.chain(networks.map(|alloc| (alloc, ObjectKind::Shared))))
     }
 
-    /// Removes what is left of one allocation, unless something of it is being started: that would lose what it is about to begin. A start that
-    /// comes later makes everything anew.
+    /// Removes the dangling objects of an allocation. Does nothing while a start is in progress, because that
+    /// start needs them. A later start recreates them.
     async fn sweep_alloc(&self, client: &Docker, alloc: u64) {
-        let Some(_quiet) = self.networks.quiet(alloc).await else { return };
-        // As it is now that nothing can begin.
-        let Some(there) = list(client, self.owner.of_alloc(alloc)).await else { return };
-        for unborn in there.iter().filter(|one| kind(one) == Kind::Unborn) {
-            let Some(id) = &unborn.id else { continue };
+        let Some(_guard) = self.networks.block_starts(alloc).await else { return };
+        // List again, now that no start can begin.
+        let Some(containers) = list(client, self.owner.alloc_filter(alloc)).await else { return };
+        for dangling in containers.iter().filter(|container| kind(container) == ObjectKind::Dangling) {
+            let Some(id) = &dangling.id else { continue };
             let options = RemoveContainerOptions { v: true, force: false, link: false };
             match client.remove_container(id, Some(options)).await {
                 Ok(()) => {
-                    tracing::info!(container = id, "its start was interrupted: removed");
-                    leaked::end(id).await;
+                    tracing::info!(container = id, "removed container of an interrupted start");
+                    leaked::kill_all(id).await;
                 }
-                Err(error) => tracing::debug!(container = id, %error, "it stays"),
+                Err(error) => tracing::debug!(container = id, %error, "cannot remove container"),
             }
         }
-        if there.iter().all(|one| kind(one) != Kind::Begun) {
-            self.drop_address(client, alloc).await;
-            // The engine refuses where a container is on it.
+        if containers.iter().all(|container| kind(container) != ObjectKind::Started) {
+            self.remove_sandbox(client, alloc).await;
+            // Docker rejects this while a container is attached.
             let _ = client.remove_network(&self.owner.network(alloc)).await;
         }
     }
 }
 
-/// Returns containers, ended ones too; none: the engine does not say.
+/// Lists containers, including exited ones. Returns `None` if the request fails.
 async fn list(client: &Docker, filters: HashMap<String, Vec<String>>) -> Option<Vec<ContainerSummary>> {
     let options =
         ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
     client.list_containers(Some(options)).await.ok()
 }
 
-fn kind(container: &ContainerSummary) -> Kind {
+fn kind(container: &ContainerSummary) -> ObjectKind {
     match container.labels.as_ref().and_then(label::attempt) {
-        None => Kind::Common,
-        Some(_) if container.state == Some(Phase::CREATED) => Kind::Unborn,
-        Some(_) => Kind::Begun,
+        None => ObjectKind::Shared,
+        Some(_) if container.state == Some(Phase::CREATED) => ObjectKind::Dangling,
+        Some(_) => ObjectKind::Started,
     }
 }
 
-/// Returns the allocations with a container that never began, and those with nothing but what containers would have in common.
-fn with_leftovers(there: impl Iterator<Item = (u64, Kind)>) -> BTreeSet<u64> {
-    let mut kinds: BTreeMap<u64, Vec<Kind>> = BTreeMap::new();
-    there.for_each(|(alloc, kind)| kinds.entry(alloc).or_default().push(kind));
-    let is_left = |kinds: &Vec<Kind>| kinds.contains(&Kind::Unborn) || !kinds.contains(&Kind::Begun);
-    kinds.into_iter().filter(|(_, kinds)| is_left(kinds)).map(|(alloc, _)| alloc).collect()
+/// Returns the allocations that have a container that never started, or only shared objects.
+fn needing_cleanup(objects: impl Iterator<Item = (u64, ObjectKind)>) -> BTreeSet<u64> {
+    let mut kinds: BTreeMap<u64, Vec<ObjectKind>> = BTreeMap::new();
+    objects.for_each(|(alloc, kind)| kinds.entry(alloc).or_default().push(kind));
+    let needs_cleanup = |kinds: &Vec<ObjectKind>| {
+        kinds.contains(&ObjectKind::Dangling) || !kinds.contains(&ObjectKind::Started)
+    };
+    kinds.into_iter().filter(|(_, kinds)| needs_cleanup(kinds)).map(|(alloc, _)| alloc).collect()
 }
 
 #[cfg(test)]
@@ -110,16 +113,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_never_began_is_left_over() {
-        let left =
-            |there: &[(u64, Kind)]| with_leftovers(there.iter().copied()).into_iter().collect::<Vec<_>>();
-        assert_eq!(left(&[(1, Kind::Begun), (1, Kind::Common)]), [0; 0], "its end is asked for, or it runs");
-        assert_eq!(left(&[(1, Kind::Begun), (1, Kind::Unborn), (2, Kind::Begun)]), [1]);
-        assert_eq!(left(&[(1, Kind::Common), (2, Kind::Unborn)]), [1, 2]);
+    fn only_never_started_allocations_need_cleanup() {
+        let left = |objects: &[(u64, ObjectKind)]| {
+            needing_cleanup(objects.iter().copied()).into_iter().collect::<Vec<_>>()
+        };
+        assert_eq!(
+            left(&[(1, ObjectKind::Started), (1, ObjectKind::Shared)]),
+            [0; 0],
+            "a started container is running or awaits collection"
+        );
+        assert_eq!(
+            left(&[(1, ObjectKind::Started), (1, ObjectKind::Dangling), (2, ObjectKind::Started)]),
+            [1]
+        );
+        assert_eq!(left(&[(1, ObjectKind::Shared), (2, ObjectKind::Dangling)]), [1, 2]);
     }
 
     #[test]
-    fn what_is_no_attempt_or_has_begun_is_never_unborn() {
+    fn shared_and_started_containers_are_not_dangling() {
         let labels = |more: &[(&str, &str)]| {
             let all =
                 [("minijob.owner", "/data"), ("minijob.alloc", "0000000000000"), ("minijob.task", "web")];
@@ -129,9 +140,9 @@ mod tests {
         let container =
             |state, labels| ContainerSummary { state: Some(state), labels, ..ContainerSummary::default() };
         let attempt = || labels(&[("minijob.attempt", "1")]);
-        assert_eq!(kind(&container(Phase::CREATED, attempt())), Kind::Unborn);
-        assert_eq!(kind(&container(Phase::RUNNING, attempt())), Kind::Begun);
-        assert_eq!(kind(&container(Phase::EXITED, attempt())), Kind::Begun);
-        assert_eq!(kind(&container(Phase::CREATED, labels(&[]))), Kind::Common);
+        assert_eq!(kind(&container(Phase::CREATED, attempt())), ObjectKind::Dangling);
+        assert_eq!(kind(&container(Phase::RUNNING, attempt())), ObjectKind::Started);
+        assert_eq!(kind(&container(Phase::EXITED, attempt())), ObjectKind::Started);
+        assert_eq!(kind(&container(Phase::CREATED, labels(&[]))), ObjectKind::Shared);
     }
 }

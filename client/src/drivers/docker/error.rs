@@ -1,86 +1,85 @@
 //! Classifies Docker errors as transient or permanent.
 
-use super::engine::{Away, Refusal};
+use super::daemon::{ApiError, Unavailable};
 use crate::drivers::StartFailure;
 
-/// What went wrong.
+/// An error while starting or inspecting a container.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DockerError {
-    /// Nobody answers.
     #[error(transparent)]
-    Away(#[from] Away),
-    /// The engine will not.
+    Unavailable(#[from] Unavailable),
     #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// The image is not to be had: why, and whether that may change by itself.
+    Api(#[from] ApiError),
+    /// The image cannot be obtained.
     #[error("{message}")]
     Image {
-        /// In the registry's words.
         message: String,
-        /// Whether the same pull must fail again.
-        hopeless: bool,
+        /// Whether a retry would fail the same way.
+        permanent: bool,
     },
-    /// Its program cannot be executed.
-    #[error("it cannot be executed")]
+    /// The container's program cannot be executed.
+    #[error("cannot execute the program")]
     Exec {
-        /// Which, as the engine or the init said; none: the one that was asked for.
+        /// The program that Docker or the init reported. `None` means the requested program.
         program: Option<String>,
-        /// The kernel's reason; 0: another one.
+        /// The OS error code, or 0 if it is not recognized.
         errno: i32,
     },
-    /// A volume of it has a container of docker-compose, which runs.
+    /// A running docker-compose container uses one of the volumes.
     #[error(
-        "{by} of docker-compose uses the volume {volume}: `minijob run --take-over FILE` takes its place, `docker stop {by}` ends it"
+        "volume {volume} is in use by docker-compose container {container}: replace it with `minijob run --take-over FILE`, or stop it with `docker stop {container}`"
     )]
-    Claimed {
-        /// Its name at the engine.
+    VolumeInUse {
+        /// Name of the Docker volume.
         volume: String,
-        /// The container's name.
-        by: String,
+        /// Name of the container that uses it.
+        container: String,
     },
-    /// Nobody wants the start any more.
-    #[error("it was called off")]
-    CalledOff,
+    /// The start was canceled.
+    #[error("start canceled")]
+    Canceled,
 }
 
-/// What the engine says of a program that is not in the image.
-const NO_PROGRAM: [&str; 3] = ["executable file not found", "no such file or directory", "stat "];
+/// Fragments of Docker errors which mean that the program is not in the image.
+const NOT_FOUND_PATTERNS: [&str; 3] = ["executable file not found", "no such file or directory", "stat "];
 
 impl DockerError {
-    /// Returns what is told of a start that came to this; `program` is what was to run.
-    pub(super) fn of_start(self, program: &str) -> StartFailure {
-        let failure = |step: &str, errno, message: String, hopeless| StartFailure {
+    /// Converts the error to a start failure. `program` is the program that was requested.
+    pub(super) fn into_start_failure(self, program: &str) -> StartFailure {
+        let failure = |step: &str, errno, message: String, permanent| StartFailure {
             step: step.to_owned(),
             errno,
             message: format!("{step}: {message}"),
-            hopeless,
+            permanent,
         };
         match self {
-            Self::Away(away) => failure("docker", None, away.to_string(), false),
-            Self::Image { message, hopeless } => failure("image", None, message, hopeless),
+            Self::Unavailable(error) => failure("docker", None, error.to_string(), false),
+            Self::Image { message, permanent } => failure("image", None, message, permanent),
             Self::Exec { program: named, errno } => {
                 let program = named.as_deref().unwrap_or(program);
-                let why = match errno {
-                    0 => "it cannot be executed",
+                let reason = match errno {
+                    0 => "cannot be executed",
                     errno => nix::errno::Errno::from_raw(errno).desc(),
                 };
-                failure("exec", (errno != 0).then_some(errno), format!("{program}: {why}"), true)
+                failure("exec", (errno != 0).then_some(errno), format!("{program}: {reason}"), true)
             }
-            Self::CalledOff => failure("docker", None, self.to_string(), false),
-            // It begins by itself once the other has ended.
-            Self::Claimed { .. } => failure("volume", None, self.to_string(), false),
-            Self::Refused(refusal) => {
-                let words = &refusal.message;
-                let is_exec = words.contains("exec: ")
-                    || words.contains("exec \"")
-                    || words.contains("starting container process");
-                if is_exec && words.contains("permission denied") {
-                    return Self::Exec { program: quoted(words), errno: libc::EACCES }.of_start(program);
+            Self::Canceled => failure("docker", None, self.to_string(), false),
+            // Transient: a retry succeeds once the other container has stopped.
+            Self::VolumeInUse { .. } => failure("volume", None, self.to_string(), false),
+            Self::Api(rejection) => {
+                let text = &rejection.message;
+                let is_exec = text.contains("exec: ")
+                    || text.contains("exec \"")
+                    || text.contains("starting container process");
+                if is_exec && text.contains("permission denied") {
+                    return Self::Exec { program: quoted_program(text), errno: libc::EACCES }
+                        .into_start_failure(program);
                 }
-                if is_exec && NO_PROGRAM.iter().any(|sign| words.contains(sign)) {
-                    return Self::Exec { program: quoted(words), errno: libc::ENOENT }.of_start(program);
+                if is_exec && NOT_FOUND_PATTERNS.iter().any(|pattern| text.contains(pattern)) {
+                    return Self::Exec { program: quoted_program(text), errno: libc::ENOENT }
+                        .into_start_failure(program);
                 }
-                // A port or a network may come free; what it does not understand it never will.
+                // A port or address range may become free, but an invalid request always fails.
                 let is_busy = [
                     "already allocated",
                     "address already in use",
@@ -88,17 +87,17 @@ impl DockerError {
                     "could not find an available",
                 ]
                 .iter()
-                .any(|sign| words.contains(sign));
-                let hopeless = matches!(refusal.status, 400 | 404) && !is_busy;
-                failure("docker", None, refusal.message, hopeless)
+                .any(|pattern| text.contains(pattern));
+                let permanent = matches!(rejection.status, 400 | 404) && !is_busy;
+                failure("docker", None, rejection.message, permanent)
             }
         }
     }
 }
 
-/// Reads the program out of `exec: "web": executable file not found in $PATH`.
-fn quoted(words: &str) -> Option<String> {
-    let (program, _) = words.split_once("exec: \"")?.1.split_once('"')?;
+/// Extracts the program from `exec: "web": executable file not found in $PATH`.
+fn quoted_program(text: &str) -> Option<String> {
+    let (program, _) = text.split_once("exec: \"")?.1.split_once('"')?;
     Some(program.to_owned())
 }
 
@@ -106,19 +105,19 @@ fn quoted(words: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn told(status: u16, message: &str) -> StartFailure {
-        DockerError::from(Refusal { status, message: message.into() }).of_start("/bin/web")
+    fn start_failure(status: u16, message: &str) -> StartFailure {
+        DockerError::from(ApiError { status, message: message.into() }).into_start_failure("/bin/web")
     }
 
     #[test]
-    fn a_program_that_is_not_in_the_image_is_named() {
-        for words in [
+    fn missing_program_is_named_in_error() {
+        for text in [
             "OCI runtime create failed: container_linux.go:380: starting container process caused: exec: \"/bin/web\": stat /bin/web: no such file or directory: unknown",
             "failed to create task for container: failed to create shim task: OCI runtime create failed: runc create failed: unable to start container process: exec: \"web\": executable file not found in $PATH: unknown",
         ] {
-            let failure = told(400, words);
+            let failure = start_failure(400, text);
             assert_eq!(
-                (failure.step.as_str(), failure.errno, failure.hopeless),
+                (failure.step.as_str(), failure.errno, failure.permanent),
                 ("exec", Some(libc::ENOENT), true)
             );
             assert!(failure.message.contains("web: No such file"), "{failure}");
@@ -126,9 +125,9 @@ mod tests {
     }
 
     #[test]
-    fn what_may_come_free_is_tried_again() {
-        assert!(!told(500, "driver failed programming external connectivity: Bind for 0.0.0.0:80 failed: port is already allocated").hopeless);
-        assert!(!told(500, "anything").hopeless);
-        assert!(told(400, "invalid reference format").hopeless);
+    fn busy_resources_are_transient_errors() {
+        assert!(!start_failure(500, "driver failed programming external connectivity: Bind for 0.0.0.0:80 failed: port is already allocated").permanent);
+        assert!(!start_failure(500, "anything").permanent);
+        assert!(start_failure(400, "invalid reference format").permanent);
     }
 }

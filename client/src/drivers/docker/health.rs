@@ -4,25 +4,24 @@ use std::sync::Arc;
 
 use bollard::models::{ContainerInspectResponse, HealthStatusEnum};
 
-use super::{AttemptId, Health, Refused, Reply, Shared, gone};
+use super::{AttemptId, Health, Refused, Reply, Shared, unavailable};
 
 impl Shared {
-    /// Asks the engine what a container's health check says.
-    pub(super) async fn ask_health(self: Arc<Self>, id: AttemptId) -> Reply<Health> {
-        let client = self.engine.client().await.map_err(gone)?;
-        let unknown =
-            || Refused { kind: "unknown".into(), message: format!("there is no container of {id}") };
-        match self.look(&client, &id).await {
-            Ok(Some(found)) => Ok(Ok(of(&found))),
+    /// Queries Docker for the result of a container's health check.
+    pub(super) async fn query_health(self: Arc<Self>, id: AttemptId) -> Reply<Health> {
+        let client = self.daemon.client().await.map_err(unavailable)?;
+        let unknown = || Refused { kind: "unknown".into(), message: format!("no container found for {id}") };
+        match self.inspect(&client, &id).await {
+            Ok(Some(inspected)) => Ok(Ok(from_inspect(&inspected))),
             Ok(None) => Ok(Err(unknown())),
-            Err(trouble) => Err(crate::drivers::Gone { why: trouble.to_string() }),
+            Err(error) => Err(crate::drivers::Unavailable { message: error.to_string() }),
         }
     }
 }
 
-/// Reads what an engine says of a container's health.
-pub(super) fn of(found: &ContainerInspectResponse) -> Health {
-    let health = found.state.as_ref().and_then(|state| state.health.as_ref());
+/// Extracts the health status from a container inspection.
+pub(super) fn from_inspect(inspected: &ContainerInspectResponse) -> Health {
+    let health = inspected.state.as_ref().and_then(|state| state.health.as_ref());
     let last = || {
         let last = health?.log.as_ref()?.last()?;
         let output = last.output.as_deref().unwrap_or_default();
@@ -30,7 +29,7 @@ pub(super) fn of(found: &ContainerInspectResponse) -> Health {
         Some(match (line, last.exit_code) {
             (Some(line), _) => line.to_owned(),
             (None, Some(code)) => format!("exit code {code}"),
-            (None, None) => "it fails".to_owned(),
+            (None, None) => "check failed".to_owned(),
         })
     };
     match health.and_then(|health| health.status) {
@@ -60,14 +59,17 @@ mod tests {
     }
 
     #[test]
-    fn a_container_says_how_it_is_and_why() {
-        assert_eq!(of(&container(None, &[])), Health::None);
-        assert_eq!(of(&container(Some(HealthStatusEnum::NONE), &[])), Health::None);
-        assert_eq!(of(&container(Some(HealthStatusEnum::HEALTHY), &[("fine", 0)])), Health::Healthy);
-        let starting = |outputs| of(&container(Some(HealthStatusEnum::STARTING), outputs));
+    fn health_includes_last_output_line() {
+        assert_eq!(from_inspect(&container(None, &[])), Health::None);
+        assert_eq!(from_inspect(&container(Some(HealthStatusEnum::NONE), &[])), Health::None);
+        assert_eq!(
+            from_inspect(&container(Some(HealthStatusEnum::HEALTHY), &[("fine", 0)])),
+            Health::Healthy
+        );
+        let starting = |outputs| from_inspect(&container(Some(HealthStatusEnum::STARTING), outputs));
         assert_eq!(starting(&[]), Health::Starting(String::new()));
         assert_eq!(starting(&[("no table yet", 1)]), Health::Starting("no table yet".into()));
-        let bad = |outputs| of(&container(Some(HealthStatusEnum::UNHEALTHY), outputs));
+        let bad = |outputs| from_inspect(&container(Some(HealthStatusEnum::UNHEALTHY), outputs));
         assert_eq!(
             bad(&[("before", 1), ("\nno such table\n\n", 1)]),
             Health::Unhealthy("no such table".into())

@@ -12,64 +12,64 @@ use futures::StreamExt;
 
 use super::Shared;
 use super::error::DockerError;
-use super::watch::Last;
+use super::watch::FinalState;
 use crate::drivers::AttemptId;
 
-/// Looks at the init, 1 ms apart: it forks and executes at once, also on a busy machine.
-const LOOKS: u32 = 1000;
-/// The exit codes of an init that cannot execute, as shells have them and for anything else.
-const CANNOT: [i64; 3] = [127, 126, 1];
-/// How often its last words are looked for.
-const READS: u32 = 5;
-/// How they begin.
+/// Maximum number of polls of the init, 1 ms apart. The init forks and executes quickly, even on a busy host.
+const MAX_POLLS: u32 = 1000;
+/// Exit codes of an init that cannot execute the program: not found, not executable, and any other error.
+const EXEC_FAILURE_CODES: [i64; 3] = [127, 126, 1];
+/// Number of attempts to read the init's error message.
+const MAX_LOG_READS: u32 = 5;
+/// Prefix of the init's error message.
 const FATAL: &str = "[FATAL tini";
 
-/// How far an init is.
+/// The state of a container's init process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// Its program runs, or nobody may look.
-    Done,
-    /// It is about to.
-    Begun,
-    /// It has ended.
-    Ended,
+enum InitState {
+    /// The program is running, or the init cannot be inspected.
+    Executed,
+    /// The program has not been executed yet.
+    Pending,
+    /// The init has exited.
+    Exited,
 }
 
 impl Shared {
-    /// Waits until the init `pid` of a container has executed its program.
+    /// Waits until the container's init process `pid` has executed its program.
     ///
     /// # Errors
-    /// With the reason that it gave when it could not.
-    pub(super) async fn must_execute(
+    /// If the init reports that it cannot execute the program.
+    pub(super) async fn wait_for_exec(
         &self,
         client: &Docker,
         id: &AttemptId,
         pid: u32,
     ) -> Result<(), DockerError> {
-        for _ in 0..LOOKS {
-            match progress(pid) {
-                Progress::Done => return Ok(()),
-                Progress::Begun => tokio::time::sleep(Duration::from_millis(1)).await,
-                Progress::Ended => {
-                    return self.last_words(client, id).await.map_or(Ok(()), Err);
+        for _ in 0..MAX_POLLS {
+            match init_state(pid) {
+                InitState::Executed => return Ok(()),
+                InitState::Pending => tokio::time::sleep(Duration::from_millis(1)).await,
+                InitState::Exited => {
+                    return self.exec_error(client, id).await.map_or(Ok(()), Err);
                 }
             }
         }
         Ok(())
     }
 
-    /// Returns why an init could not execute; none: it could.
-    async fn last_words(&self, client: &Docker, id: &AttemptId) -> Option<DockerError> {
-        // It has ended for the kernel; the engine may not know yet.
-        let Last::State(now) = self.last_state(id).await else { return None };
-        now.exit_code.filter(|code| CANNOT.contains(code))?;
+    /// Returns the init's exec error, or `None` if it executed the program.
+    async fn exec_error(&self, client: &Docker, id: &AttemptId) -> Option<DockerError> {
+        // The process has exited, but Docker may not have noticed yet.
+        let FinalState::State(state) = self.final_state(id).await else { return None };
+        state.exit_code.filter(|code| EXEC_FAILURE_CODES.contains(code))?;
         let name = self.owner.container(id);
-        // The engine reads what it said a moment after it has ended. Whoever says nothing at all has been run.
-        for _ in 0..READS {
+        // Docker receives the output shortly after the exit. No output at all means that the program did run.
+        for _ in 0..MAX_LOG_READS {
             let options = LogsOptions { stderr: true, tail: "1".into(), ..LogsOptions::default() };
             let mut lines = std::pin::pin!(client.logs(&name, Some(options)));
             if let Some(line) = lines.next().await {
-                return trouble_of(&line.ok()?.to_string());
+                return parse_init_error(&line.ok()?.to_string());
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -77,28 +77,31 @@ impl Shared {
     }
 }
 
-fn progress(pid: u32) -> Progress {
+fn init_state(pid: u32) -> InitState {
     let program = |pid: u32| fs::read_link(PathBuf::from(format!("/proc/{pid}/exe")));
     let init = match program(pid) {
         Ok(init) => init,
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Progress::Done,
-        // What ends has no program any more, long before it is a zombie: it waits for all processes of its container.
-        Err(_) => return Progress::Ended,
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return InitState::Executed,
+        // An exiting init loses its `exe` link long before it becomes a zombie, because it waits for all
+        // processes of the container.
+        Err(_) => return InitState::Exited,
     };
     let Ok(children) = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")) else {
-        // It has just ended, or this kernel does not tell.
-        return if program(pid).is_ok() { Progress::Done } else { Progress::Ended };
+        // The init has just exited, or the kernel does not provide this file.
+        return if program(pid).is_ok() { InitState::Executed } else { InitState::Exited };
     };
     let child = children.split_whitespace().next().and_then(|child| child.parse().ok());
     match child.map(program) {
-        // Unless the init itself was executed between these looks: then both were something else.
-        Some(Ok(child)) if child != init && program(pid).is_ok_and(|now| now == init) => Progress::Done,
-        _ => Progress::Begun,
+        // Check the init again. If it was itself executed between the reads, the comparison is meaningless.
+        Some(Ok(child)) if child != init && program(pid).is_ok_and(|current| current == init) => {
+            InitState::Executed
+        }
+        _ => InitState::Pending,
     }
 }
 
-/// Reads `[FATAL tini (7)] exec web failed: No such file or directory`.
-fn trouble_of(line: &str) -> Option<DockerError> {
+/// Parses `[FATAL tini (7)] exec web failed: No such file or directory`.
+fn parse_init_error(line: &str) -> Option<DockerError> {
     let (program, reason) =
         line.strip_prefix(FATAL)?.split_once(" exec ")?.1.trim_end().rsplit_once(" failed: ")?;
     let known = [libc::ENOENT, libc::EACCES, libc::ENOEXEC].into_iter();
@@ -113,24 +116,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_words_of_an_init_name_the_reason() {
-        let said = |reason: &str| trouble_of(&format!("[FATAL tini (7)] exec web failed: {reason}\n"));
+    fn init_error_message_is_parsed_to_errno() {
+        let parse = |reason: &str| parse_init_error(&format!("[FATAL tini (7)] exec web failed: {reason}\n"));
         let exec = |errno| Some(DockerError::Exec { program: Some("web".into()), errno });
-        assert_eq!(said("No such file or directory"), exec(libc::ENOENT));
-        assert_eq!(said("Permission denied"), exec(libc::EACCES));
-        assert_eq!(said("Exec format error"), exec(libc::ENOEXEC));
-        assert_eq!(said("Too many levels of symbolic links"), exec(0));
-        assert_eq!(trouble_of("exec web failed: No such file or directory"), None, "a program said so");
+        assert_eq!(parse("No such file or directory"), exec(libc::ENOENT));
+        assert_eq!(parse("Permission denied"), exec(libc::EACCES));
+        assert_eq!(parse("Exec format error"), exec(libc::ENOEXEC));
+        assert_eq!(parse("Too many levels of symbolic links"), exec(0));
+        assert_eq!(
+            parse_init_error("exec web failed: No such file or directory"),
+            None,
+            "output of the program itself is ignored"
+        );
     }
 
     #[test]
-    fn what_has_ended_is_seen_to_have() {
+    fn exited_process_is_detected() {
         let mut child = std::process::Command::new("true").spawn().unwrap();
         let pid = child.id();
-        while progress(pid) != Progress::Ended {
+        while init_state(pid) != InitState::Exited {
             std::thread::yield_now();
         }
         child.wait().unwrap();
-        assert_eq!(progress(pid), Progress::Ended);
+        assert_eq!(init_state(pid), InitState::Exited);
     }
 }

@@ -5,69 +5,72 @@ use std::path::Path;
 
 use proto::ids::AllocId;
 
-use super::output::Target;
+use super::output::OutputTarget;
 use crate::drivers::{AttemptId, Container, StartSpec};
 
-/// Who looks after a container: the agent's data directory.
+/// The data directory of the agent that owns the container.
 pub(super) const OWNER: &str = "minijob.owner";
 const ALLOC: &str = "minijob.alloc";
 const TASK: &str = "minijob.task";
 const ATTEMPT: &str = "minijob.attempt";
-/// Where its output goes, so that the next agent reads on.
+/// The log destination, so that a restarted agent can continue copying output.
 pub(super) const LOGS: &str = "minijob.logs";
-/// For people: `shop.api.0/web`.
+/// Display name, such as `shop.api.0/web`.
 const NAME: &str = "minijob.name";
 
-/// Whose containers they are, and what they are called: agents that share an engine count their allocations each for itself.
+/// The agent that owns a set of containers. Names include the owner, because agents that share a Docker
+/// daemon may use the same allocation IDs.
 #[derive(Debug, Clone)]
 pub(super) struct Owner {
     /// The agent's data directory.
     pub(super) dir: String,
-    /// What tells its names from those of others.
-    mark: String,
+    /// Hash of the data directory, used as a name prefix.
+    prefix: String,
 }
 
 impl Owner {
-    pub(super) fn of(dir: &Path) -> Owner {
+    pub(super) fn new(dir: &Path) -> Owner {
         let dir = dir.display().to_string();
-        Owner { mark: format!("{:08x}", crc32fast::hash(dir.as_bytes())), dir }
+        Owner { prefix: format!("{:08x}", crc32fast::hash(dir.as_bytes())), dir }
     }
 
-    /// Returns the name of an attempt's container: the same for every try to make it, so that there is one at most.
+    /// Returns the name of an attempt's container. The name is deterministic, so retries create at most one
+    /// container.
     pub(super) fn container(&self, id: &AttemptId) -> String {
         format!("{}-{}-{}", self.network(id.alloc), id.task, id.attempt)
     }
 
-    /// Returns the name of the network that an allocation's containers find each other on.
+    /// Returns the name of an allocation's network.
     pub(super) fn network(&self, alloc: u64) -> String {
-        format!("minijob-{}-{}", self.mark, AllocId(alloc))
+        format!("minijob-{}-{}", self.prefix, AllocId(alloc))
     }
 
-    /// Returns the name of the container that holds a common address. No attempt has that number.
-    pub(super) fn holder(&self, alloc: u64) -> String {
+    /// Returns the name of an allocation's sandbox container. Attempt numbers start at 1, so it cannot
+    /// collide with a task.
+    pub(super) fn sandbox(&self, alloc: u64) -> String {
         format!("{}-net-0", self.network(alloc))
     }
 
-    /// Reads which allocation a network is of; none: it is not one of ours.
+    /// Parses the allocation ID from a network name. Returns `None` if the network is not this agent's.
     pub(super) fn alloc_of_network(&self, name: &str) -> Option<u64> {
-        let id: AllocId = name.strip_prefix(&format!("minijob-{}-", self.mark))?.parse().ok()?;
+        let id: AllocId = name.strip_prefix(&format!("minijob-{}-", self.prefix))?.parse().ok()?;
         Some(id.0)
     }
 
-    /// Returns the filter for all that is ours.
-    pub(super) fn all(&self) -> HashMap<String, Vec<String>> {
+    /// Returns a label filter for all objects of this agent.
+    pub(super) fn filter(&self) -> HashMap<String, Vec<String>> {
         HashMap::from([("label".to_owned(), vec![format!("{OWNER}={}", self.dir)])])
     }
 
-    /// Returns the filter for all containers of an allocation.
-    pub(super) fn of_alloc(&self, alloc: u64) -> HashMap<String, Vec<String>> {
+    /// Returns a label filter for all containers of an allocation.
+    pub(super) fn alloc_filter(&self, alloc: u64) -> HashMap<String, Vec<String>> {
         let labels = vec![format!("{ALLOC}={}", AllocId(alloc)), format!("{OWNER}={}", self.dir)];
         HashMap::from([("label".to_owned(), labels)])
     }
 }
 
-/// Returns the labels of a container: those of the job, and ours, which win.
-pub(super) fn of(spec: &StartSpec, container: &Container, owner: &Owner) -> HashMap<String, String> {
+/// Returns the labels of a container. The agent's labels override those of the job.
+pub(super) fn for_attempt(spec: &StartSpec, container: &Container, owner: &Owner) -> HashMap<String, String> {
     let AttemptId { alloc, task, attempt } = &spec.id;
     let ours = [
         (OWNER, owner.dir.clone()),
@@ -75,26 +78,26 @@ pub(super) fn of(spec: &StartSpec, container: &Container, owner: &Owner) -> Hash
         (TASK, task.clone()),
         (ATTEMPT, attempt.to_string()),
         (NAME, container.label.clone()),
-        (LOGS, Target::of(spec).to_text()),
+        (LOGS, OutputTarget::from_spec(spec).to_label()),
     ];
-    let of_job = container.settings.labels.clone().into_iter();
-    of_job.chain(ours.map(|(key, value)| (key.to_owned(), value))).collect()
+    let job_labels = container.settings.labels.clone().into_iter();
+    job_labels.chain(ours.map(|(key, value)| (key.to_owned(), value))).collect()
 }
 
-/// Says of a container that it is no attempt, though ours.
-pub(super) fn disown(labels: &mut Option<HashMap<String, String>>) {
+/// Removes the attempt label, for a container that belongs to the agent but is not a task.
+pub(super) fn remove_attempt(labels: &mut Option<HashMap<String, String>>) {
     if let Some(labels) = labels {
         labels.remove(ATTEMPT);
     }
 }
 
-/// Reads which attempt a container is; none: it is not one of ours.
+/// Parses the attempt ID from a container's labels. Returns `None` if the container is not a task.
 pub(super) fn attempt(labels: &HashMap<String, String>) -> Option<AttemptId> {
     let (task, attempt) = (labels.get(TASK)?.clone(), labels.get(ATTEMPT)?.parse().ok()?);
     Some(AttemptId { alloc: alloc(labels)?, task, attempt })
 }
 
-/// Reads which allocation a container is of.
+/// Parses the allocation ID from a container's labels.
 pub(super) fn alloc(labels: &HashMap<String, String>) -> Option<u64> {
     let id: AllocId = labels.get(ALLOC)?.parse().ok()?;
     Some(id.0)
@@ -105,23 +108,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attempt_is_read_back_from_its_labels_whatever_the_job_says() {
+    fn job_labels_cannot_override_attempt_labels() {
         let id = AttemptId { alloc: 5, task: "web".into(), attempt: 7 };
         let spec = StartSpec::new(id.clone(), "", "/logs");
         let mut container = Container::new("nginx");
         container.settings.labels = [("minijob.attempt", "9"), ("traefik.enable", "true")]
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .into();
-        let labels = of(&spec, &container, &Owner::of(Path::new("/data")));
+        let labels = for_attempt(&spec, &container, &Owner::new(Path::new("/data")));
         assert_eq!(attempt(&labels), Some(id));
         assert_eq!(labels["traefik.enable"], "true");
         assert_eq!(attempt(&HashMap::new()), None);
     }
 
     #[test]
-    fn two_agents_never_mean_the_same_container() {
+    fn different_agents_use_different_names() {
         let id = AttemptId { alloc: 5, task: "web".into(), attempt: 7 };
-        let (one, other) = (Owner::of(Path::new("/data/a")), Owner::of(Path::new("/data/b")));
+        let (one, other) = (Owner::new(Path::new("/data/a")), Owner::new(Path::new("/data/b")));
         assert_ne!(one.container(&id), other.container(&id));
         assert_ne!(one.network(5), other.network(5));
         assert_eq!(

@@ -10,31 +10,28 @@ use std::time::Duration;
 use executor::processes;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// How often it is looked for its processes: they die within moments, and may fork before.
-const LOOKS: u32 = 200;
-/// Between two looks.
-const BETWEEN: Duration = Duration::from_millis(5);
-/// The least characters of a number that names one container: engines show so many, and have 64. An empty one would be in every group.
-const NAMES_ONE: usize = 12;
+/// Maximum number of scans for processes. They die quickly but may fork first.
+const MAX_SCANS: u32 = 200;
+const SCAN_INTERVAL: Duration = Duration::from_millis(5);
+/// Minimum length of a container ID. Docker shows 12 of the 64 characters. An empty ID would match every
+/// cgroup.
+const MIN_ID_LEN: usize = 12;
 
-/// Kills all processes of a removed container, named by the engine's number, and returns when there is none. What does not die within a second stays,
-/// and is told of.
-pub(super) async fn end(container: &str) {
-    for look in 0..LOOKS {
-        let left = members(container);
-        if left.is_empty() {
+/// Kills all processes of a removed container, given its Docker ID, and waits until they are gone. Logs an
+/// error if any survive for a second.
+pub(super) async fn kill_all(container: &str) {
+    for scan in 0..MAX_SCANS {
+        let remaining = members(container);
+        if remaining.is_empty() {
             return;
         }
-        if look == 0 {
-            tracing::warn!(
-                container,
-                "it was removed and ran on, because its engine had forgotten its start: killed"
-            );
+        if scan == 0 {
+            tracing::warn!(container, "killing processes of a removed container that Docker lost track of");
         }
-        left.into_iter().for_each(|pid| kill(pid, container));
-        tokio::time::sleep(BETWEEN).await;
+        remaining.into_iter().for_each(|pid| kill(pid, container));
+        tokio::time::sleep(SCAN_INTERVAL).await;
     }
-    tracing::error!(container, "it was removed, and its processes cannot be ended");
+    tracing::error!(container, "cannot kill the processes of a removed container");
 }
 
 fn members(container: &str) -> Vec<Pid> {
@@ -42,22 +39,24 @@ fn members(container: &str) -> Vec<Pid> {
     pids.filter(|pid| is_member(*pid, container)).collect()
 }
 
-/// Whether a process is in a control group of that container, which every engine names after its number. One that has ended is in none.
+/// Returns whether a live process is in one of the container's cgroups, which Docker names after the
+/// container ID.
 fn is_member(pid: Pid, container: &str) -> bool {
-    let of = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
-    let has_ended = || fs::read_link(of("exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-    container.len() >= NAMES_ONE
-        && fs::read_to_string(of("cgroup")).is_ok_and(|groups| groups.contains(container))
+    let proc_path = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
+    let has_ended =
+        || fs::read_link(proc_path("exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    container.len() >= MIN_ID_LEN
+        && fs::read_to_string(proc_path("cgroup")).is_ok_and(|groups| groups.contains(container))
         && !has_ended()
 }
 
 fn kill(pid: Pid, container: &str) {
-    // Its number may be another's by now, but not while it is held.
-    if let Ok(held) = pidfd_open(pid, PidfdFlags::empty())
+    // The PID may have been reused, so check again while holding the pidfd.
+    if let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty())
         && is_member(pid, container)
     {
-        // Who may not, finds it still there.
-        let _ = pidfd_send_signal(held, Signal::KILL);
+        // If this fails, the next scan finds the process again.
+        let _ = pidfd_send_signal(pidfd, Signal::KILL);
     }
 }
 
@@ -66,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_that_names_none_has_no_processes() {
-        assert_eq!(members(""), [], "an empty text is in the name of every group");
+    fn empty_container_id_matches_no_process() {
+        assert_eq!(members(""), [], "an empty string is a substring of every cgroup name");
     }
 }

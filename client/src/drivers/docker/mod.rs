@@ -5,10 +5,9 @@
 //! or Docker is down.
 
 mod body;
-mod claims;
 mod config;
+pub mod daemon;
 mod dangling;
-pub mod engine;
 mod error;
 mod health;
 pub mod images;
@@ -24,6 +23,7 @@ mod state;
 mod sweep;
 pub mod unmanaged;
 mod usage;
+mod volume_conflicts;
 mod watch;
 
 use std::collections::{HashMap, HashSet};
@@ -33,154 +33,156 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::query_parameters::{KillContainerOptions, RemoveContainerOptions};
-pub use claims::PROJECT;
 pub use config::{Config, DEFAULT_SOCKET};
-use engine::Engine;
-pub use engine::Status;
+use daemon::Daemon;
+pub use daemon::Status;
 use images::Images;
 use networks::Networks;
 use proto::ids::AllocId;
 use proto::model::{Auth, ImageName};
 use tokio_util::sync::{CancellationToken, DropGuard};
+pub use volume_conflicts::COMPOSE_PROJECT_LABEL;
 
-use super::exits::{Ends, ExitQueue};
-use super::process::Processes;
+use super::exits::{ExitQueue, ExitStream};
+use super::process::ProcessDriver;
 use super::{
-    AttemptId, BoxFuture, Driver, Gone, Health, Known, Program, Refused, Reply, StartFailure, StartSpec,
-    Started, Usage,
+    AttemptId, AttemptInfo, BoxFuture, Driver, Health, Program, Refused, Reply, StartFailure, StartSpec,
+    Started, Unavailable, Usage,
 };
 
-/// The driver. Dropping it touches no container.
+/// The Docker driver. Dropping it does not affect any container.
 #[derive(Debug)]
-pub struct Containers {
+pub struct DockerDriver {
     shared: Arc<Shared>,
-    _watching: DropGuard,
+    _background_tasks: DropGuard,
 }
 
-/// What its tasks share.
+/// State shared by the driver's background tasks.
 #[derive(Debug)]
 struct Shared {
-    engine: Arc<Engine>,
-    /// What the executor holds of others' main processes.
-    held: Processes,
-    board: ExitQueue,
-    /// Who looks after our containers.
+    daemon: Arc<Daemon>,
+    /// Handle to the executor, which supervises the containers' main processes.
+    executor: ProcessDriver,
+    exits: ExitQueue,
+    /// Identifies this agent's containers.
     owner: label::Owner,
-    known: Mutex<HashMap<AttemptId, Seen>>,
-    /// What the executor held when it was last asked: while the engine is away nothing else tells of them.
-    kept: Mutex<HashSet<AttemptId>>,
-    /// Held while containers are found again: each is once.
-    finding: tokio::sync::Mutex<()>,
-    /// Starts under way, each with the means to call them off.
+    tracked: Mutex<HashMap<AttemptId, TrackedContainer>>,
+    /// The attempts in the executor's last listing. This is the only source while Docker is unavailable.
+    supervised: Mutex<HashSet<AttemptId>>,
+    /// Serializes reattaching, so that each container is reattached only once.
+    reattach_lock: tokio::sync::Mutex<()>,
+    /// Cancellation tokens of the starts in progress.
     starting: Mutex<HashMap<AttemptId, CancellationToken>>,
-    /// How far the images are that starts wait for.
+    /// Progress of the image pulls that starts are waiting for.
     pulling: Mutex<HashMap<AttemptId, tokio::sync::watch::Receiver<images::Progress>>>,
     networks: Networks,
     images: Images,
-    /// Held while the holder of a common address is made.
-    addresses: tokio::sync::Mutex<()>,
-    /// Whether the executor may signal what the engine started; else the engine is asked to.
+    /// Serializes the creation of sandbox containers.
+    sandbox_lock: tokio::sync::Mutex<()>,
+    /// Whether the executor may signal container processes. If not, signals go through Docker.
     is_root: bool,
 }
 
-/// What is remembered of a container that has started.
+/// The driver's state for a started container.
 #[derive(Debug, Clone)]
-struct Seen {
+struct TrackedContainer {
     started: Started,
-    /// What its image, or the job, says that it is stopped with.
+    /// The stop signal from the job or the image.
     stop_signal: i32,
-    /// Where its output is, for the last words.
+    /// Log directory, from which the output tail is read.
     logs: PathBuf,
-    /// Whether its output has been read to the end.
-    read: tokio::sync::watch::Receiver<bool>,
+    /// Becomes `true` when all output has been copied.
+    flushed: tokio::sync::watch::Receiver<bool>,
     usage: Usage,
-    ties: Ties,
-    /// Whether it has a health check.
+    shared_resources: SharedResources,
     has_health: bool,
-    /// Its own address, where it has one.
+    /// The container's own IP address, if any.
     address: Option<IpAddr>,
 }
 
-/// What a container has in common with others of its allocation, and the last of them takes along.
+/// Resources that a container shares with the rest of its allocation. They are removed with the last
+/// container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Ties {
-    /// Its address.
-    address: bool,
-    /// A network of their own.
+struct SharedResources {
+    /// Whether the container uses the sandbox's network namespace.
+    sandbox: bool,
+    /// Whether the container is on the allocation's network.
     network: bool,
 }
 
-impl Containers {
-    /// Uses an engine and the executor of `processes`. `owner` is what makes containers ours, the agent's data directory: another
-    /// agent of this machine has its own. Must be called within a tokio runtime.
-    pub fn new(processes: &Processes, config: &Config, owner: &Path) -> Containers {
+impl DockerDriver {
+    /// Creates the driver and starts its background tasks. Must be called within a tokio runtime.
+    ///
+    /// `processes` provides the executor connection. `owner` is the agent's data directory, which
+    /// distinguishes its containers from those of other agents on the host.
+    pub fn new(processes: &ProcessDriver, config: &Config, owner: &Path) -> DockerDriver {
         let images = images::Config {
             auth_file: config.auth_file.clone(),
-            keep: config.keep_images,
+            retention: config.keep_images,
             ..images::Config::new(owner)
         };
         let token = CancellationToken::new();
         let shared = Arc::new(Shared {
-            engine: Arc::new(Engine::at(&config.socket)),
-            held: processes.externals(),
-            board: ExitQueue::default(),
-            owner: label::Owner::of(owner),
-            known: Mutex::default(),
-            kept: Mutex::default(),
-            finding: tokio::sync::Mutex::default(),
+            daemon: Arc::new(Daemon::new(&config.socket)),
+            executor: processes.externals(),
+            exits: ExitQueue::default(),
+            owner: label::Owner::new(owner),
+            tracked: Mutex::default(),
+            supervised: Mutex::default(),
+            reattach_lock: tokio::sync::Mutex::default(),
             starting: Mutex::default(),
             pulling: Mutex::default(),
             networks: Networks::default(),
             images: Images::new(images),
-            addresses: tokio::sync::Mutex::default(),
+            sandbox_lock: tokio::sync::Mutex::default(),
             is_root: nix::unistd::geteuid().is_root(),
         });
-        let looking = {
+        let monitor = {
             let shared = shared.clone();
-            async move { shared.engine.look_after().await }
+            async move { shared.daemon.monitor().await }
         };
-        tokio::spawn(token.clone().run_until_cancelled_owned(looking));
-        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().hear_ends()));
-        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().find_when_back()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(monitor));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().watch_exits()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().reattach_on_reconnect()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_orphans()));
-        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_unborn()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_dangling()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_images()));
-        Containers { shared, _watching: token.drop_guard() }
+        DockerDriver { shared, _background_tasks: token.drop_guard() }
     }
 
-    /// Returns whether the engine can be reached, to be watched.
+    /// Subscribes to the availability of the Docker daemon.
     pub fn status(&self) -> tokio::sync::watch::Receiver<Status> {
-        self.shared.engine.status()
+        self.shared.daemon.status()
     }
 
-    /// Removes containers that have ended and networks without any, of agents whose data directory is gone; with `own` also of this one, whose ends
-    /// nobody will ask for any more.
+    /// Removes exited containers and empty networks of agents whose data directory no longer exists. With
+    /// `own`, also removes those of this agent, whose exits are then lost.
     pub async fn sweep(&self, own: bool) {
         self.shared.sweep(own).await;
     }
 
-    /// Returns whether an attempt is a container that this driver has started or found.
-    pub fn knows(&self, id: &AttemptId) -> bool {
-        self.shared.known().contains_key(id) || lock(&self.shared.kept).contains(id)
+    /// Returns whether this driver has started or reattached to the attempt.
+    pub fn contains(&self, id: &AttemptId) -> bool {
+        self.shared.tracked().contains_key(id) || lock(&self.shared.supervised).contains(id)
     }
 }
 
-impl Driver for Containers {
+impl Driver for DockerDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         Box::pin(async move {
             let Program::Container(container) = spec.program.clone() else {
                 return Ok(Err(StartFailure {
                     step: "container".into(),
                     errno: None,
-                    message: "container: a program of the node is no container".into(),
-                    hopeless: true,
+                    message: "container: the Docker driver cannot run a host program".into(),
+                    permanent: true,
                 }));
             };
             self.shared.start(&spec, &container).await
         })
     }
 
-    fn call_off(&self, id: &AttemptId) {
+    fn cancel_start(&self, id: &AttemptId) {
         if let Some(token) = lock(&self.shared.starting).get(id) {
             token.cancel();
         }
@@ -188,33 +190,34 @@ impl Driver for Containers {
 
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            let answer = self.shared.held.signal(id.clone(), signal).await?;
-            if answer.is_ok() && !self.shared.is_root {
+            let result = self.shared.executor.signal(id.clone(), signal).await?;
+            if result.is_ok() && !self.shared.is_root {
                 self.shared.kill(&id, signal).await?;
             }
-            Ok(self.shared.forgive(&id, answer))
+            Ok(self.shared.ignore_unknown(&id, result))
         })
     }
 
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            // Of one that was not seen yet the executor knows it.
-            let of_image = || self.shared.known().get(&id).map_or(0, |seen| seen.stop_signal);
-            let signal = if signal == 0 { of_image() } else { signal };
-            let answer = self.shared.held.stop(id.clone(), signal, timeout).await?;
-            if answer.is_ok() && !self.shared.is_root {
-                self.shared.clone().stop_by_engine(id.clone(), signal, timeout);
+            // For a container that is not tracked yet, signal 0 makes the executor use its stored stop
+            // signal.
+            let default_signal = || self.shared.tracked().get(&id).map_or(0, |tracked| tracked.stop_signal);
+            let signal = if signal == 0 { default_signal() } else { signal };
+            let result = self.shared.executor.stop(id.clone(), signal, timeout).await?;
+            if result.is_ok() && !self.shared.is_root {
+                self.shared.clone().stop_via_docker(id.clone(), signal, timeout);
             }
-            Ok(self.shared.forgive(&id, answer))
+            Ok(self.shared.ignore_unknown(&id, result))
         })
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>> {
         Box::pin(self.shared.clone().list())
     }
 
-    fn ends(&self) -> Ends {
-        self.shared.board.subscribe()
+    fn exits(&self) -> ExitStream {
+        self.shared.exits.subscribe()
     }
 
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>> {
@@ -223,8 +226,8 @@ impl Driver for Containers {
 
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            let answer = self.shared.held.set_deadline(id.clone(), boot_ms).await?;
-            Ok(self.shared.forgive(&id, answer))
+            let result = self.shared.executor.set_deadline(id.clone(), boot_ms).await?;
+            Ok(self.shared.ignore_unknown(&id, result))
         })
     }
 
@@ -236,10 +239,10 @@ impl Driver for Containers {
 
     fn digest(&self, image: String, auth: Option<Auth>) -> BoxFuture<'_, Result<String, String>> {
         Box::pin(async move {
-            let name = ImageName::parse(&image).map_err(|why| format!("the name is {why}"))?;
-            let client = self.shared.engine.client().await.map_err(|away| away.to_string())?;
-            let wanted = images::Wanted { name, platform: None, auth };
-            self.shared.images.digest(&client, &wanted).await.map_err(|refusal| refusal.to_string())
+            let name = ImageName::parse(&image).map_err(|message| format!("image name is {message}"))?;
+            let client = self.shared.daemon.client().await.map_err(|error| error.to_string())?;
+            let request = images::PullRequest { name, platform: None, auth };
+            self.shared.images.digest(&client, &request).await.map_err(|error| error.to_string())
         })
     }
 
@@ -248,53 +251,54 @@ impl Driver for Containers {
     }
 
     fn has_health(&self, id: &AttemptId) -> bool {
-        self.shared.known().get(id).is_some_and(|seen| seen.has_health)
+        self.shared.tracked().get(id).is_some_and(|tracked| tracked.has_health)
     }
 
     fn address(&self, id: &AttemptId) -> Option<IpAddr> {
-        self.shared.known().get(id)?.address
+        self.shared.tracked().get(id)?.address
     }
 
-    fn by_hand(&self, id: &AttemptId) -> Option<String> {
+    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
         Some(format!("docker exec -it {} sh", self.shared.owner.container(id)))
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
-        Box::pin(self.shared.clone().ask_health(id))
+        Box::pin(self.shared.clone().query_health(id))
     }
 }
 
 impl Shared {
-    fn known(&self) -> MutexGuard<'_, HashMap<AttemptId, Seen>> {
-        lock(&self.known)
+    fn tracked(&self) -> MutexGuard<'_, HashMap<AttemptId, TrackedContainer>> {
+        lock(&self.tracked)
     }
 
-    /// A container that ended before the executor heard of it is no unknown one.
-    fn forgive(&self, id: &AttemptId, answer: Result<(), Refused>) -> Result<(), Refused> {
-        match answer {
-            Err(refused) if refused.kind == "unknown" && self.known().contains_key(id) => Ok(()),
-            answer => answer,
+    /// Ignores an `unknown` error for a container that exited before the executor began to supervise it.
+    fn ignore_unknown(&self, id: &AttemptId, result: Result<(), Refused>) -> Result<(), Refused> {
+        match result {
+            Err(refused) if refused.kind == "unknown" && self.tracked().contains_key(id) => Ok(()),
+            result => result,
         }
     }
 
-    /// Has the engine send a signal. One that has ended gets none.
-    async fn kill(&self, id: &AttemptId, signal: i32) -> Result<(), Gone> {
-        let client = self.engine.client().await.map_err(gone)?;
+    /// Sends a signal through Docker. Does nothing if the container has exited.
+    async fn kill(&self, id: &AttemptId, signal: i32) -> Result<(), Unavailable> {
+        let client = self.daemon.client().await.map_err(unavailable)?;
         let options = KillContainerOptions { signal: signal.to_string() };
         match client.kill_container(&self.owner.container(id), Some(options)).await {
             Ok(()) => Ok(()),
-            Err(error) => self.engine.answer(error).map(drop).map_err(gone),
+            Err(error) => self.daemon.classify(error).map(drop).map_err(unavailable),
         }
     }
 
-    /// Stops a container whose processes the executor may not signal. This holds for as long as the agent lives.
-    fn stop_by_engine(self: Arc<Self>, id: AttemptId, signal: i32, timeout: Duration) {
+    /// Stops a container through Docker, because the executor may not signal its processes. The stop timeout
+    /// is only enforced while the agent runs.
+    fn stop_via_docker(self: Arc<Self>, id: AttemptId, signal: i32, timeout: Duration) {
         tokio::spawn(async move {
             if !timeout.is_zero() {
                 let _ = self.kill(&id, signal).await;
-                let mut ends = self.held.ends();
-                let ended = async { while ends.next().await.is_some_and(|end| end.id != id) {} };
-                if tokio::time::timeout(timeout, ended).await.is_ok() {
+                let mut exits = self.executor.exits();
+                let exited = async { while exits.next().await.is_some_and(|exit| exit.id != id) {} };
+                if tokio::time::timeout(timeout, exited).await.is_ok() {
                     return;
                 }
             }
@@ -302,43 +306,44 @@ impl Shared {
         });
     }
 
-    /// Forgets an ended container: at the engine first, so that an agent that dies here finds its end again.
+    /// Collects an exited container. It is removed from Docker first, so that the exit is found again if the
+    /// agent crashes in between.
     async fn collect(self: Arc<Self>, id: AttemptId) -> Reply<()> {
-        let client = self.engine.client().await.map_err(gone)?;
+        let client = self.daemon.client().await.map_err(unavailable)?;
         let options = RemoveContainerOptions { v: true, force: false, link: false };
         if let Err(error) = client.remove_container(&self.owner.container(&id), Some(options)).await {
-            let refusal = self.engine.answer(error).map_err(gone)?;
-            // One that is being removed is as good as gone.
-            if refusal.is_conflict() && !refusal.message.contains("in progress") {
-                return Ok(Err(Refused { kind: "running".into(), message: refusal.message }));
+            let rejection = self.daemon.classify(error).map_err(unavailable)?;
+            // A removal that is already in progress counts as success.
+            if rejection.is_conflict() && !rejection.message.contains("in progress") {
+                return Ok(Err(Refused { kind: "running".into(), message: rejection.message }));
             }
         }
-        let answer = self.held.collect(id.clone()).await?;
-        let seen = self.known().remove(&id);
-        lock(&self.kept).remove(&id);
-        self.board.remove(&id);
-        let ties = seen.as_ref().map(|seen| seen.ties).unwrap_or_default();
-        if ties != Ties::default()
-            && let Some(_quiet) = self.networks.quiet(id.alloc).await
+        let result = self.executor.collect(id.clone()).await?;
+        let tracked = self.tracked().remove(&id);
+        lock(&self.supervised).remove(&id);
+        self.exits.remove(&id);
+        let resources = tracked.as_ref().map(|tracked| tracked.shared_resources).unwrap_or_default();
+        if resources != SharedResources::default()
+            && let Some(_guard) = self.networks.block_starts(id.alloc).await
         {
-            if ties.address {
-                self.tidy_address(&client, id.alloc).await;
+            if resources.sandbox {
+                self.remove_unused_sandbox(&client, id.alloc).await;
             }
-            // The engine refuses while a container is on it; the last one that goes takes it along.
+            // Docker rejects this while a container is attached, so it only succeeds for the last container.
             let _ = client.remove_network(&self.owner.network(id.alloc)).await;
         }
-        if let Some(seen) = seen {
-            output::forget(&seen.logs, &id);
+        if let Some(tracked) = tracked {
+            output::remove_cursor(&tracked.logs, &id);
         }
-        Ok(answer)
+        Ok(result)
     }
 }
 
-fn gone(away: engine::Away) -> Gone {
-    Gone { why: away.to_string() }
+fn unavailable(error: daemon::Unavailable) -> Unavailable {
+    Unavailable { message: error.to_string() }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing in here can panic half way.
+    // No critical section can panic, so poisoning can be ignored.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,5 @@
-//! The per-allocation network on which containers reach each other by name. It exists while one of them does.
+//! The per-allocation network on which containers reach each other by name. It exists as long as any of them
+//! does.
 
 use std::collections::HashMap;
 
@@ -6,61 +7,63 @@ use bollard::Docker;
 use bollard::models::NetworkCreateRequest;
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::engine::Engine;
+use super::daemon::Daemon;
 use super::error::DockerError;
 use super::label::{self, Owner};
 
-/// Knows which allocations are about to use what they share: between that and the engine's word that a container uses it nobody else would.
+/// Tracks starts in progress, so that an allocation's network and sandbox are not removed before Docker has
+/// attached the new container.
 #[derive(Debug, Default)]
 pub(super) struct Networks {
-    /// Starts under way by allocation.
+    /// Number of starts in progress, by allocation.
     starting: Mutex<HashMap<u64, u32>>,
 }
 
-/// Nothing of an allocation starts while this is held.
-pub(super) type Quiet<'a> = MutexGuard<'a, HashMap<u64, u32>>;
+/// Blocks new starts while it is held.
+pub(super) type StartsBlocked<'a> = MutexGuard<'a, HashMap<u64, u32>>;
 
 impl Networks {
-    /// Says that a start is under way, until [`Self::leave`].
+    /// Registers a start in progress, until [`Self::leave`] is called.
     pub(super) async fn enter(&self, alloc: u64) {
         *self.starting.lock().await.entry(alloc).or_default() += 1;
     }
 
-    /// Says that a start is over, however it went.
+    /// Unregisters a start, whether it succeeded or not.
     pub(super) async fn leave(&self, alloc: u64) {
         let mut starting = self.starting.lock().await;
-        let left = starting.get_mut(&alloc).map(|count| {
+        let remaining = starting.get_mut(&alloc).map(|count| {
             *count -= 1;
             *count
         });
-        if left == Some(0) {
+        if remaining == Some(0) {
             starting.remove(&alloc);
         }
     }
 
-    /// Returns what keeps an allocation from starting anything, unless it does already.
-    pub(super) async fn quiet(&self, alloc: u64) -> Option<Quiet<'_>> {
+    /// Returns a guard that blocks new starts, or `None` if the allocation has a start in progress.
+    pub(super) async fn block_starts(&self, alloc: u64) -> Option<StartsBlocked<'_>> {
         let starting = self.starting.lock().await;
         (!starting.contains_key(&alloc)).then_some(starting)
     }
 
-    /// Makes the network of an allocation if there is none. Engines allow two of one name, so one is made at a time.
+    /// Creates the allocation's network if it does not exist. Docker allows duplicate network names, so
+    /// creation is serialized.
     ///
     /// # Errors
-    /// When the engine will not: it has no addresses left.
-    pub(super) async fn make(
+    /// If Docker rejects the request, for example because it has no free address range.
+    pub(super) async fn ensure(
         &self,
-        engine: &Engine,
+        daemon: &Daemon,
         client: &Docker,
         alloc: u64,
         owner: &Owner,
     ) -> Result<(), DockerError> {
-        let _one = self.starting.lock().await;
+        let _guard = self.starting.lock().await;
         let name = owner.network(alloc);
         let Err(error) = client.inspect_network(&name, None).await else { return Ok(()) };
-        let refusal = engine.answer(error)?;
-        if !refusal.is_missing() {
-            return Err(refusal.into());
+        let rejection = daemon.classify(error)?;
+        if !rejection.is_not_found() {
+            return Err(rejection.into());
         }
         let request = NetworkCreateRequest {
             name,
@@ -70,7 +73,7 @@ impl Networks {
         };
         match client.create_network(request).await {
             Ok(_) => Ok(()),
-            Err(error) => Err(engine.answer(error)?.into()),
+            Err(error) => Err(daemon.classify(error)?.into()),
         }
     }
 }

@@ -1,26 +1,26 @@
 //! A minimal executable that sleeps until it is killed. The sandbox container runs it, so that it works with
 //! any image.
 
-/// What waits, in the machine's own words; none: nobody has written it for this kind of machine.
+/// The ELF machine type and the machine code of the sleep loop. `None` on unsupported architectures.
 #[cfg(target_arch = "x86_64")]
 const WAIT: Option<(u16, &[u8])> = Some((
     62,
-    // mov eax, pause; syscall; once more
+    // mov eax, pause; syscall; repeat
     &[0xb8, 34, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7],
 ));
 #[cfg(target_arch = "aarch64")]
-const WAIT: Option<(u16, &[u8])> = Some((
+const SLEEP_CODE: Option<(u16, &[u8])> = Some((
     183,
-    // x0 to x4 = 0; x8 = ppoll; svc 0; once more
+    // x0 to x4 = 0; x8 = ppoll; svc 0; repeat
     &[
         0x00, 0x00, 0x80, 0xd2, 0x01, 0x00, 0x80, 0xd2, 0x02, 0x00, 0x80, 0xd2, 0x03, 0x00, 0x80, 0xd2, 0x04,
         0x00, 0x80, 0xd2, 0x28, 0x09, 0x80, 0xd2, 0x01, 0x00, 0x00, 0xd4, 0xf9, 0xff, 0xff, 0x17,
     ],
 ));
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-const WAIT: Option<(u16, &[u8])> = None;
+const SLEEP_CODE: Option<(u16, &[u8])> = None;
 
-/// Returns the program as a file holds it (elf(5)): a header, one segment, the code.
+/// Returns the executable as an ELF file (elf(5)): the header, one segment and the code.
 pub(super) fn program() -> Option<Vec<u8>> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
@@ -29,18 +29,18 @@ pub(super) fn program() -> Option<Vec<u8>> {
     let mut file = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let halves =
         |file: &mut Vec<u8>, values: &[u16]| values.iter().for_each(|value| file.extend(value.to_le_bytes()));
-    let words =
+    let text =
         |file: &mut Vec<u8>, values: &[u32]| values.iter().for_each(|value| file.extend(value.to_le_bytes()));
     let longs =
         |file: &mut Vec<u8>, values: &[u64]| values.iter().for_each(|value| file.extend(value.to_le_bytes()));
-    // An executable, its entry, and where its segment is described.
+    // ELF header: file type, entry point and program header offset.
     halves(&mut file, &[2, machine]);
-    words(&mut file, &[1]);
+    text(&mut file, &[1]);
     longs(&mut file, &[BASE + HEADERS, 64, 0]);
-    words(&mut file, &[0]);
+    text(&mut file, &[0]);
     halves(&mut file, &[64, 56, 1, 0, 0, 0]);
-    // Loaded as a whole, to be read and executed.
-    words(&mut file, &[1, 5]);
+    // Program header: load the whole file as readable and executable.
+    text(&mut file, &[1, 5]);
     longs(&mut file, &[0, BASE, BASE, size, size, 0x1_0000]);
     file.extend(code);
     Some(file)
@@ -58,7 +58,7 @@ mod tests {
         not(any(target_arch = "x86_64", target_arch = "aarch64")),
         ignore = "unsupported architecture"
     )]
-    fn it_waits_until_it_is_killed() {
+    fn sleeps_until_killed() {
         let program = program().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pause");

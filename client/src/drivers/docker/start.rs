@@ -7,68 +7,72 @@ use bollard::Docker;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
 use executor::protocol::{ExternalProcess, Start};
-use executor::{born, clock};
+use executor::{clock, start_ticks};
 use proto::model::{Auth, ImageName, Pull};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::body::{body_of, has_own_network};
-use super::engine::Refusal;
+use super::body::{create_body, has_own_network};
+use super::daemon::ApiError;
 use super::error::DockerError;
-use super::images::{self, Wanted};
-use super::output::Target;
-use super::{Seen, Shared, Ties, health, leaked, lock, output, state};
-use crate::drivers::{AttemptId, Container, Gone, Health, Reply, StartFailure, StartSpec, Started, Usage};
+use super::images::{self, PullRequest};
+use super::output::OutputTarget;
+use super::{Shared, SharedResources, TrackedContainer, health, leaked, lock, output, state};
+use crate::drivers::{
+    AttemptId, Container, Health, Reply, StartFailure, StartSpec, Started, Unavailable, Usage,
+};
 
-/// How often a container is asked for: each time something that it lacked has been brought.
-const TRIES: u32 = 4;
+/// Maximum number of attempts to create a container. Each retry follows a fix, such as pulling the image.
+const MAX_CREATE_ATTEMPTS: u32 = 4;
 
 impl Shared {
-    /// Starts an attempt, or answers like its first start.
+    /// Starts an attempt. If it was already started, returns the original result.
     pub(super) async fn start(
         self: &Arc<Self>,
         spec: &StartSpec,
         container: &Container,
     ) -> Reply<Started, StartFailure> {
-        if let Some(seen) = self.known().get(&spec.id) {
-            return Ok(Ok(seen.started));
+        if let Some(tracked) = self.tracked().get(&spec.id) {
+            return Ok(Ok(tracked.started));
         }
         if spec.deadline_boot_ms.is_some() && !self.is_root {
-            let message = "lease: only an agent that runs as root can end a container that is cut off from the servers: run it as root, or \
-                           leave `singleton` and `stop_after` out of the job"
+            let message = "lease: fencing a container requires an agent that runs as root: run the agent as root, or remove `singleton` and `stop_after` from the job"
                 .to_owned();
-            return Ok(Err(StartFailure { step: "lease".into(), errno: None, message, hopeless: true }));
+            return Ok(Err(StartFailure { step: "lease".into(), errno: None, message, permanent: true }));
         }
         let token = CancellationToken::new();
         lock(&self.starting).insert(spec.id.clone(), token.clone());
-        let outcome = match self.make(spec, container, &token).await {
-            Ok(found) => self.take_in(spec.id.clone(), Target::of(spec), Some(spec), &found).await,
-            Err(trouble) => Ok(Err(trouble.of_start(spec.program.name()))),
+        let outcome = match self.launch(spec, container, &token).await {
+            Ok(inspected) => {
+                self.track(spec.id.clone(), OutputTarget::from_spec(spec), Some(spec), &inspected).await
+            }
+            Err(error) => Ok(Err(error.into_start_failure(spec.program.name()))),
         };
         lock(&self.starting).remove(&spec.id);
         outcome
     }
 
-    /// Returns the container of an attempt as it is once it was started.
-    async fn make(
+    /// Prepares and starts the container of an attempt, and returns its inspection.
+    async fn launch(
         &self,
         spec: &StartSpec,
         container: &Container,
         token: &CancellationToken,
     ) -> Result<ContainerInspectResponse, DockerError> {
-        let client = match token.run_until_cancelled(self.engine.await_client()).await {
+        let client = match token.run_until_cancelled(self.daemon.await_client()).await {
             Some(client) => client?,
-            None => return Err(DockerError::CalledOff),
+            None => return Err(DockerError::Canceled),
         };
         if spec.id.attempt > 1 {
-            // Should the engine have started it although we never heard so: two attempts must not run at once.
-            let before = AttemptId { attempt: spec.id.attempt - 1, ..spec.id.clone() };
-            self.remove(&client, &before).await?;
+            // Docker may have started the previous attempt without the agent learning of it. Two attempts
+            // must never run at once.
+            let previous = AttemptId { attempt: spec.id.attempt - 1, ..spec.id.clone() };
+            self.remove(&client, &previous).await?;
         }
         if container.settings.pull == Pull::Always && spec.id.attempt == 1 {
             self.pull(&client, &spec.id, container, token).await?;
         }
-        self.unclaimed(&client, container).await?;
+        self.check_volumes_unused(&client, container).await?;
         self.networks.enter(spec.id.alloc).await;
         let outcome = self.create_and_start(&client, spec, container, token).await;
         self.networks.leave(spec.id.alloc).await;
@@ -83,51 +87,52 @@ impl Shared {
         token: &CancellationToken,
     ) -> Result<ContainerInspectResponse, DockerError> {
         let name = self.owner.container(&spec.id);
-        let body = body_of(spec, container, &self.owner);
-        // The address of others, where it has none of its own.
-        let holder = container.shares.as_deref();
-        if has_own_network(holder.unwrap_or(container)) {
-            self.networks.make(&self.engine, client, spec.id.alloc, &self.owner).await?;
+        let body = create_body(spec, container, &self.owner);
+        // The sandbox whose network namespace the container joins, if any.
+        let sandbox = container.sandbox.as_deref();
+        if has_own_network(sandbox.unwrap_or(container)) {
+            self.networks.ensure(&self.daemon, client, spec.id.alloc, &self.owner).await?;
         }
-        for _ in 0..TRIES {
-            let held = match holder {
-                Some(holder) => self.hold_address(client, spec.id.alloc, holder).await,
+        for _ in 0..MAX_CREATE_ATTEMPTS {
+            let sandbox_result = match sandbox {
+                Some(sandbox) => self.ensure_sandbox(client, spec.id.alloc, sandbox).await,
                 None => Ok(()),
             };
-            match held {
-                Err(DockerError::Refused(refusal)) if refusal.lacks_image() => {
+            match sandbox_result {
+                Err(DockerError::Api(rejection)) if rejection.is_image_missing() => {
                     self.pull(client, &spec.id, container, token).await?;
                     continue;
                 }
-                held => held?,
+                result => result?,
             }
             let options = CreateContainerOptions {
                 name: Some(name.clone()),
                 platform: container.settings.platform.clone().unwrap_or_default(),
             };
-            let refusal = match client.create_container(Some(options), body.clone()).await {
+            let rejection = match client.create_container(Some(options), body.clone()).await {
                 Ok(_) if token.is_cancelled() => {
                     self.remove(client, &spec.id).await?;
-                    return Err(DockerError::CalledOff);
+                    return Err(DockerError::Canceled);
                 }
                 Ok(_) => return self.run(client, &spec.id, container.settings.init).await,
-                Err(error) => self.engine.answer(error)?,
+                Err(error) => self.daemon.classify(error)?,
             };
-            if refusal.is_conflict() {
-                // A start that was interrupted: it has run, or it never will.
-                match self.look(client, &spec.id).await? {
-                    Some(found) if has_run(&found) => return Ok(found),
+            if rejection.is_conflict() {
+                // An interrupted start left this container. Reuse it if it has run, and recreate it
+                // otherwise.
+                match self.inspect(client, &spec.id).await? {
+                    Some(inspected) if has_run(&inspected) => return Ok(inspected),
                     Some(_) => self.remove(client, &spec.id).await?,
                     None => {}
                 }
-            } else if refusal.lacks_image() {
+            } else if rejection.is_image_missing() {
                 self.pull(client, &spec.id, container, token).await?;
             } else {
-                return Err(refusal.into());
+                return Err(rejection.into());
             }
         }
-        let message = format!("{name} is made and removed by somebody else again and again");
-        Err(DockerError::Refused(Refusal { status: 500, message }))
+        let message = format!("another client keeps creating and removing container {name}");
+        Err(DockerError::Api(ApiError { status: 500, message }))
     }
 
     async fn run(
@@ -137,18 +142,18 @@ impl Shared {
         has_init: bool,
     ) -> Result<ContainerInspectResponse, DockerError> {
         if let Err(error) = client.start_container(&self.owner.container(id), None).await {
-            let refusal = self.engine.answer(error)?;
+            let rejection = self.daemon.classify(error)?;
             self.remove(client, id).await?;
-            return Err(refusal.into());
+            return Err(rejection.into());
         }
-        let missing = || Refusal { status: 500, message: "it was removed as it started".into() };
-        let found = self.look(client, id).await?.ok_or_else(missing)?;
-        let pid = found.state.as_ref().and_then(|now| u32::try_from(now.pid?).ok()).unwrap_or(0);
-        if has_init && let Err(trouble) = self.must_execute(client, id, pid).await {
+        let missing = || ApiError { status: 500, message: "the container was removed while starting".into() };
+        let inspected = self.inspect(client, id).await?.ok_or_else(missing)?;
+        let pid = inspected.state.as_ref().and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
+        if has_init && let Err(error) = self.wait_for_exec(client, id, pid).await {
             self.remove(client, id).await?;
-            return Err(trouble);
+            return Err(error);
         }
-        Ok(found)
+        Ok(inspected)
     }
 
     async fn pull(
@@ -160,147 +165,157 @@ impl Shared {
     ) -> Result<(), DockerError> {
         if container.settings.pull == Pull::Never {
             let message = format!("{} is not on this node, and `pull` is `never`", container.settings.image);
-            return Err(DockerError::Image { message, hopeless: true });
+            return Err(DockerError::Image { message, permanent: true });
         }
         let settings = &container.settings;
-        let name = ImageName::parse(&settings.reference()).map_err(|why| DockerError::Image {
-            message: format!("`{}` is {why}", settings.image),
-            hopeless: true,
+        let name = ImageName::parse(&settings.reference()).map_err(|message| DockerError::Image {
+            message: format!("`{}` is {message}", settings.image),
+            permanent: true,
         })?;
         if let Some(auth) = settings.auth.as_ref().filter(|auth| auth.password == Auth::HIDDEN) {
             let message = format!(
-                "the file of this job has `{}` for the password of `{}`: write the password itself",
+                "the job file contains the placeholder `{}` as the password of `{}`: replace it with the real password",
                 Auth::HIDDEN,
                 auth.username
             );
-            return Err(DockerError::Image { message, hopeless: true });
+            return Err(DockerError::Image { message, permanent: true });
         }
-        let wanted = Wanted { name, platform: settings.platform.clone(), auth: settings.auth.clone() };
-        let pull = self.images.pull(client, wanted);
+        let request = PullRequest { name, platform: settings.platform.clone(), auth: settings.auth.clone() };
+        let pull = self.images.pull(client, request);
         lock(&self.pulling).insert(id.clone(), pull.progress());
         let pulled = token.run_until_cancelled(pull.outcome()).await;
         lock(&self.pulling).remove(id);
-        pulled.ok_or(DockerError::CalledOff)?.map(drop).map_err(|refusal| match refusal {
-            images::ImageError::Final(message) => DockerError::Image { message, hopeless: true },
-            images::ImageError::Passing(message) => DockerError::Image { message, hopeless: false },
-            images::ImageError::Away(why) => self.engine.lose(&why).into(),
+        pulled.ok_or(DockerError::Canceled)?.map(drop).map_err(|rejection| match rejection {
+            images::ImageError::Permanent(message) => DockerError::Image { message, permanent: true },
+            images::ImageError::Transient(message) => DockerError::Image { message, permanent: false },
+            images::ImageError::Unavailable(message) => self.daemon.mark_unavailable(&message).into(),
         })
     }
 
-    /// Returns the container of an attempt; none: there is none.
-    pub(super) async fn look(
+    /// Inspects the container of an attempt. Returns `None` if it does not exist.
+    pub(super) async fn inspect(
         &self,
         client: &Docker,
         id: &AttemptId,
     ) -> Result<Option<ContainerInspectResponse>, DockerError> {
         match client.inspect_container(&self.owner.container(id), None).await {
-            Ok(found) => Ok(Some(found)),
-            Err(error) => match self.engine.answer(error)? {
-                refusal if refusal.is_missing() => Ok(None),
-                refusal => Err(refusal.into()),
+            Ok(inspected) => Ok(Some(inspected)),
+            Err(error) => match self.daemon.classify(error)? {
+                rejection if rejection.is_not_found() => Ok(None),
+                rejection => Err(rejection.into()),
             },
         }
     }
 
-    /// Removes the container of an attempt, running or not. Nothing of it runs afterwards.
+    /// Removes the container of an attempt, even if it is running, and kills any leaked processes.
     pub(super) async fn remove(&self, client: &Docker, id: &AttemptId) -> Result<(), DockerError> {
-        let found = match self.look(client, id).await {
+        let inspected = match self.inspect(client, id).await {
             Ok(None) => return Ok(()),
-            Ok(Some(found)) => found.id,
-            Err(DockerError::Refused(_)) => None,
-            Err(trouble) => return Err(trouble),
+            Ok(Some(inspected)) => inspected.id,
+            Err(DockerError::Api(_)) => None,
+            Err(error) => return Err(error),
         };
         let options = RemoveContainerOptions { v: true, force: true, link: false };
         if let Err(error) = client.remove_container(&self.owner.container(id), Some(options)).await {
-            // It is gone, or somebody removes it.
-            self.engine.answer(error)?;
+            // An API error means that it is already removed or being removed.
+            self.daemon.classify(error)?;
         }
-        if let Some(container) = found {
-            leaked::end(&container).await;
+        if let Some(container) = inspected {
+            leaked::kill_all(&container).await;
         }
         Ok(())
     }
 
-    /// Remembers a container that has started, reads its output, and has the executor look after it. `spec` is what its
-    /// start said, where this is one: then also an end that came first is found out.
-    pub(super) async fn take_in(
+    /// Tracks a started container, copies its output, and asks the executor to supervise it.
+    ///
+    /// `spec` is set for a new start and `None` when reattaching. For a new start, an exit that has already
+    /// happened is reported too.
+    pub(super) async fn track(
         self: &Arc<Self>,
         id: AttemptId,
-        target: Target,
+        target: OutputTarget,
         spec: Option<&StartSpec>,
-        found: &ContainerInspectResponse,
+        inspected: &ContainerInspectResponse,
     ) -> Reply<Started, StartFailure> {
-        if let Some(image) = &found.image {
-            self.images.used(image).await;
+        if let Some(image) = &inspected.image {
+            self.images.mark_used(image).await;
         }
-        let now = found.state.clone().unwrap_or_default();
-        let started_at_ms = state::time_of(now.started_at.as_ref()).unwrap_or_else(clock::wall_ms);
-        let pid = now.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+        let status = inspected.state.clone().unwrap_or_default();
+        let started_at_ms = state::parse_time(status.started_at.as_ref()).unwrap_or_else(clock::wall_ms);
+        let pid = status.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
         let started = Started { pid, started_at_ms };
-        let of_image = found.config.as_ref().and_then(|config| config.stop_signal.as_deref());
-        let stop_signal = of_image.and_then(proto::signals::number).unwrap_or(libc::SIGTERM);
-        let external = born(pid).map(|born| ExternalProcess { pid, born, started_wall_ms: started_at_ms });
-        let mut is_held = false;
-        if let Some(external) = external.filter(|_| now.running == Some(true)) {
-            match self.held.take_in(held_start(&id, &target, stop_signal, spec, external)).await? {
-                Ok(_) => is_held = true,
-                // It has ended meanwhile.
+        let configured_signal = inspected.config.as_ref().and_then(|config| config.stop_signal.as_deref());
+        let stop_signal = configured_signal.and_then(proto::signals::number).unwrap_or(libc::SIGTERM);
+        let external = start_ticks(pid).map(|start_ticks| ExternalProcess {
+            pid,
+            start_ticks,
+            started_wall_ms: started_at_ms,
+        });
+        let mut is_supervised = false;
+        if let Some(external) = external.filter(|_| status.running == Some(true)) {
+            match self
+                .executor
+                .supervise(supervise_request(&id, &target, stop_signal, spec, external))
+                .await?
+            {
+                Ok(_) => is_supervised = true,
+                // The process has already exited.
                 Err(failure) if failure.errno == Some(libc::ESRCH) => {}
-                Err(failure) => return self.give_up(&id, failure).await,
+                Err(failure) => return self.abort_start(&id, failure).await,
             }
         }
-        let network = found.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
-        let ties = Ties {
-            address: network.is_some_and(|mode| mode.starts_with("container:")),
+        let network = inspected.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
+        let resources = SharedResources {
+            sandbox: network.is_some_and(|mode| mode.starts_with("container:")),
             network: network == Some(&self.owner.network(id.alloc)),
         };
         let name = self.owner.container(&id);
-        let (done, read) = watch::channel(false);
-        let seen = Seen {
+        let (done, output_done) = watch::channel(false);
+        let tracked = TrackedContainer {
             started,
             stop_signal,
             logs: target.dir.clone(),
-            read,
+            flushed: output_done,
             usage: Usage::default(),
-            ties,
-            has_health: health::of(found) != Health::None,
-            address: address_of(found),
+            shared_resources: resources,
+            has_health: health::from_inspect(inspected) != Health::None,
+            address: ip_address(inspected),
         };
-        self.known().insert(id.clone(), seen);
-        tokio::spawn(output::follow(self.engine.clone(), name, id.clone(), target, done));
-        if !is_held && spec.is_some() {
-            tokio::spawn(self.clone().conclude(id, None));
+        self.tracked().insert(id.clone(), tracked);
+        tokio::spawn(output::follow(self.daemon.clone(), name, id.clone(), target, done));
+        if !is_supervised && spec.is_some() {
+            tokio::spawn(self.clone().publish_exit(id, None));
         }
         Ok(Ok(started))
     }
 
-    /// Nothing may run that nobody looks after.
-    async fn give_up(&self, id: &AttemptId, failure: StartFailure) -> Reply<Started, StartFailure> {
-        let client = self.engine.client().await.map_err(super::gone)?;
+    /// Removes a container that the executor cannot supervise, and returns `failure`.
+    async fn abort_start(&self, id: &AttemptId, failure: StartFailure) -> Reply<Started, StartFailure> {
+        let client = self.daemon.client().await.map_err(super::unavailable)?;
         match self.remove(&client, id).await {
             Ok(()) => Ok(Err(failure)),
-            Err(trouble) => Err(Gone { why: trouble.to_string() }),
+            Err(error) => Err(Unavailable { message: error.to_string() }),
         }
     }
 }
 
-/// The address of a container in the first of its networks.
-fn address_of(found: &ContainerInspectResponse) -> Option<IpAddr> {
-    let networks = found.network_settings.as_ref()?.networks.as_ref()?;
+/// Returns the container's IP address on its first network, by name.
+fn ip_address(inspected: &ContainerInspectResponse) -> Option<IpAddr> {
+    let networks = inspected.network_settings.as_ref()?.networks.as_ref()?;
     let mut addresses: Vec<_> =
-        networks.iter().filter_map(|(name, at)| Some((name, at.ip_address.as_ref()?))).collect();
+        networks.iter().filter_map(|(name, endpoint)| Some((name, endpoint.ip_address.as_ref()?))).collect();
     addresses.sort_unstable();
     addresses.into_iter().find_map(|(_, address)| address.parse().ok())
 }
 
-/// Whether its program was started, however that went on.
-fn has_run(found: &ContainerInspectResponse) -> bool {
-    found.state.as_ref().is_some_and(|now| state::time_of(now.started_at.as_ref()).is_some())
+/// Returns whether the container was ever started.
+fn has_run(inspected: &ContainerInspectResponse) -> bool {
+    inspected.state.as_ref().is_some_and(|state| state::parse_time(state.started_at.as_ref()).is_some())
 }
 
-fn held_start(
+fn supervise_request(
     id: &AttemptId,
-    target: &Target,
+    target: &OutputTarget,
     stop_signal: i32,
     spec: Option<&StartSpec>,
     external: ExternalProcess,

@@ -3,34 +3,40 @@
 use bollard::models::ContainerState;
 use proto::time::Timestamp;
 
-use crate::drivers::{AttemptId, EndCause, Ended};
+use crate::drivers::{AttemptId, ExitCause, Exited};
 
-/// The exit code of whoever was ended by SIGKILL.
+/// Exit code of a process that was killed by SIGKILL.
 const KILLED: i64 = 128 + libc::SIGKILL as i64;
-/// What an engine says that does not know: the container ended while it was away.
+/// Exit code that Docker reports if the container exited while the daemon was down.
 const UNKNOWN: i64 = 255;
 
-/// Returns the wall time of a text of the engine in ms; the year 1 stands for never.
-pub(super) fn time_of(text: Option<&String>) -> Option<u64> {
+/// Parses a Docker timestamp to Unix milliseconds. Returns `None` for year 1, which means never.
+pub(super) fn parse_time(text: Option<&String>) -> Option<u64> {
     let at: Timestamp = text?.parse().ok()?;
     (at.0 > 0).then_some(at.0)
 }
 
-/// Returns the end of an attempt. `kept` is what the executor saw of it, if it did: whether a stop was asked for, its own signals, the
-/// time. Without the engine's word (`state`) the end is as the executor says; what it did not do itself nobody knows.
-pub(super) fn end_of(id: &AttemptId, state: Option<&ContainerState>, kept: Option<&Ended>) -> Ended {
-    let started = state.and_then(|state| time_of(state.started_at.as_ref()));
-    let finished = state.and_then(|state| time_of(state.finished_at.as_ref()));
-    let at_ms = kept.map(|kept| kept.at_ms).or(finished).unwrap_or(0);
-    let ran_ms = match (kept, started) {
-        (Some(kept), _) => kept.ran_ms,
+/// Builds the exit result of an attempt.
+///
+/// `observed` is the executor's report, if any: whether a stop was requested, the signals that it sent, and
+/// the times. Without Docker's `state`, the cause is only known if the executor killed the process.
+pub(super) fn exit_result(
+    id: &AttemptId,
+    state: Option<&ContainerState>,
+    observed: Option<&Exited>,
+) -> Exited {
+    let started = state.and_then(|state| parse_time(state.started_at.as_ref()));
+    let finished = state.and_then(|state| parse_time(state.finished_at.as_ref()));
+    let at_ms = observed.map(|observed| observed.at_ms).or(finished).unwrap_or(0);
+    let ran_ms = match (observed, started) {
+        (Some(observed), _) => observed.ran_ms,
         (None, Some(started)) => at_ms.saturating_sub(started),
         (None, None) => 0,
     };
-    Ended {
+    Exited {
         id: id.clone(),
-        cause: cause_of(state, kept),
-        stopped_by_us: kept.is_some_and(|kept| kept.stopped_by_us),
+        cause: exit_cause(state, observed),
+        stop_requested: observed.is_some_and(|observed| observed.stop_requested),
         at_ms,
         ran_ms,
         tail: String::new(),
@@ -38,20 +44,21 @@ pub(super) fn end_of(id: &AttemptId, state: Option<&ContainerState>, kept: Optio
     }
 }
 
-fn cause_of(state: Option<&ContainerState>, kept: Option<&Ended>) -> EndCause {
-    let ours = kept.map_or(EndCause::Lost, |kept| kept.cause);
-    let Some(state) = state else { return ours };
+fn exit_cause(state: Option<&ContainerState>, observed: Option<&Exited>) -> ExitCause {
+    let executor_cause = observed.map_or(ExitCause::Lost, |observed| observed.cause);
+    let Some(state) = state else { return executor_cause };
     let code = state.exit_code.unwrap_or(UNKNOWN);
-    match ours {
-        // However it ended after that: it did so because of its fence.
-        EndCause::Lease => EndCause::Lease,
-        EndCause::Killed if code == KILLED => EndCause::Killed,
-        _ if code == KILLED && state.oom_killed == Some(true) => EndCause::Oom,
+    match executor_cause {
+        // A fenced container counts as fenced, whatever its exit code.
+        ExitCause::Lease => ExitCause::Lease,
+        ExitCause::Killed if code == KILLED => ExitCause::Killed,
+        _ if code == KILLED && state.oom_killed == Some(true) => ExitCause::Oom,
         _ => match i32::try_from(code) {
-            // An engine tells a signal as a shell does; programs that exit so by themselves mean the same.
-            Ok(code) if (129..=128 + 64).contains(&code) => EndCause::Signal(code - 128),
-            Ok(code) => EndCause::Exit(code),
-            Err(_) => EndCause::Lost,
+            // Docker reports a signal as 128 + N, like a shell. Programs that exit with such a code mean the
+            // same.
+            Ok(code) if (129..=128 + 64).contains(&code) => ExitCause::Signal(code - 128),
+            Ok(code) => ExitCause::Exit(code),
+            Err(_) => ExitCause::Lost,
         },
     }
 }
@@ -64,11 +71,11 @@ mod tests {
         AttemptId { alloc: 1, task: "web".into(), attempt: 1 }
     }
 
-    fn kept(cause: EndCause, stopped_by_us: bool) -> Ended {
-        Ended {
+    fn executor_exit(cause: ExitCause, stop_requested: bool) -> Exited {
+        Exited {
             id: id(),
             cause,
-            stopped_by_us,
+            stop_requested,
             at_ms: 9_000,
             ran_ms: 500,
             tail: String::new(),
@@ -86,38 +93,42 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_knows_the_code_and_the_executor_what_it_did() {
-        let cause = |code, kept: Option<&Ended>| end_of(&id(), Some(&exited(code)), kept).cause;
-        assert_eq!(cause(7, Some(&kept(EndCause::Lost, false))), EndCause::Exit(7));
-        assert_eq!(cause(143, Some(&kept(EndCause::Lost, true))), EndCause::Signal(15));
-        assert_eq!(cause(137, Some(&kept(EndCause::Killed, true))), EndCause::Killed);
+    fn cause_combines_docker_exit_code_and_executor_action() {
+        let cause = |code, observed: Option<&Exited>| exit_result(&id(), Some(&exited(code)), observed).cause;
+        assert_eq!(cause(7, Some(&executor_exit(ExitCause::Lost, false))), ExitCause::Exit(7));
+        assert_eq!(cause(143, Some(&executor_exit(ExitCause::Lost, true))), ExitCause::Signal(15));
+        assert_eq!(cause(137, Some(&executor_exit(ExitCause::Killed, true))), ExitCause::Killed);
         assert_eq!(
-            cause(0, Some(&kept(EndCause::Killed, true))),
-            EndCause::Exit(0),
-            "it was faster than the kill"
+            cause(0, Some(&executor_exit(ExitCause::Killed, true))),
+            ExitCause::Exit(0),
+            "it exited before the kill"
         );
-        assert_eq!(cause(0, Some(&kept(EndCause::Lease, false))), EndCause::Lease);
-        assert_eq!(cause(137, None), EndCause::Signal(9));
+        assert_eq!(cause(0, Some(&executor_exit(ExitCause::Lease, false))), ExitCause::Lease);
+        assert_eq!(cause(137, None), ExitCause::Signal(9));
     }
 
     #[test]
-    fn the_kernel_ends_for_memory_only_who_was_killed() {
+    fn oom_is_reported_only_if_main_process_was_killed() {
         let oom = |code| ContainerState { oom_killed: Some(true), ..exited(code) };
-        assert_eq!(end_of(&id(), Some(&oom(137)), None).cause, EndCause::Oom);
-        assert_eq!(end_of(&id(), Some(&oom(3)), None).cause, EndCause::Exit(3), "a child of it was");
+        assert_eq!(exit_result(&id(), Some(&oom(137)), None).cause, ExitCause::Oom);
+        assert_eq!(
+            exit_result(&id(), Some(&oom(3)), None).cause,
+            ExitCause::Exit(3),
+            "only a child process was killed"
+        );
     }
 
     #[test]
-    fn what_only_one_of_them_saw_is_told_by_that_one() {
-        let end = end_of(&id(), Some(&exited(0)), None);
-        assert_eq!((end.at_ms, end.ran_ms), (1_767_225_602_123, 1_623));
-        let end = end_of(&id(), None, Some(&kept(EndCause::Lost, false)));
-        assert_eq!((end.cause, end.at_ms, end.ran_ms), (EndCause::Lost, 9_000, 500));
+    fn exit_is_built_from_either_source_alone() {
+        let exit = exit_result(&id(), Some(&exited(0)), None);
+        assert_eq!((exit.at_ms, exit.ran_ms), (1_767_225_602_123, 1_623));
+        let exit = exit_result(&id(), None, Some(&executor_exit(ExitCause::Lost, false)));
+        assert_eq!((exit.cause, exit.at_ms, exit.ran_ms), (ExitCause::Lost, 9_000, 500));
     }
 
     #[test]
-    fn never_is_no_time() {
-        assert_eq!(time_of(Some(&"0001-01-01T00:00:00Z".to_owned())), None);
-        assert_eq!(time_of(None), None);
+    fn year_one_parses_as_none() {
+        assert_eq!(parse_time(Some(&"0001-01-01T00:00:00Z".to_owned())), None);
+        assert_eq!(parse_time(None), None);
     }
 }

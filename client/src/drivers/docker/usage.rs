@@ -6,55 +6,58 @@ use bollard::models::ContainerStatsResponse;
 use bollard::query_parameters::StatsOptions;
 use futures::StreamExt;
 
-use super::{Shared, gone};
+use super::{Shared, unavailable};
 use crate::drivers::{AttemptId, Refused, Reply, Usage};
 
-/// What can be dropped of a page cache, as v2 and v1 of control groups call it.
-const DROPPABLE: [&str; 2] = ["inactive_file", "total_inactive_file"];
+/// Names of the reclaimable page cache counter in cgroup v2 and v1.
+const RECLAIMABLE_COUNTERS: [&str; 2] = ["inactive_file", "total_inactive_file"];
 
 impl Shared {
-    /// Looks at what an attempt uses now; one that has ended answers with its last.
+    /// Measures the current usage of an attempt. For an exited attempt, returns the last measurement.
     pub(super) async fn measure(self: Arc<Self>, id: AttemptId) -> Reply<Usage> {
-        let last = self.known().get(&id).map(|seen| seen.usage);
+        let last = self.tracked().get(&id).map(|tracked| tracked.usage);
         let Some(last) = last else {
-            let message = "the driver does not know this container".to_owned();
+            let message = "unknown container".to_owned();
             return Ok(Err(Refused { kind: "unknown".into(), message }));
         };
-        if self.board.get(&id).is_some() {
+        if self.exits.get(&id).is_some() {
             return Ok(Ok(Usage { processes: 0, ..last }));
         }
-        let client = self.engine.client().await.map_err(gone)?;
+        let client = self.daemon.client().await.map_err(unavailable)?;
         let options = StatsOptions { stream: false, one_shot: true };
         let name = self.owner.container(&id);
         let mut stats = std::pin::pin!(client.stats(&name, Some(options)));
         let usage = match stats.next().await {
-            Some(Ok(stats)) => usage_of(&stats, last),
+            Some(Ok(stats)) => to_usage(&stats, last),
             Some(Err(error)) => {
-                self.engine.answer(error).map_err(gone)?;
+                self.daemon.classify(error).map_err(unavailable)?;
                 last
             }
             None => last,
         };
-        if let Some(seen) = self.known().get_mut(&id) {
-            seen.usage = usage;
+        if let Some(tracked) = self.tracked().get_mut(&id) {
+            tracked.usage = usage;
         }
         Ok(Ok(usage))
     }
 }
 
-fn usage_of(stats: &ContainerStatsResponse, before: Usage) -> Usage {
+fn to_usage(stats: &ContainerStatsResponse, previous: Usage) -> Usage {
     let memory = stats.memory_stats.as_ref();
     let cached = memory.and_then(|memory| {
         let parts = memory.stats.as_ref()?;
-        DROPPABLE.iter().find_map(|name| parts.get(*name).copied())
+        RECLAIMABLE_COUNTERS.iter().find_map(|name| parts.get(*name).copied())
     });
     let used = memory.and_then(|memory| memory.usage);
     let cpu = stats.cpu_stats.as_ref().and_then(|cpu| cpu.cpu_usage.as_ref()?.total_usage);
     Usage {
         memory_bytes: used.map(|used| used.saturating_sub(cached.unwrap_or(0))),
-        // v2 does not tell the engine: then it is the most that was seen.
-        memory_peak_bytes: memory.and_then(|memory| memory.max_usage).max(used).max(before.memory_peak_bytes),
-        cpu_us: cpu.map(|nanoseconds| nanoseconds / 1000).max(before.cpu_us),
+        // Docker reports no peak on cgroup v2, so use the highest value observed.
+        memory_peak_bytes: memory
+            .and_then(|memory| memory.max_usage)
+            .max(used)
+            .max(previous.memory_peak_bytes),
+        cpu_us: cpu.map(|nanoseconds| nanoseconds / 1000).max(previous.cpu_us),
         processes: stats.pids_stats.as_ref().and_then(|pids| pids.current).unwrap_or(0) as u32,
     }
 }
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_dropped_does_not_count_and_the_peak_stays() {
+    fn reclaimable_cache_is_excluded_and_peak_is_kept() {
         let stats = ContainerStatsResponse {
             memory_stats: Some(ContainerMemoryStats {
                 usage: Some(1000),
@@ -89,6 +92,6 @@ mod tests {
             cpu_us: Some(5000),
             processes: 3,
         };
-        assert_eq!(usage_of(&stats, before), expected);
+        assert_eq!(to_usage(&stats, before), expected);
     }
 }

@@ -11,175 +11,186 @@ use bollard::query_parameters::{ListContainersOptions, WaitContainerOptions};
 use futures::StreamExt;
 use tokio::time::timeout;
 
-use super::engine::{ENGINE_POLL, ENGINE_TIMEOUT, Status};
-use super::output::Target;
+use super::daemon::{DOCKER_POLL_INTERVAL, DOCKER_TIMEOUT, Status};
+use super::output::OutputTarget;
 use super::{Shared, label, lock, output, state};
-use crate::drivers::{AttemptId, Driver as _, EndCause, Ended, Gone, Known, KnownState};
+use crate::drivers::{AttemptId, AttemptInfo, AttemptState, Driver as _, ExitCause, Exited, Unavailable};
 
 /// How long reporting a container's exit waits for its remaining output to be written.
 const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Shared {
-    /// Hears from the executor which main processes have ended, and puts the whole end together.
-    pub(super) async fn hear_ends(self: Arc<Self>) {
-        let mut ends = self.held.ends();
-        while let Some(kept) = ends.next().await {
-            tokio::spawn(self.clone().conclude(kept.id.clone(), Some(kept)));
+    /// Receives main process exits from the executor and publishes the complete exit results.
+    pub(super) async fn watch_exits(self: Arc<Self>) {
+        let mut exits = self.executor.exits();
+        while let Some(observed) = exits.next().await {
+            tokio::spawn(self.clone().publish_exit(observed.id.clone(), Some(observed)));
         }
     }
 
-    /// Makes the end of a container known once its output is written. `kept` is what the executor saw of it.
-    pub(super) async fn conclude(self: Arc<Self>, id: AttemptId, kept: Option<Ended>) {
-        let now = self.last_state(&id).await;
-        let mut end = match &now {
-            Last::State(now) => {
-                let end = state::end_of(&id, Some(now), kept.as_ref());
-                let is_ours = matches!(end.cause, EndCause::Lease | EndCause::Killed) || end.stopped_by_us;
-                let cause =
-                    if !is_ours && self.engine.took_along(end.at_ms) { EndCause::Lost } else { end.cause };
-                Ended { cause, ..end }
+    /// Publishes a container's exit once its output is written. `observed` is the executor's report, if any.
+    pub(super) async fn publish_exit(self: Arc<Self>, id: AttemptId, observed: Option<Exited>) {
+        let final_state = self.final_state(&id).await;
+        let mut exit = match &final_state {
+            FinalState::State(docker_state) => {
+                let base = state::exit_result(&id, Some(docker_state), observed.as_ref());
+                let is_ours =
+                    matches!(base.cause, ExitCause::Lease | ExitCause::Killed) || base.stop_requested;
+                let cause = if !is_ours && self.daemon.outage_caused_exit(base.at_ms) {
+                    ExitCause::Lost
+                } else {
+                    base.cause
+                };
+                Exited { cause, ..base }
             }
-            Last::Removed => {
-                let end = state::end_of(&id, None, kept.as_ref());
-                let cause = if end.cause == EndCause::Lost { EndCause::Removed } else { end.cause };
-                Ended { cause, ..end }
+            FinalState::Removed => {
+                let base = state::exit_result(&id, None, observed.as_ref());
+                let cause = if base.cause == ExitCause::Lost { ExitCause::Removed } else { base.cause };
+                Exited { cause, ..base }
             }
-            // It went with its engine, or nobody can tell how.
-            Last::Away => state::end_of(&id, None, kept.as_ref()),
+            // The container died with the daemon, or the cause cannot be determined.
+            FinalState::Unavailable => state::exit_result(&id, None, observed.as_ref()),
         };
-        let seen = self.known().get(&id).cloned();
-        if let Some(mut seen) = seen {
-            if !matches!(now, Last::Away) {
-                let read = async { seen.read.wait_for(|done| *done).await.is_ok() };
-                // What has not come by then is in the log all the same.
-                let _ = timeout(OUTPUT_FLUSH_TIMEOUT, read).await;
+        let tracked = self.tracked().get(&id).cloned();
+        if let Some(mut tracked) = tracked {
+            if !matches!(final_state, FinalState::Unavailable) {
+                let flushed = async { tracked.flushed.wait_for(|done| *done).await.is_ok() };
+                // Output that arrives later still reaches the log file, but not the tail.
+                let _ = timeout(OUTPUT_FLUSH_TIMEOUT, flushed).await;
             }
-            let (dir, task, since) = (seen.logs, id.task.clone(), seen.started.started_at_ms);
+            let (dir, task, since) = (tracked.logs, id.task.clone(), tracked.started.started_at_ms);
             let tail = tokio::task::spawn_blocking(move || output::tail(&dir, &task, since)).await;
-            end.tail = tail.unwrap_or_default();
+            exit.tail = tail.unwrap_or_default();
         }
-        self.board.put(end);
+        self.exits.put(exit);
     }
 
-    /// Returns how a container is that has ended, as soon as the engine has heard of it.
-    pub(super) async fn last_state(&self, id: &AttemptId) -> Last {
-        let Ok(client) = self.engine.client().await else { return Last::Away };
-        // The engine hears of the end when the executor does.
+    /// Waits until Docker has noticed a container's exit, and returns its final state.
+    pub(super) async fn final_state(&self, id: &AttemptId) -> FinalState {
+        let Ok(client) = self.daemon.client().await else { return FinalState::Unavailable };
+        // Docker notices the exit at about the same time as the executor.
         let options = WaitContainerOptions { condition: "not-running".into() };
         let name = self.owner.container(id);
         let mut ended = std::pin::pin!(client.wait_container(&name, Some(options)));
-        let _ = timeout(ENGINE_TIMEOUT, ended.next()).await;
-        match timeout(ENGINE_TIMEOUT, self.look(&client, id)).await {
-            // Whoever removes a container that runs kills it first.
+        let _ = timeout(DOCKER_TIMEOUT, ended.next()).await;
+        match timeout(DOCKER_TIMEOUT, self.inspect(&client, id)).await {
+            // Removing a running container kills it first.
             Ok(Ok(Some(found))) => match found.state.unwrap_or_default() {
-                now if now.status == Some(ContainerStateStatusEnum::REMOVING) => Last::Removed,
-                now => Last::State(now),
+                status if status.status == Some(ContainerStateStatusEnum::REMOVING) => FinalState::Removed,
+                status => FinalState::State(status),
             },
-            Ok(Ok(None)) => Last::Removed,
-            Ok(Err(_)) | Err(_) => Last::Away,
+            Ok(Ok(None)) => FinalState::Removed,
+            Ok(Err(_)) | Err(_) => FinalState::Unavailable,
         }
     }
 
-    /// Finds what ran on without the engine as soon as that is back: who follows its output need not wait until somebody asks what runs.
-    pub(super) async fn find_when_back(self: Arc<Self>) {
-        let mut status = self.engine.status();
+    /// Reattaches to containers whenever Docker becomes available, so that copying their output resumes
+    /// without waiting for the next `list`.
+    pub(super) async fn reattach_on_reconnect(self: Arc<Self>) {
+        let mut status = self.daemon.status();
         while status.wait_for(|status| matches!(status, Status::Up { .. })).await.is_ok() {
             if self.clone().list().await.is_err() {
-                tokio::time::sleep(ENGINE_POLL).await;
+                tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
                 continue;
             }
-            if status.wait_for(|status| matches!(status, Status::Away { .. })).await.is_err() {
+            if status.wait_for(|status| matches!(status, Status::Unavailable { .. })).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Lists what the executor holds and what the engine has of ours beyond that, which the executor then looks after again. An engine that is
-    /// away hides nothing that runs.
-    pub(super) async fn list(self: Arc<Self>) -> Result<Vec<Known>, Gone> {
-        let kept = self.held.list().await?;
-        let mut known: BTreeMap<AttemptId, Known> =
-            kept.into_iter().map(|one| (one.id.clone(), one)).collect();
-        *lock(&self.kept) = known.keys().cloned().collect();
-        let _one = self.finding.lock().await;
-        for (id, container) in self.ours().await {
-            if lock(&self.starting).contains_key(&id) && !self.known().contains_key(&id) {
-                // Its start answers for it.
+    /// Lists the attempts that the executor supervises and the agent's other containers in Docker, and
+    /// reattaches to the latter. Running attempts are listed even while Docker is unavailable.
+    pub(super) async fn list(self: Arc<Self>) -> Result<Vec<AttemptInfo>, Unavailable> {
+        let supervised = self.executor.list().await?;
+        let mut attempts: BTreeMap<AttemptId, AttemptInfo> =
+            supervised.into_iter().map(|attempt| (attempt.id.clone(), attempt)).collect();
+        *lock(&self.supervised) = attempts.keys().cloned().collect();
+        let _guard = self.reattach_lock.lock().await;
+        for (id, container) in self.list_owned().await {
+            if lock(&self.starting).contains_key(&id) && !self.tracked().contains_key(&id) {
+                // The start in progress will report this attempt.
                 continue;
             }
-            // Made by a start that was interrupted or is under way.
+            // Created by a start that was interrupted or is still in progress.
             if container.state == Some(Phase::CREATED) {
                 continue;
             }
-            if !self.known().contains_key(&id) {
-                self.find(&id, &container).await?;
+            if !self.tracked().contains_key(&id) {
+                self.reattach(&id, &container).await?;
             }
-            let runs = matches!(
+            let is_running = matches!(
                 container.state,
                 Some(Phase::RUNNING | Phase::PAUSED | Phase::STOPPING | Phase::RESTARTING)
             );
-            if !runs && self.board.get(&id).is_none() {
-                match known.get(&id).map(|one| &one.state) {
-                    // The executor is about to say how it ended.
-                    Some(KnownState::Running { .. }) => continue,
-                    Some(KnownState::Ended(kept)) => {
-                        let kept = Some(Ended::clone(kept));
-                        self.clone().conclude(id.clone(), kept).await;
+            if !is_running && self.exits.get(&id).is_none() {
+                match attempts.get(&id).map(|attempt| &attempt.state) {
+                    // The executor is about to report the exit.
+                    Some(AttemptState::Running { .. }) => continue,
+                    Some(AttemptState::Exited(observed)) => {
+                        let observed = Some(Exited::clone(observed));
+                        self.clone().publish_exit(id.clone(), observed).await;
                     }
-                    None => self.clone().conclude(id.clone(), None).await,
+                    None => self.clone().publish_exit(id.clone(), None).await,
                 }
             }
-            let started = self.known().get(&id).map(|seen| seen.started);
+            let started = self.tracked().get(&id).map(|tracked| tracked.started);
             let Some(started) = started else { continue };
-            known.entry(id.clone()).or_insert_with(|| Known {
+            attempts.entry(id.clone()).or_insert_with(|| AttemptInfo {
                 id,
                 pid: started.pid,
                 started_at_ms: started.started_at_ms,
-                state: KnownState::Running { stopping: false },
+                state: AttemptState::Running { stopping: false },
             });
         }
-        let whole = |one: Known| match self.board.get(&one.id) {
-            Some(end) => Known { state: KnownState::Ended(Box::new(end)), ..one },
-            None => one,
+        let with_exit = |attempt: AttemptInfo| match self.exits.get(&attempt.id) {
+            Some(exit) => AttemptInfo { state: AttemptState::Exited(Box::new(exit)), ..attempt },
+            None => attempt,
         };
-        Ok(known.into_values().map(whole).collect())
+        Ok(attempts.into_values().map(with_exit).collect())
     }
 
-    /// Takes in a container that this agent did not start.
-    async fn find(self: &Arc<Self>, id: &AttemptId, container: &ContainerSummary) -> Result<(), Gone> {
-        let Ok(client) = self.engine.client().await else { return Ok(()) };
-        let target = container.labels.as_ref().and_then(Target::from_labels);
-        let (Some(target), Ok(Some(found))) = (target, self.look(&client, id).await) else { return Ok(()) };
-        if let Err(failure) = self.take_in(id.clone(), target, None, &found).await? {
-            tracing::warn!(attempt = %id, error = %failure, "nobody looks after this container");
+    /// Reattaches to a container that this agent process did not start.
+    async fn reattach(
+        self: &Arc<Self>,
+        id: &AttemptId,
+        container: &ContainerSummary,
+    ) -> Result<(), Unavailable> {
+        let Ok(client) = self.daemon.client().await else { return Ok(()) };
+        let target = container.labels.as_ref().and_then(OutputTarget::from_labels);
+        let (Some(target), Ok(Some(found))) = (target, self.inspect(&client, id).await) else {
+            return Ok(());
+        };
+        if let Err(failure) = self.track(id.clone(), target, None, &found).await? {
+            tracing::warn!(attempt = %id, error = %failure, "cannot supervise container");
         }
         Ok(())
     }
 
-    /// Returns all containers of ours; none when the engine is away.
-    async fn ours(&self) -> Vec<(AttemptId, ContainerSummary)> {
-        let Ok(client) = self.engine.client().await else { return Vec::new() };
-        let filters = Some(self.owner.all());
+    /// Lists this agent's containers. Returns an empty list if Docker is unavailable.
+    async fn list_owned(&self) -> Vec<(AttemptId, ContainerSummary)> {
+        let Ok(client) = self.daemon.client().await else { return Vec::new() };
+        let filters = Some(self.owner.filter());
         let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
         let listed = match client.list_containers(Some(options)).await {
             Ok(listed) => listed,
             Err(error) => {
-                if let Ok(refusal) = self.engine.answer(error) {
-                    tracing::warn!(error = %refusal, "the container engine does not list its containers");
+                if let Ok(rejection) = self.daemon.classify(error) {
+                    tracing::warn!(error = %rejection, "cannot list containers");
                 }
                 return Vec::new();
             }
         };
-        let named = |one: ContainerSummary| Some((label::attempt(one.labels.as_ref()?)?, one));
-        listed.into_iter().filter_map(named).collect()
+        let with_id = |item: ContainerSummary| Some((label::attempt(item.labels.as_ref()?)?, item));
+        listed.into_iter().filter_map(with_id).collect()
     }
 }
 
-/// What the engine says of a container that has ended.
-pub(super) enum Last {
+/// The state that Docker reports for an exited container.
+pub(super) enum FinalState {
     State(ContainerState),
-    /// There is none: somebody removed it.
+    /// The container was removed externally.
     Removed,
-    /// Nobody answers.
-    Away,
+    /// Docker did not respond.
+    Unavailable,
 }

@@ -15,33 +15,33 @@ use executor::protocol::TAIL_BYTES_MAX;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::drivers::exits::{Ends, ExitQueue};
+use crate::drivers::exits::{ExitQueue, ExitStream};
 use crate::drivers::{
-    AttemptId, BoxFuture, Driver, EndCause, Ended, Gone, Health, Known, KnownState, Refused, Reply,
-    StartFailure, StartSpec, Started, Usage,
+    AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, ExitCause, Exited, Health, Refused, Reply,
+    StartFailure, StartSpec, Started, Unavailable, Usage,
 };
 
-/// The driver; clones share their attempts, as agents of one machine would.
+/// The mock driver. Clones share their attempts, like successive agents on one host.
 #[derive(Debug, Clone, Default)]
 pub struct Mock {
     shared: Arc<Mutex<Shared>>,
-    board: ExitQueue,
+    exits: ExitQueue,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     attempts: HashMap<AttemptId, Attempt>,
     next_pid: u32,
-    /// Every start that was asked for and not answered from memory, in order.
+    /// All start requests in order, excluding repeats for an existing attempt.
     starts: Vec<StartSpec>,
-    away: bool,
+    unavailable: bool,
 }
 
 #[derive(Debug)]
 struct Attempt {
     started: Started,
-    begun: Instant,
-    orders: Arc<Notify>,
+    start_instant: Instant,
+    wakeup: Arc<Notify>,
     kill_at: Option<Instant>,
     deadline: Option<Instant>,
     stopping: bool,
@@ -49,10 +49,10 @@ struct Attempt {
     tail: String,
     usage: Usage,
     health: Health,
-    ended: Option<Ended>,
+    exit: Option<Exited>,
 }
 
-/// What a mock uses whose script says nothing.
+/// Default usage of a script without a `use` statement.
 const IDLE: Usage =
     Usage { memory_bytes: Some(1 << 20), memory_peak_bytes: Some(1 << 20), cpu_us: Some(0), processes: 1 };
 
@@ -61,7 +61,7 @@ const IDLE: Usage =
 enum Statement {
     Run(Option<Duration>),
     Print(String),
-    End(EndCause),
+    Exit(ExitCause),
     IgnoreTerm,
     FailStart(i32),
     Use { memory_bytes: u64, cpu_us: u64, processes: u32 },
@@ -69,32 +69,36 @@ enum Statement {
 }
 
 impl Mock {
-    /// Returns all starts that led to an attempt or a failure, in order.
+    /// Returns all starts that created an attempt or failed, in order.
     pub fn starts(&self) -> Vec<StartSpec> {
         self.lock().starts.clone()
     }
 
-    /// Returns the signals an attempt got, stops included.
+    /// Returns the signals that an attempt received, including stop signals.
     pub fn signals(&self, id: &AttemptId) -> Vec<i32> {
         self.lock().attempts.get(id).map(|attempt| attempt.signals.clone()).unwrap_or_default()
     }
 
-    /// Makes every request fail as if nobody answered, until it is called with `false`.
-    pub fn set_away(&self, away: bool) {
-        self.lock().away = away;
+    /// While set, every request fails as if the driver were unavailable.
+    pub fn set_unavailable(&self, unavailable: bool) {
+        self.lock().unavailable = unavailable;
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn present(&self) -> Result<MutexGuard<'_, Shared>, Gone> {
+    fn lock_if_available(&self) -> Result<MutexGuard<'_, Shared>, Unavailable> {
         let shared = self.lock();
-        if shared.away { Err(Gone { why: "the mock is away".into() }) } else { Ok(shared) }
+        if shared.unavailable {
+            Err(Unavailable { message: "the mock is unavailable".into() })
+        } else {
+            Ok(shared)
+        }
     }
 
-    fn begin(&self, spec: StartSpec) -> Reply<Started, StartFailure> {
-        let mut shared = self.present()?;
+    fn start_attempt(&self, spec: StartSpec) -> Reply<Started, StartFailure> {
+        let mut shared = self.lock_if_available()?;
         if let Some(attempt) = shared.attempts.get(&spec.id) {
             return Ok(Ok(attempt.started));
         }
@@ -112,33 +116,33 @@ impl Mock {
         let started = Started { pid: 100_000 + shared.next_pid, started_at_ms: clock::wall_ms() };
         let attempt = Attempt {
             started,
-            begun: Instant::now(),
-            orders: Arc::default(),
+            start_instant: Instant::now(),
+            wakeup: Arc::default(),
             kill_at: None,
-            deadline: spec.deadline_boot_ms.map(instant_of),
+            deadline: spec.deadline_boot_ms.map(to_instant),
             stopping: false,
             signals: Vec::new(),
             tail: String::new(),
             usage: IDLE,
             health: if is_checked { Health::Starting(String::new()) } else { Health::None },
-            ended: None,
+            exit: None,
         };
         shared.attempts.insert(spec.id.clone(), attempt);
         drop(shared);
-        tokio::spawn(self.clone().play(spec.id, script));
+        tokio::spawn(self.clone().run_script(spec.id, script));
         Ok(Ok(started))
     }
 
-    async fn play(self, id: AttemptId, script: Vec<Statement>) {
+    async fn run_script(self, id: AttemptId, script: Vec<Statement>) {
         let ignores_term = script.contains(&Statement::IgnoreTerm);
-        for statement in script.into_iter().chain([Statement::End(EndCause::Exit(0))]) {
+        for statement in script.into_iter().chain([Statement::Exit(ExitCause::Exit(0))]) {
             let cause = match statement {
                 Statement::Print(text) => {
                     self.print(&id, &text);
                     None
                 }
                 Statement::Use { memory_bytes, cpu_us, processes } => {
-                    self.note_usage(&id, memory_bytes, cpu_us, processes);
+                    self.set_usage(&id, memory_bytes, cpu_us, processes);
                     None
                 }
                 Statement::Health(health) => {
@@ -147,12 +151,12 @@ impl Mock {
                     }
                     None
                 }
-                Statement::End(cause) => Some(cause),
+                Statement::Exit(cause) => Some(cause),
                 Statement::Run(duration) => self.wait(&id, duration, ignores_term).await,
                 Statement::IgnoreTerm | Statement::FailStart(_) => None,
             };
             if let Some(cause) = cause {
-                return self.end(&id, cause);
+                return self.finish(&id, cause);
             }
         }
     }
@@ -167,7 +171,7 @@ impl Mock {
         }
     }
 
-    fn note_usage(&self, id: &AttemptId, memory_bytes: u64, cpu_us: u64, processes: u32) {
+    fn set_usage(&self, id: &AttemptId, memory_bytes: u64, cpu_us: u64, processes: u32) {
         if let Some(attempt) = self.lock().attempts.get_mut(id) {
             let peak = attempt.usage.memory_peak_bytes.max(Some(memory_bytes));
             attempt.usage = Usage {
@@ -179,8 +183,13 @@ impl Mock {
         }
     }
 
-    /// Waits for the time to pass, or for what ends the attempt before that.
-    async fn wait(&self, id: &AttemptId, duration: Option<Duration>, ignores_term: bool) -> Option<EndCause> {
+    /// Waits for `duration`. Returns an exit cause if the attempt is terminated first.
+    async fn wait(
+        &self,
+        id: &AttemptId,
+        duration: Option<Duration>,
+        ignores_term: bool,
+    ) -> Option<ExitCause> {
         let until = duration.map(|duration| Instant::now() + duration);
         loop {
             let (orders, next) = {
@@ -188,19 +197,19 @@ impl Mock {
                 let attempt = shared.attempts.get(id)?;
                 let now = Instant::now();
                 if attempt.kill_at.is_some_and(|at| at <= now) {
-                    return Some(EndCause::Killed);
+                    return Some(ExitCause::Killed);
                 }
                 if attempt.deadline.is_some_and(|at| at <= now) {
-                    return Some(EndCause::Lease);
+                    return Some(ExitCause::Lease);
                 }
                 if let Some(&signal) = attempt.signals.iter().find(|&&signal| kills(signal, ignores_term)) {
-                    return Some(EndCause::Signal(signal));
+                    return Some(ExitCause::Signal(signal));
                 }
                 if until.is_some_and(|at| at <= now) {
                     return None;
                 }
                 let next = [attempt.kill_at, attempt.deadline, until].into_iter().flatten().min();
-                (Arc::clone(&attempt.orders), next)
+                (Arc::clone(&attempt.wakeup), next)
             };
             let passed = async {
                 match next {
@@ -215,32 +224,32 @@ impl Mock {
         }
     }
 
-    fn end(&self, id: &AttemptId, cause: EndCause) {
+    fn finish(&self, id: &AttemptId, cause: ExitCause) {
         let mut shared = self.lock();
         let Some(attempt) = shared.attempts.get_mut(id) else { return };
-        let ended = Ended {
+        let exit = Exited {
             id: id.clone(),
             cause,
-            stopped_by_us: attempt.stopping,
+            stop_requested: attempt.stopping,
             at_ms: clock::wall_ms(),
-            ran_ms: attempt.begun.elapsed().as_millis() as u64,
+            ran_ms: attempt.start_instant.elapsed().as_millis() as u64,
             tail: attempt.tail.clone(),
             dropped_bytes: 0,
         };
         attempt.usage = Usage { memory_bytes: Some(0), processes: 0, ..attempt.usage };
-        attempt.ended = Some(ended.clone());
+        attempt.exit = Some(exit.clone());
         drop(shared);
-        self.board.put(ended);
+        self.exits.put(exit);
     }
 
-    fn order(&self, id: &AttemptId, change: impl FnOnce(&mut Attempt)) -> Reply<()> {
-        let mut shared = self.present()?;
+    fn modify(&self, id: &AttemptId, change: impl FnOnce(&mut Attempt)) -> Reply<()> {
+        let mut shared = self.lock_if_available()?;
         let Some(attempt) = shared.attempts.get_mut(id) else {
-            return Ok(Err(refused("unknown", format!("{id} is not known"))));
+            return Ok(Err(refused("unknown", format!("unknown attempt {id}"))));
         };
-        if attempt.ended.is_none() {
+        if attempt.exit.is_none() {
             change(attempt);
-            attempt.orders.notify_one();
+            attempt.wakeup.notify_one();
         }
         Ok(Ok(()))
     }
@@ -248,18 +257,18 @@ impl Mock {
 
 impl Driver for Mock {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
-        Box::pin(async move { self.begin(spec) })
+        Box::pin(async move { self.start_attempt(spec) })
     }
 
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
-        Box::pin(async move { self.order(&id, |attempt| attempt.signals.push(signal)) })
+        Box::pin(async move { self.modify(&id, |attempt| attempt.signals.push(signal)) })
     }
 
     fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            self.order(&id, |attempt| {
+            self.modify(&id, |attempt| {
                 let kill_at = Instant::now() + timeout;
-                attempt.kill_at = Some(attempt.kill_at.map_or(kill_at, |known| known.min(kill_at)));
+                attempt.kill_at = Some(attempt.kill_at.map_or(kill_at, |current| current.min(kill_at)));
                 attempt.stopping = true;
                 if !timeout.is_zero() {
                     attempt.signals.push(signal);
@@ -268,40 +277,40 @@ impl Driver for Mock {
         })
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Known>, Gone>> {
+    fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>> {
         Box::pin(async move {
-            let shared = self.present()?;
-            let mut known: Vec<Known> =
-                shared.attempts.iter().map(|(id, attempt)| known(id, attempt)).collect();
-            known.sort_by_key(|known| known.pid);
-            Ok(known)
+            let shared = self.lock_if_available()?;
+            let mut attempts: Vec<AttemptInfo> =
+                shared.attempts.iter().map(|(id, attempt)| attempt_info(id, attempt)).collect();
+            attempts.sort_by_key(|info| info.pid);
+            Ok(attempts)
         })
     }
 
-    fn ends(&self) -> Ends {
-        self.board.subscribe()
+    fn exits(&self) -> ExitStream {
+        self.exits.subscribe()
     }
 
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
-            let mut shared = self.present()?;
-            if shared.attempts.get(&id).is_some_and(|attempt| attempt.ended.is_none()) {
-                return Ok(Err(refused("running", format!("{id} has not ended"))));
+            let mut shared = self.lock_if_available()?;
+            if shared.attempts.get(&id).is_some_and(|attempt| attempt.exit.is_none()) {
+                return Ok(Err(refused("running", format!("{id} is still running"))));
             }
             shared.attempts.remove(&id);
-            self.board.remove(&id);
+            self.exits.remove(&id);
             Ok(Ok(()))
         })
     }
 
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
-        Box::pin(async move { self.order(&id, |attempt| attempt.deadline = boot_ms.map(instant_of)) })
+        Box::pin(async move { self.modify(&id, |attempt| attempt.deadline = boot_ms.map(to_instant)) })
     }
 
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         Box::pin(async move {
-            let shared = self.present()?;
-            let unknown = || refused("unknown", format!("{id} is not known"));
+            let shared = self.lock_if_available()?;
+            let unknown = || refused("unknown", format!("unknown attempt {id}"));
             Ok(shared.attempts.get(&id).map(|attempt| attempt.usage).ok_or_else(unknown))
         })
     }
@@ -312,22 +321,27 @@ impl Driver for Mock {
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
         Box::pin(async move {
-            let shared = self.present()?;
-            let unknown = || refused("unknown", format!("{id} is not known"));
+            let shared = self.lock_if_available()?;
+            let unknown = || refused("unknown", format!("unknown attempt {id}"));
             Ok(shared.attempts.get(&id).map(|attempt| attempt.health.clone()).ok_or_else(unknown))
         })
     }
 }
 
-fn known(id: &AttemptId, attempt: &Attempt) -> Known {
-    let state = match &attempt.ended {
-        None => KnownState::Running { stopping: attempt.stopping },
-        Some(ended) => KnownState::Ended(Box::new(ended.clone())),
+fn attempt_info(id: &AttemptId, attempt: &Attempt) -> AttemptInfo {
+    let state = match &attempt.exit {
+        None => AttemptState::Running { stopping: attempt.stopping },
+        Some(exit) => AttemptState::Exited(Box::new(exit.clone())),
     };
-    Known { id: id.clone(), pid: attempt.started.pid, started_at_ms: attempt.started.started_at_ms, state }
+    AttemptInfo {
+        id: id.clone(),
+        pid: attempt.started.pid,
+        started_at_ms: attempt.started.started_at_ms,
+        state,
+    }
 }
 
-/// Whether a signal ends a mock: the ones that end a process without handlers, but not those that stop or only tell it.
+/// Returns whether a signal terminates a mock attempt, following the default signal dispositions.
 fn kills(signal: i32, ignores_term: bool) -> bool {
     match signal {
         libc::SIGKILL => true,
@@ -338,13 +352,13 @@ fn kills(signal: i32, ignores_term: bool) -> bool {
     }
 }
 
-/// Boot time is real while the runtime's may be paused: the distance from now is what counts.
-fn instant_of(boot_ms: u64) -> Instant {
+/// Converts a boot time to a tokio instant by its offset from now, because tokio's clock may be paused.
+fn to_instant(boot_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(boot_ms.saturating_sub(clock::boot_ms()))
 }
 
 fn failure(step: &str, errno: Option<i32>, message: String) -> StartFailure {
-    StartFailure { step: step.into(), errno, message, hopeless: errno != Some(libc::EAGAIN) }
+    StartFailure { step: step.into(), errno, message, permanent: errno != Some(libc::EAGAIN) }
 }
 
 fn refused(kind: &str, message: String) -> Refused {
@@ -357,33 +371,33 @@ fn parse(script: &str) -> Result<Vec<Statement>, String> {
 
 fn parse_statement(statement: &str) -> Result<Statement, String> {
     let (word, rest) = statement.split_once(' ').unwrap_or((statement, ""));
-    let wrong = || format!("script: {statement:?} is not understood");
+    let invalid = || format!("script: invalid statement {statement:?}");
     Ok(match word {
         "run" if rest == "forever" => Statement::Run(None),
-        "run" => Statement::Run(Some(parse_duration(rest).ok_or_else(wrong)?)),
+        "run" => Statement::Run(Some(parse_duration(rest).ok_or_else(invalid)?)),
         "print" => Statement::Print(rest.into()),
-        "exit" => Statement::End(EndCause::Exit(rest.parse().map_err(|_| wrong())?)),
-        "die" => Statement::End(EndCause::Signal(rest.parse().map_err(|_| wrong())?)),
-        "oom" => Statement::End(EndCause::Oom),
+        "exit" => Statement::Exit(ExitCause::Exit(rest.parse().map_err(|_| invalid())?)),
+        "die" => Statement::Exit(ExitCause::Signal(rest.parse().map_err(|_| invalid())?)),
+        "oom" => Statement::Exit(ExitCause::Oom),
         "ignore-term" => Statement::IgnoreTerm,
         "health" => Statement::Health(match rest {
             "starting" => Health::Starting("no table yet".into()),
             "good" => Health::Healthy,
-            "bad" => Health::Unhealthy("it said so".into()),
-            _ => return Err(wrong()),
+            "bad" => Health::Unhealthy("mock failure".into()),
+            _ => return Err(invalid()),
         }),
         "use" => {
             let numbers: Option<Vec<u64>> = rest.split(' ').map(|word| word.parse().ok()).collect();
-            let Some(&[memory_bytes, cpu_ms, processes]) = numbers.as_deref() else { return Err(wrong()) };
+            let Some(&[memory_bytes, cpu_ms, processes]) = numbers.as_deref() else { return Err(invalid()) };
             Statement::Use { memory_bytes, cpu_us: cpu_ms * 1000, processes: processes as u32 }
         }
         "fail-start" => Statement::FailStart(match rest {
             "ENOENT" => libc::ENOENT,
             "EACCES" => libc::EACCES,
             "EAGAIN" => libc::EAGAIN,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         }),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     })
 }
 
@@ -396,35 +410,35 @@ fn parse_duration(text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::conformance::{self, Behaviour, Subject};
+    use super::super::conformance::{self, Behavior, Subject};
     use super::*;
 
-    struct Mocks(Mock);
+    struct MockSubject(Mock);
 
-    impl Subject for Mocks {
+    impl Subject for MockSubject {
         fn driver(&self) -> Arc<dyn Driver> {
             Arc::new(self.0.clone())
         }
 
-        fn shape(&self, spec: &mut StartSpec, behaviour: Behaviour) {
-            let script = match behaviour {
-                Behaviour::Forever => "run forever",
-                Behaviour::IgnoresTerm => "ignore-term; run forever",
-                Behaviour::Exits(code) => return spec.args = vec![format!("run 5ms; exit {code}")],
-                Behaviour::Prints(text) => return spec.args = vec![format!("print {text}; exit 1")],
-                Behaviour::Missing => "fail-start ENOENT",
+        fn configure(&self, spec: &mut StartSpec, behavior: Behavior) {
+            let script = match behavior {
+                Behavior::Forever => "run forever",
+                Behavior::IgnoresTerm => "ignore-term; run forever",
+                Behavior::Exits(code) => return spec.args = vec![format!("run 5ms; exit {code}")],
+                Behavior::Prints(text) => return spec.args = vec![format!("print {text}; exit 1")],
+                Behavior::Missing => "fail-start ENOENT",
             };
             spec.args = vec![script.into()];
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_mock_keeps_every_promise_of_a_driver() {
-        conformance::all(&Mocks(Mock::default())).await;
+    async fn mock_passes_conformance_tests() {
+        conformance::all(&MockSubject(Mock::default())).await;
     }
 
     #[test]
-    fn a_script_that_is_not_understood_says_so() {
+    fn invalid_statement_is_named_in_error() {
         assert!(parse("run 5ms; exit 7").is_ok());
         for wrong in ["run", "run fast", "exit x", "fail-start", "health fine", "dance", "use 1 2"] {
             assert!(parse(wrong).unwrap_err().contains(wrong));
@@ -432,31 +446,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_it_uses_is_in_the_script() {
+    async fn script_sets_reported_usage() {
         let mock = Mock::default();
         let id = AttemptId { alloc: 1, task: "t".into(), attempt: 0 };
         let mut spec = StartSpec::new(id.clone(), "mock", "/logs");
         spec.args = ["use 5000000 7 3", "use 4000000 9 2", "run forever"].map(str::to_owned).to_vec();
         mock.start(spec).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let wanted = Usage {
+        let expected = Usage {
             memory_bytes: Some(4_000_000),
             memory_peak_bytes: Some(5_000_000),
             cpu_us: Some(9000),
             processes: 2,
         };
-        assert_eq!(mock.stats(id).await.unwrap(), Ok(wanted));
+        assert_eq!(mock.stats(id).await.unwrap(), Ok(expected));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_passes_only_when_it_is_told_to() {
+    async fn scripts_run_on_paused_time() {
         let mock = Mock::default();
         let id = AttemptId { alloc: 1, task: "t".into(), attempt: 0 };
         let mut spec = StartSpec::new(id, "mock", "/logs");
         spec.args = vec!["run 3600s".into(), "exit 3".into()];
-        let mut ends = mock.ends();
+        let mut exits = mock.exits();
         mock.start(spec).await.unwrap().unwrap();
-        let end = ends.next().await.unwrap();
-        assert_eq!((end.cause, end.ran_ms), (EndCause::Exit(3), 3_600_000));
+        let exit = exits.next().await.unwrap();
+        assert_eq!((exit.cause, exit.ran_ms), (ExitCause::Exit(3), 3_600_000));
     }
 }

@@ -8,24 +8,25 @@ use std::path::Path;
 use nix::sys::utsname::uname;
 use proto::model::Resources;
 
-/// What is known of the machine. What cannot be read is empty: an agent without `/proc` still runs tasks.
+/// The detected properties of the host. Unreadable values are left empty, so an agent without `/proc` can
+/// still run tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
-    /// Its name.
+pub struct Fingerprint {
     pub host_name: String,
-    /// Its own id, the same for all agents on it; of a cloned VM the same as of the original.
+    /// The contents of `/etc/machine-id`. All agents on a host share it, and so can cloned VMs.
     pub machine_id: String,
-    /// New with every boot.
+    /// The kernel's boot ID, which changes on every boot.
     pub boot_id: String,
-    /// What it has: cores and memory, all of both.
+    /// The total CPU and memory.
     pub capacity: Resources,
-    /// For constraints: `os`, `arch`, `kernel`, `hostname`, `cpu_count`, `memory_bytes`, `distribution`.
+    /// Attributes for constraints: `os`, `arch`, `kernel`, `hostname`, `cpu_count`, `memory_bytes` and
+    /// `distribution`.
     pub attributes: BTreeMap<String, String>,
 }
 
-/// Reads all of it. Blocks for a moment.
+/// Detects the host's properties. Blocks briefly on file reads.
 #[must_use]
-pub fn read() -> Machine {
+pub fn read() -> Fingerprint {
     let text = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default().trim().to_owned();
     let names = uname().ok();
     let name = |pick: fn(&nix::sys::utsname::UtsName) -> &std::ffi::OsStr| {
@@ -44,7 +45,7 @@ pub fn read() -> Machine {
         ("memory_bytes", memory_bytes.to_string()),
         ("distribution", distribution(&text("/etc/os-release"))),
     ];
-    Machine {
+    Fingerprint {
         host_name,
         machine_id: machine_id.unwrap_or_else(|| text("/var/lib/dbus/machine-id")),
         boot_id: text("/proc/sys/kernel/random/boot_id"),
@@ -57,14 +58,14 @@ pub fn read() -> Machine {
     }
 }
 
-/// The line `MemTotal:  16309284 kB` in bytes; 0 when there is none.
+/// Returns `MemTotal` from `/proc/meminfo` in bytes, or 0 if it is missing.
 fn memory_total(meminfo: &str) -> u64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kibibytes = line.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     kibibytes.unwrap_or(0).saturating_mul(1024)
 }
 
-/// The line `ID=debian`, without quotes.
+/// Returns the unquoted `ID` value from `/etc/os-release`.
 fn distribution(os_release: &str) -> String {
     let id = os_release.lines().find_map(|line| line.strip_prefix("ID="));
     id.unwrap_or_default().trim_matches('"').to_owned()
@@ -82,16 +83,16 @@ mod tests {
     }
 
     #[test]
-    fn the_distribution_loses_its_quotes() {
+    fn distribution_is_unquoted() {
         assert_eq!(distribution("NAME=\"Rocky\"\nID=\"rocky\"\nID_LIKE=rhel\n"), "rocky");
     }
 
     #[test]
-    fn this_machine_has_cores_memory_and_a_boot() {
-        let machine = read();
-        assert!(machine.capacity.cpu_millis >= 1000);
-        assert!(machine.capacity.memory_bytes > 1 << 20);
-        assert!(!machine.boot_id.is_empty());
-        assert_eq!(machine.attributes["os"], "linux");
+    fn host_has_cpu_memory_and_boot_id() {
+        let fingerprint = read();
+        assert!(fingerprint.capacity.cpu_millis >= 1000);
+        assert!(fingerprint.capacity.memory_bytes > 1 << 20);
+        assert!(!fingerprint.boot_id.is_empty());
+        assert_eq!(fingerprint.attributes["os"], "linux");
     }
 }

@@ -4,42 +4,44 @@ use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
 
-/// Returns the address of this machine that is meant: itself, the first of an interface (`eth0`), or the first within a network (`10.0.0.0/8`).
+/// Resolves `text` to an address. A literal address is returned as is. An interface name (`eth0`) or network
+/// (`10.0.0.0/8`) selects the host's first matching address.
 ///
 /// # Errors
-/// What there is instead, when there is none.
+/// If no address matches, returns a message that lists the available ones.
 pub fn address(text: &str) -> Result<IpAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
-    let own: Vec<(String, IpAddr)> = own();
+    let local: Vec<(String, IpAddr)> = local_addresses();
     let within =
         text.split_once('/').and_then(|(network, bits)| Some((network.parse().ok()?, bits.parse().ok()?)));
-    let is_meant = |(name, address): &&(String, IpAddr)| match within {
+    let is_match = |(name, address): &&(String, IpAddr)| match within {
         Some((network, bits)) => is_within(*address, network, bits),
         None => name == text,
     };
-    own.iter().find(is_meant).map(|(_, address)| *address).ok_or_else(|| {
-        let there = own.iter().map(|(name, address)| format!("{name} ({address})")).collect::<Vec<_>>();
-        format!("this machine has no address at `{text}`; it has {}", there.join(", "))
+    local.iter().find(is_match).map(|(_, address)| *address).ok_or_else(|| {
+        let available = local.iter().map(|(name, address)| format!("{name} ({address})")).collect::<Vec<_>>();
+        format!("no address of this host matches `{text}`; available addresses: {}", available.join(", "))
     })
 }
 
-/// Returns the addresses of all interfaces, those of version 4 first: what readers of registries take surely. Those of one link alone are left out.
-fn own() -> Vec<(String, IpAddr)> {
-    let mut own: Vec<(String, IpAddr)> = getifaddrs()
+/// Returns the addresses of all interfaces except IPv6 link-local ones. IPv4 comes first, because every
+/// registry client supports it.
+fn local_addresses() -> Vec<(String, IpAddr)> {
+    let mut local: Vec<(String, IpAddr)> = getifaddrs()
         .into_iter()
         .flatten()
         .filter_map(|interface| {
             let address = interface.address?;
-            let four = address.as_sockaddr_in().map(|four| IpAddr::V4(four.ip()));
-            let six = address.as_sockaddr_in6().map(|six| six.ip());
-            let six = six.filter(|six| !six.is_unicast_link_local()).map(IpAddr::V6);
-            Some((interface.interface_name, four.or(six)?))
+            let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+            let v6 = address.as_sockaddr_in6().map(|v6| v6.ip());
+            let six = v6.filter(|six| !six.is_unicast_link_local()).map(IpAddr::V6);
+            Some((interface.interface_name, v4.or(six)?))
         })
         .collect();
-    own.sort_by_key(|(_, address)| address.is_ipv6());
-    own
+    local.sort_by_key(|(_, address)| address.is_ipv6());
+    local
 }
 
 fn is_within(address: IpAddr, network: IpAddr, bits: u32) -> bool {
@@ -61,17 +63,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_found_by_its_interface_by_its_network_and_by_itself() {
+    fn resolves_interface_network_and_literal_address() {
         let loopback: IpAddr = "127.0.0.1".parse().expect("an address");
         assert_eq!(address("lo"), Ok(loopback));
         assert_eq!(address("127.0.0.0/8"), Ok(loopback));
         assert_eq!(address("10.9.8.7"), "10.9.8.7".parse().map_err(|_| String::new()));
-        let none = address("nosuch0").expect_err("there is none");
+        let none = address("nosuch0").expect_err("the interface does not exist");
         assert!(none.contains("lo (127.0.0.1)"), "{none}");
     }
 
     #[test]
-    fn a_network_has_what_begins_like_it() {
+    fn network_contains_addresses_with_its_prefix() {
         let is = |address: &str, network: &str, bits| {
             is_within(address.parse().expect("an address"), network.parse().expect("an address"), bits)
         };

@@ -9,43 +9,43 @@ use tokio::time::sleep;
 
 use super::alloc::Shared;
 use crate::runner::tasks::additions::{Stamp, read, stamp};
-use crate::runner::tasks::folders::Folders;
+use crate::runner::tasks::dirs::TaskDirs;
 
 /// How often `service.json` is polled, so that changes reach the registry within a second.
 const ADDITIONS_POLL: Duration = Duration::from_millis(500);
 
-/// Follows the files of all tasks that offer something here. One look for all of them costs less than a notice for each.
-pub(super) async fn follow(shared: Arc<Shared>) {
-    let Some((_, board)) = &shared.registry else { return };
-    let mut version = board.version();
+/// Polls the files of all tasks that have services. A single poll is cheaper than one file watch per task.
+pub(super) async fn poll(shared: Arc<Shared>) {
+    let Some((_, services)) = &shared.registry else { return };
+    let mut version = services.version();
     let mut seen: BTreeMap<(AllocId, String), Stamp> = BTreeMap::new();
     loop {
         version.mark_unchanged();
-        let offering = board.offering();
-        let is_idle = offering.is_empty();
+        let tasks = services.tasks();
+        let is_idle = tasks.is_empty();
         let store = shared.tasks.store.clone();
-        let known = seen.clone();
-        let look = move || {
-            let folder = |(alloc, task): &(AllocId, String)| Folders::of(&store.folder(*alloc), task).task;
-            let found = offering.into_iter().map(|of| (stamp(&folder(&of)), of));
-            let found = found.filter_map(|(stamp, of)| Some((of, stamp?)));
+        let previous = seen.clone();
+        let scan = move || {
+            let dir = |(alloc, task): &(AllocId, String)| TaskDirs::new(&store.alloc_dir(*alloc), task).task;
+            let found = tasks.into_iter().map(|key| (stamp(&dir(&key)), key));
+            let found = found.filter_map(|(stamp, key)| Some((key, stamp?)));
             let found: BTreeMap<_, _> = found.collect();
-            let is_new = |(of, stamp): &(&(AllocId, String), &Stamp)| known.get(*of) != Some(*stamp);
+            let is_new = |(key, stamp): &(&(AllocId, String), &Stamp)| previous.get(*key) != Some(*stamp);
             let read: Vec<_> =
-                found.iter().filter(is_new).map(|(of, _)| (of.clone(), read(&folder(of)))).collect();
+                found.iter().filter(is_new).map(|(key, _)| (key.clone(), read(&dir(key)))).collect();
             (found, read)
         };
         if !is_idle || !seen.is_empty() {
-            // A look that fails is a defect, and the next one may not.
-            if let Ok((found, read)) = shared.tasks.on_disk(look).await {
-                for of in seen.keys().filter(|of| !found.contains_key(*of)) {
-                    board.add(of, Default::default());
+            // A failed scan is a bug, and the next scan may succeed.
+            if let Ok((found, read)) = shared.tasks.run_blocking(scan).await {
+                for key in seen.keys().filter(|key| !found.contains_key(*key)) {
+                    services.set_additions(key, Default::default());
                 }
                 for ((alloc, task), additions) in read {
                     match additions {
-                        Ok(additions) => board.add(&(alloc, task), additions),
-                        // What it said before holds.
-                        Err(why) => tracing::warn!(%alloc, task, why, "its service.json is not understood"),
+                        Ok(additions) => services.set_additions(&(alloc, task), additions),
+                        // The previous contents stay in effect.
+                        Err(message) => tracing::warn!(%alloc, task, error = message, "invalid service.json"),
                     }
                 }
                 seen = found;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client_core::alloc_status::alloc_state;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
-use client_core::task_machine::{self, Effect, Now, Phase, Rules, TaskEvent};
+use client_core::task_machine::{self, Effect, Now, Phase, TaskEvent, TaskPolicy};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -18,11 +18,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::health::{self, Health};
+use super::health::{self, AllocChecks};
 use super::log;
 use super::outbox::Outbox;
 use super::template_restarts::PendingRestarts;
-use super::templates::Keeping;
+use super::templates::WatcherGuard;
 use super::view::View;
 use crate::clock::Clock;
 use crate::discovery::desired::DesiredServices;
@@ -33,44 +33,42 @@ use crate::store::record::Record;
 /// Capacity of an allocation's message queue. Senders wait when it is full.
 const ALLOC_INBOX: usize = 16;
 
-/// What an allocation can be told.
+/// A message to an allocation's actor.
 #[derive(Debug)]
 pub enum Message {
-    /// Something happened to a task.
+    /// An event for the named task.
     Task(String, TaskEvent),
-    /// End it.
+    /// Stop the allocation.
     Stop,
-    /// The machine goes down: end what runs, tell nobody, and remember nothing of that.
+    /// The host is shutting down. Stop the tasks without reporting or persisting that.
     Halt,
-    /// Take over what may change while it runs.
+    /// Apply an in-place update of the spec.
     Update(Box<Spec>),
-    /// Servers stand behind a heartbeat that was sent then: its fence holds on from there.
+    /// The servers confirmed the heartbeat that was sent at this time, which extends the fence deadline.
     Confirmed(BootTime),
-    /// Servers know its end.
+    /// The servers have recorded that the allocation is terminal.
     Release,
-    /// Remove all of it; the actor ends.
+    /// Delete the allocation's data and end the actor.
     Remove,
 }
 
-/// What all allocations of this agent share.
+/// Dependencies shared by all allocations of the agent.
 pub struct Shared {
-    /// What tasks need.
     pub tasks: Arc<Context>,
-    /// Asks tasks whether they are well.
-    pub asker: CheckRunner,
-    /// Where statuses go.
+    pub check_runner: CheckRunner,
+    /// Statuses waiting to be sent to the servers.
     pub outbox: Arc<Outbox>,
-    /// Tasks that wait for a restart.
-    pub stale: Arc<PendingRestarts>,
-    /// Where others learn what is offered here, and as which node; none: nowhere.
+    /// Tasks that are waiting for a template restart.
+    pub restarts: Arc<PendingRestarts>,
+    /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
-    /// Where time comes from.
     pub clock: Clock,
-    /// False while nothing may start: after a reboot, until servers have said what they want.
+    /// False after a reboot, until the servers have sent a complete set of assignments. No task starts until
+    /// then.
     pub may_start: watch::Receiver<bool>,
-    /// Ends all actors, and no task.
+    /// Stops all actors. Tasks keep running.
     pub token: CancellationToken,
-    /// Knows when all actors have ended.
+    /// Tracks the actors, so that shutdown can wait for them.
     pub tracker: TaskTracker,
 }
 
@@ -80,7 +78,7 @@ impl Shared {
     }
 }
 
-/// Reaches one allocation.
+/// A handle to an allocation's actor.
 #[derive(Clone, Debug)]
 pub struct Handle {
     inbox: mpsc::Sender<Message>,
@@ -88,103 +86,107 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Sends a message; waits while the allocation is busy. To one that is gone it means nothing any more.
+    /// Sends a message, waiting if the inbox is full. The message is dropped if the actor has ended.
     pub async fn send(&self, message: Message) {
         let _ = self.inbox.send(message).await;
     }
 
-    /// The latest of it.
+    /// Returns the latest snapshot.
     #[must_use]
     pub fn view(&self) -> View {
         self.view.borrow().clone()
     }
 
-    /// The latest of it as it changes.
+    /// Subscribes to snapshots.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<View> {
         self.view.clone()
     }
 
-    /// Returns how long it may run without word from the servers; none when it has ended, or may for ever.
+    /// Returns how long the allocation may run without a confirmed heartbeat. `None` if it is terminal or has
+    /// no fence.
     #[must_use]
     pub fn fence(&self) -> Option<Duration> {
         let view = self.view.borrow();
-        view.spec.fence.filter(|_| !view.status.state.has_ended()).map(|fence| fence.after)
+        view.spec.fence.filter(|_| !view.status.state.is_terminal()).map(|fence| fence.after)
     }
 
-    /// Waits until it has ended. Cancel safe.
-    pub async fn ended(&self) {
+    /// Waits until the allocation is terminal. Cancel safe.
+    pub async fn wait_terminal(&self) {
         let mut view = self.view.clone();
-        let _ = view.wait_for(|view| view.status.state.has_ended()).await;
+        let _ = view.wait_for(|view| view.status.state.is_terminal()).await;
     }
 
-    /// Waits until all of it has ended but poststop tasks, which wait for their turn and do not get it: see [`Message::Halt`]. Cancel safe.
-    pub async fn halted(&self) {
-        let is_last = |view: &View, name: &str| {
+    /// Waits until all tasks have exited, except for poststop tasks, which do not start after
+    /// [`Message::Halt`]. Cancel safe.
+    pub async fn wait_halted(&self) {
+        let is_poststop = |view: &View, name: &str| {
             view.spec.group.tasks.get(name).is_some_and(|task| task.lifecycle == Lifecycle::Poststop)
         };
-        let rests = |view: &View, task: &TaskStatus| match task.phase {
+        let is_halted = |view: &View, task: &TaskStatus| match task.phase {
             TaskPhase::Ended => true,
-            TaskPhase::Waiting => is_last(view, &task.name),
+            TaskPhase::Waiting => is_poststop(view, &task.name),
             _ => false,
         };
         let mut view = self.view.clone();
-        let _ = view.wait_for(|view| view.status.tasks.iter().all(|task| rests(view, task))).await;
+        let _ = view.wait_for(|view| view.status.tasks.iter().all(|task| is_halted(view, task))).await;
     }
 }
 
-/// Work whose outcome is an event of a task, or nothing.
-pub(super) type Work = BoxFuture<'static, Option<(String, TaskEvent)>>;
+/// A background operation that may produce an event for a task.
+pub(super) type Operation = BoxFuture<'static, Option<(String, TaskEvent)>>;
 
-/// The actor.
+/// The actor of an allocation.
 pub(super) struct Alloc {
     pub(super) shared: Arc<Shared>,
     pub(super) record: Record,
-    /// The spec of the record, shared with what runs beside.
+    /// A copy of the record's spec that background operations can share.
     pub(super) spec: Arc<Spec>,
-    /// Grows with every status.
+    /// Sequence number of the last status.
     seq: u64,
     pub(super) reported: Option<AllocStatus>,
     inbox: mpsc::Receiver<Message>,
     pub(super) view: watch::Sender<View>,
-    pub(super) work: FuturesUnordered<Work>,
+    pub(super) operations: FuturesUnordered<Operation>,
     pub(super) timers: BTreeMap<String, BootTime>,
-    /// Starts under way, each with the means to call them off.
+    /// Cancellation tokens of the starts in progress.
     pub(super) starting: BTreeMap<String, CancellationToken>,
-    /// Starts that wait until anything may start.
-    pub(super) held_back: BTreeMap<String, u32>,
-    /// The last heartbeat that servers stand behind, as far as this agent process knows; of an allocation with a fence.
+    /// Starts that are waiting for `Shared::may_start`.
+    pub(super) gated_starts: BTreeMap<String, u32>,
+    /// Send time of the last confirmed heartbeat that this agent process knows of. Only set for fenced
+    /// allocations.
     pub(super) confirmed: Option<BootTime>,
-    /// Whether it was told to end after its fence may have run out: another one may run in its place, and nothing of it starts beside that.
+    /// Whether a stop was requested after the fence may have expired. A replacement may then be running, so
+    /// no task may start.
     pub(super) may_be_replaced: bool,
-    /// Starts that wait for such a heartbeat.
-    pub(super) unfenced: BTreeMap<String, u32>,
-    /// Effects that wait until the record is on disk, each since when, and when that is tried again.
+    /// Starts that are waiting for a confirmed heartbeat.
+    pub(super) awaiting_lease: BTreeMap<String, u32>,
+    /// Effects that are waiting for the record to be saved, with the time that each was queued.
     pub(super) unsaved: Vec<(String, Effect, BootTime)>,
-    /// The last start of each task that waited for that in vain.
-    pub(super) given_up: BTreeMap<String, u32>,
-    pub(super) save_again_at: Option<BootTime>,
-    /// Whether the course has changed since the record was saved last.
-    pub(super) course_is_new: bool,
-    /// When to look again whose turn it is.
-    look_at: Option<BootTime>,
-    /// What its tasks are asked; none: nothing.
-    pub(super) health: Option<Box<Health>>,
-    /// Tasks whose files change with what they say.
-    pub(super) kept: BTreeMap<String, Keeping>,
-    /// Whether what runs was found by this agent, not started.
-    pub(super) is_found: bool,
+    /// For each task, the last attempt that timed out waiting for a save.
+    pub(super) save_timeouts: BTreeMap<String, u32>,
+    pub(super) retry_save_at: Option<BootTime>,
+    /// Whether the lifecycle state has changed since the last save.
+    pub(super) lifecycle_dirty: bool,
+    /// When to evaluate the lifecycle again.
+    reevaluate_at: Option<BootTime>,
+    /// Health check state. `None` if no task has checks.
+    pub(super) health: Option<Box<AllocChecks>>,
+    /// Template watchers by task.
+    pub(super) guard: BTreeMap<String, WatcherGuard>,
+    /// Whether the running tasks were reattached instead of started by this agent process.
+    pub(super) is_reattaching: bool,
 }
 
-/// Begins the actor of an allocation; `events` happen to its tasks first.
+/// Spawns the actor of an allocation. It applies `events` first.
 pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent)>) -> Handle {
     let (sender, inbox) = mpsc::channel(ALLOC_INBOX);
     let spec = Arc::new(record.spec.clone());
-    let seen = AllocStatus { id: record.id, seq: 0, state: record.state, tasks: Vec::new() };
-    let (view, watched) = watch::channel(View {
-        incarnation: record.incarnation,
+    let initial_status = AllocStatus { id: record.id, seq: 0, state: record.state, tasks: Vec::new() };
+    let (view, view_rx) = watch::channel(View {
+        cluster_epoch: record.cluster_epoch,
         spec: spec.clone(),
-        status: seen,
+        status: initial_status,
         running: BTreeMap::new(),
         released_at: record.released_at,
     });
@@ -196,42 +198,43 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         reported: None,
         inbox,
         view,
-        work: FuturesUnordered::new(),
+        operations: FuturesUnordered::new(),
         timers: BTreeMap::new(),
         starting: BTreeMap::new(),
-        held_back: BTreeMap::new(),
+        gated_starts: BTreeMap::new(),
         confirmed: None,
         may_be_replaced: false,
-        unfenced: BTreeMap::new(),
+        awaiting_lease: BTreeMap::new(),
         unsaved: Vec::new(),
-        given_up: BTreeMap::new(),
-        save_again_at: None,
-        course_is_new: false,
-        look_at: None,
+        save_timeouts: BTreeMap::new(),
+        retry_save_at: None,
+        lifecycle_dirty: false,
+        reevaluate_at: None,
         health: None,
-        kept: BTreeMap::new(),
-        is_found: true,
+        guard: BTreeMap::new(),
+        is_reattaching: true,
     };
-    // The first status is there before anybody can ask for it, and does not say that nobody asks what runs.
-    alloc.attend_anew();
+    // Publish the first status before returning, and include the checks so that running tasks do not appear
+    // unchecked.
+    alloc.reset_checks();
     alloc.report();
     let tracker = alloc.shared.tracker.clone();
     tracker.spawn(alloc.run(events));
-    Handle { inbox: sender, view: watched }
+    Handle { inbox: sender, view: view_rx }
 }
 
 impl Alloc {
     async fn run(mut self, events: Vec<(String, TaskEvent)>) {
         let shared = self.shared.clone();
         let mut may_start = shared.may_start.clone();
-        self.happen(events).await;
-        self.is_found = false;
+        self.apply_events(events).await;
+        self.is_reattaching = false;
         loop {
-            let ask_at = self.health.as_ref().and_then(|health| health.next_at());
-            let own = [self.save_again_at, self.look_at, ask_at].into_iter().flatten();
-            let wake_at = self.timers.values().copied().chain(own).min();
+            let check_at = self.health.as_ref().and_then(|health| health.next_at());
+            let deadlines = [self.retry_save_at, self.reevaluate_at, check_at].into_iter().flatten();
+            let wake_at = self.timers.values().copied().chain(deadlines).min();
             tokio::select! {
-                // Orders come first: a stop that arrived before a timer fires must be seen before it.
+                // Messages come first, so that a stop that arrived before a timer is handled before it.
                 biased;
                 () = shared.token.cancelled() => return,
                 message = self.inbox.recv() => match message {
@@ -239,11 +242,11 @@ impl Alloc {
                     Some(message) => self.handle_message(message).await,
                     None => return,
                 },
-                Some(outcome) = self.work.next() => self.handle_outcome(outcome).await,
-                answered = health::next(&mut self.health) => self.take_answer(answered).await,
+                Some(outcome) = self.operations.next() => self.handle_outcome(outcome).await,
+                finished = health::next(&mut self.health) => self.handle_check_result(finished).await,
                 () = sleep_until(shared.clock, wake_at) => self.handle_timers().await,
-                () = opened(&mut may_start), if !self.held_back.is_empty() => {
-                    for (task, attempt) in std::mem::take(&mut self.held_back) {
+                () = wait_until_may_start(&mut may_start), if !self.gated_starts.is_empty() => {
+                    for (task, attempt) in std::mem::take(&mut self.gated_starts) {
                         self.begin_start(task, attempt);
                     }
                 }
@@ -253,23 +256,23 @@ impl Alloc {
 
     async fn handle_message(&mut self, message: Message) {
         match message {
-            Message::Task(task, event) => self.happen(vec![(task, event)]).await,
+            Message::Task(task, event) => self.apply_events(vec![(task, event)]).await,
             Message::Stop => {
-                if !self.record.course.stop_ordered {
-                    tracing::info!(alloc = %self.record.id, "told to stop");
-                    self.record.course.stop_ordered = true;
-                    self.course_is_new = true;
+                if !self.record.flags.stop_requested {
+                    tracing::info!(alloc = %self.record.id, "stop requested");
+                    self.record.flags.stop_requested = true;
+                    self.lifecycle_dirty = true;
                 }
-                self.happen(Vec::new()).await;
+                self.apply_events(Vec::new()).await;
             }
             Message::Halt => {
-                self.record.course.halts = true;
-                self.happen(Vec::new()).await;
+                self.record.flags.node_shutdown = true;
+                self.apply_events(Vec::new()).await;
             }
             Message::Update(newer) => {
                 self.record.spec.update_in_place(&newer);
                 self.spec = Arc::new(self.record.spec.clone());
-                self.attend_anew();
+                self.reset_checks();
                 self.save().await;
                 self.report();
             }
@@ -282,7 +285,7 @@ impl Alloc {
                     self.publish();
                 }
             }
-            // Handled by the loop, which it ends.
+            // Handled by the main loop.
             Message::Remove => {}
         }
     }
@@ -290,7 +293,7 @@ impl Alloc {
     async fn handle_outcome(&mut self, outcome: Option<(String, TaskEvent)>) {
         let Some((task, event)) = outcome else { return };
         match &event {
-            // What a stop did not find may be a start that is still under way: that answers for itself.
+            // The attempt that a stop did not find may still be starting. That start reports its own result.
             TaskEvent::Unknown { .. }
                 if self.starting.get(&task).is_some_and(|token| !token.is_cancelled()) =>
             {
@@ -301,78 +304,81 @@ impl Alloc {
             }
             _ => {}
         }
-        self.happen(vec![(task, event)]).await;
+        self.apply_events(vec![(task, event)]).await;
     }
 
     async fn handle_timers(&mut self) {
-        self.ask_due();
+        self.run_due_checks();
         let now = self.shared.clock.boot();
-        if self.save_again_at.is_some_and(|at| now >= at) {
+        if self.retry_save_at.is_some_and(|at| now >= at) {
             self.save().await;
         }
         let due: Vec<String> =
             self.timers.iter().filter(|(_, at)| now >= **at).map(|(task, _)| task.clone()).collect();
-        if due.is_empty() && self.look_at.is_some_and(|at| now >= at) {
-            self.happen(Vec::new()).await;
+        if due.is_empty() && self.reevaluate_at.is_some_and(|at| now >= at) {
+            self.apply_events(Vec::new()).await;
         }
         for task in due {
             self.timers.remove(&task);
-            self.happen(vec![(task, TaskEvent::Timer)]).await;
+            self.apply_events(vec![(task, TaskEvent::Timer)]).await;
         }
     }
 
-    /// Steps tasks through events and does what follows, until nothing follows any more. Whose turn it is comes before every
-    /// event: what must end by order, or because a sibling has failed, starts nothing more.
-    pub(super) async fn happen(&mut self, events: Vec<(String, TaskEvent)>) {
+    /// Applies events to the tasks and performs the effects, until no more events result.
+    ///
+    /// The lifecycle is evaluated before each event, so a task that must stop because of a request or a
+    /// failed sibling is not started again.
+    pub(super) async fn apply_events(&mut self, events: Vec<(String, TaskEvent)>) {
         let mut events = VecDeque::from(events);
         loop {
             let comes_first = events.front().is_some_and(|(_, event)| lifecycle::comes_first(event));
-            let turns = if comes_first { Vec::new() } else { self.take_turns() };
-            if turns.is_empty() {
+            let transitions = if comes_first { Vec::new() } else { self.evaluate_lifecycle() };
+            if transitions.is_empty() {
                 let Some((task, event)) = events.pop_front() else { break };
                 self.step(&task, event).await;
             }
-            for (task, turn) in turns {
-                self.step(&task, turn).await;
+            for (task, event) in transitions {
+                self.step(&task, event).await;
             }
         }
-        if self.course_is_new {
+        if self.lifecycle_dirty {
             self.save().await;
         }
         self.report();
     }
 
-    /// Decides whose turn it is and remembers what follows from that for the allocation as a whole.
-    fn take_turns(&mut self) -> Vec<(String, TaskEvent)> {
+    /// Evaluates the lifecycle, updates the allocation's lifecycle state, and returns the resulting task
+    /// events.
+    fn evaluate_lifecycle(&mut self) -> Vec<(String, TaskEvent)> {
         let record = &mut self.record;
-        let decision = lifecycle::decide(&self.spec.group, &record.tasks, record.course, self.shared.now());
-        if decision.course.timed_out && !record.course.timed_out {
-            tracing::warn!(alloc = %record.id, "has run as long as it may (max_run)");
+        let decision = lifecycle::decide(&self.spec.group, &record.tasks, record.flags, self.shared.now());
+        if decision.flags.timed_out && !record.flags.timed_out {
+            tracing::warn!(alloc = %record.id, "allocation exceeded max_run");
         }
-        self.course_is_new |= decision.course != record.course;
-        record.course = decision.course;
-        self.look_at = decision.wake_at;
-        decision.turns
+        self.lifecycle_dirty |= decision.flags != record.flags;
+        record.flags = decision.flags;
+        self.reevaluate_at = decision.wake_at;
+        decision.commands
     }
 
     async fn step(&mut self, name: &str, event: TaskEvent) {
-        log::happened(self.record.id, name, &event);
-        let (spec, timed_out) = (self.spec.clone(), self.record.course.timed_out);
-        let rules = Rules::of(self.record.id, name, spec.kind, &spec.group, timed_out);
+        log::task_event(self.record.id, name, &event);
+        let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);
+        let rules = TaskPolicy::for_task(self.record.id, name, spec.kind, &spec.group, timed_out);
         let (Some(rules), Some(task)) = (rules, self.record.tasks.get_mut(name)) else { return };
         let (next, effects) = task_machine::step(std::mem::take(task), event, rules, self.shared.now());
         *task = next;
-        self.attend(name);
-        self.keep_files(name);
+        self.sync_checks(name);
+        self.sync_template_watcher(name);
         for effect in effects {
             self.perform(name, effect).await;
         }
     }
 
-    /// Tells servers when what they would see has changed.
+    /// Queues a status for the servers if it has changed, and publishes a new snapshot.
     pub(super) fn report(&mut self) {
         let record = &mut self.record;
-        record.state = alloc_state(record.state, &self.spec.group, &record.tasks, record.course);
+        record.state = alloc_state(record.state, &self.spec.group, &record.tasks, record.flags);
         let now = self.shared.now();
         let group = &self.spec.group;
         let status = AllocStatus {
@@ -388,26 +394,26 @@ impl Alloc {
         if self.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             self.seq += 1;
             self.reported = Some(AllocStatus { seq: self.seq, ..status.clone() });
-            if self.record.released_at.is_none() && !self.record.course.halts {
+            if self.record.released_at.is_none() && !self.record.flags.node_shutdown {
                 self.shared.outbox.put(AllocStatus { seq: self.seq, ..status });
             }
         }
         self.publish();
         if has_ended(&self.record.tasks) {
             self.timers.clear();
-            self.look_at = None;
+            self.reevaluate_at = None;
         }
     }
 
     fn publish(&self) {
-        self.announce();
+        self.publish_services();
         let Some(status) = self.reported.clone() else { return };
         let running = |phase: Phase| matches!(phase, Phase::Running | Phase::Stopping);
         let tasks = self.record.tasks.iter().filter(|(name, task)| {
             running(task.phase) && task.pid != 0 && !self.starting.contains_key(*name)
         });
         self.view.send_replace(View {
-            incarnation: self.record.incarnation,
+            cluster_epoch: self.record.cluster_epoch,
             spec: self.spec.clone(),
             status,
             running: tasks.map(|(name, task)| (name.clone(), task.attempt)).collect(),
@@ -416,7 +422,8 @@ impl Alloc {
     }
 }
 
-/// The end of a delay is computed anew for every status from two clocks; a millisecond of difference is no news.
+/// Compares two statuses, ignoring backoff deadlines. Those are recomputed from two clocks each time and may
+/// differ by a millisecond.
 fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
     let same = |(a, b): (&TaskStatus, &TaskStatus)| match (&a.phase, &b.phase) {
         (TaskPhase::Backoff(_), TaskPhase::Backoff(until)) => {
@@ -429,7 +436,7 @@ fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
         || !before.tasks.iter().zip(&after.tasks).all(same)
 }
 
-async fn opened(may_start: &mut watch::Receiver<bool>) {
+async fn wait_until_may_start(may_start: &mut watch::Receiver<bool>) {
     if may_start.wait_for(|may| *may).await.is_err() {
         std::future::pending::<()>().await;
     }

@@ -2,80 +2,80 @@
 
 use client_core::fence;
 use client_core::task_machine::{Phase, TaskState};
-use proto::model::EndReason;
+use proto::model::ExitReason;
 use proto::time::BootTime;
 
 use super::alloc::{Alloc, Handle, Message};
 use super::manager::Manager;
 use crate::runner::tasks::perform::{self, attempt_id};
 
-/// Whether a start may be asked for.
-pub(super) enum Start {
-    /// With this deadline; none where there is no fence.
+/// Whether the fence allows a task to start.
+pub(super) enum StartPermit {
+    /// Start with this deadline, or with none if there is no fence.
     Now(Option<BootTime>),
-    /// When servers have confirmed a heartbeat.
+    /// Wait for a confirmed heartbeat.
     Later,
-    /// The fence has ended the allocation: its replacement may run.
+    /// The allocation was fenced, and its replacement may be running.
     Never,
 }
 
 impl Manager {
-    /// Lets the fences of all allocations hold on from a heartbeat that was sent then.
+    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
     pub(super) async fn renew_fences(&mut self, sent: BootTime) {
         self.confirmed = self.confirmed.max(Some(sent));
-        for one in self.allocs.values().filter(|one| one.fence().is_some()) {
-            one.send(Message::Confirmed(sent)).await;
+        for handle in self.allocs.values().filter(|handle| handle.fence().is_some()) {
+            handle.send(Message::Confirmed(sent)).await;
         }
-        self.note_fences();
+        self.publish_min_fence();
     }
 
-    /// Says what the shortest fence is.
-    pub(super) fn note_fences(&self) {
+    /// Publishes the shortest fence duration.
+    pub(super) fn publish_min_fence(&self) {
         let shortest = self.allocs.values().filter_map(Handle::fence).min();
-        self.fence.send_if_modified(|known| std::mem::replace(known, shortest) != shortest);
+        self.fence.send_if_modified(|current| std::mem::replace(current, shortest) != shortest);
     }
 }
 
 impl Alloc {
-    /// Says whether a task may start now, and notes that it waits if not yet.
-    pub(super) fn fence_of_start(&mut self, task: &str, attempt: u32) -> Start {
-        let Some(fence) = self.spec.fence else { return Start::Now(None) };
-        let fenced_off =
-            |state: &TaskState| state.last_end.as_ref().is_some_and(|end| end.reason == EndReason::Lease);
-        if self.may_be_replaced || self.record.tasks.values().any(fenced_off) {
-            return Start::Never;
+    /// Decides whether a task may start now. If it must wait, the start is queued.
+    pub(super) fn start_permit(&mut self, task: &str, attempt: u32) -> StartPermit {
+        let Some(fence) = self.spec.fence else { return StartPermit::Now(None) };
+        let was_fenced =
+            |state: &TaskState| state.last_exit.as_ref().is_some_and(|exit| exit.reason == ExitReason::Lease);
+        if self.may_be_replaced || self.record.tasks.values().any(was_fenced) {
+            return StartPermit::Never;
         }
-        match fence::may_start(self.confirmed, fence.after, self.shared.clock.boot()) {
-            Some(deadline) => Start::Now(Some(deadline)),
+        match fence::start_deadline(self.confirmed, fence.after, self.shared.clock.boot()) {
+            Some(deadline) => StartPermit::Now(Some(deadline)),
             None => {
-                self.unfenced.insert(task.to_owned(), attempt);
-                Start::Later
+                self.awaiting_lease.insert(task.to_owned(), attempt);
+                StartPermit::Later
             }
         }
     }
 
-    /// Moves the deadlines of all that runs, and starts what has waited for one.
+    /// Extends the deadlines of all live tasks, and starts the tasks that were waiting for a lease.
     pub(super) fn renew_fence(&mut self, sent: BootTime) {
         let Some(fence) = self.spec.fence.filter(|_| Some(sent) > self.confirmed) else { return };
-        let runs = |state: &TaskState| matches!(state.phase, Phase::Running | Phase::Stopping);
-        self.may_be_replaced |= self.record.course.stop_ordered
-            && !self.record.tasks.values().any(runs)
-            && fence::may_have_run_out(self.confirmed, fence.after, sent);
+        let is_running = |state: &TaskState| matches!(state.phase, Phase::Running | Phase::Stopping);
+        self.may_be_replaced |= self.record.flags.stop_requested
+            && !self.record.tasks.values().any(is_running)
+            && fence::may_have_expired(self.confirmed, fence.after, sent);
         self.confirmed = Some(sent);
         let deadline = fence::deadline(sent, fence.after);
-        let lives =
+        let is_live =
             |state: &&TaskState| matches!(state.phase, Phase::Starting | Phase::Running | Phase::Stopping);
         for (task, state) in &self.record.tasks {
-            if !self.unfenced.contains_key(task) && lives(&state) {
+            if !self.awaiting_lease.contains_key(task) && is_live(&state) {
                 let id = attempt_id(self.record.id, task, state.attempt);
                 let renew = perform::renew(self.shared.tasks.clone(), id, deadline);
-                self.work.push(Box::pin(async move {
+                self.operations.push(Box::pin(async move {
                     renew.await;
                     None
                 }));
             }
         }
-        for (task, attempt) in std::mem::take(&mut self.unfenced) {
+        for (task, attempt) in std::mem::take(&mut self.awaiting_lease) {
             self.begin_start(task, attempt);
         }
     }

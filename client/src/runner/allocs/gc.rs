@@ -1,6 +1,6 @@
 //! Removes terminal allocations when their retention expires or disk space is low.
 
-use client_core::retention::{self, Remains, Space};
+use client_core::retention::{self, DiskSpace, TerminalAlloc};
 use proto::ids::AllocId;
 
 use super::alloc::Message as ToAlloc;
@@ -10,44 +10,48 @@ use super::manager::Manager;
 const DISK_FREED_AT_ONCE: usize = 10;
 
 impl Manager {
-    /// Removes what is left of ended allocations: of those whose time is over, and of the oldest while the disk is low.
-    pub(super) async fn tidy(&mut self) {
-        let mut remains: Vec<Remains> = self.allocs.values().filter_map(|one| one.view().remains()).collect();
-        for id in retention::expired(&remains, self.shared.clock.wall()) {
-            remains.retain(|one| one.id != id);
+    /// Removes terminal allocations whose retention has expired. If disk space is low, also removes the logs
+    /// of the oldest ones.
+    pub(super) async fn collect_garbage(&mut self) {
+        let mut candidates: Vec<TerminalAlloc> =
+            self.allocs.values().filter_map(|handle| handle.view().gc_candidate()).collect();
+        for id in retention::expired(&candidates, self.shared.clock.wall()) {
+            candidates.retain(|candidate| candidate.id != id);
             self.remove(id).await;
         }
-        self.cleared.retain(|id| self.allocs.contains_key(id));
-        remains.retain(|one| one.released_at.is_some() || !self.cleared.contains(&one.id));
-        if !remains.is_empty() && self.is_disk_low().await {
-            for one in retention::oldest(&remains, DISK_FREED_AT_ONCE) {
-                tracing::warn!(alloc = %one.id, "the disk is low: the logs of this ended allocation are removed");
-                match one.released_at {
-                    Some(_) => self.remove(one.id).await,
-                    None => self.clear(one.id).await,
+        self.logs_removed.retain(|id| self.allocs.contains_key(id));
+        candidates.retain(|candidate| {
+            candidate.released_at.is_some() || !self.logs_removed.contains(&candidate.id)
+        });
+        if !candidates.is_empty() && self.is_disk_low().await {
+            for candidate in retention::oldest(&candidates, DISK_FREED_AT_ONCE) {
+                tracing::warn!(alloc = %candidate.id, "low disk space; removing the logs of a terminal allocation");
+                match candidate.released_at {
+                    Some(_) => self.remove(candidate.id).await,
+                    None => self.remove_logs(candidate.id).await,
                 }
             }
         }
     }
 
     async fn is_disk_low(&self) -> bool {
-        let (gauge, path) = (self.gauge.clone(), self.shared.tasks.store.root());
-        let space = self.shared.tasks.on_disk(move || gauge.read(&path)).await;
-        space.is_ok_and(|space| space.is_some_and(Space::is_low))
+        let (disk_usage, path) = (self.disk_usage.clone(), self.shared.tasks.store.root());
+        let space = self.shared.tasks.run_blocking(move || disk_usage.read(&path)).await;
+        space.is_ok_and(|space| space.is_some_and(DiskSpace::is_low))
     }
 
     async fn remove(&mut self, id: AllocId) {
-        if let Some(one) = self.allocs.remove(&id) {
-            one.send(ToAlloc::Remove).await;
+        if let Some(handle) = self.allocs.remove(&id) {
+            handle.send(ToAlloc::Remove).await;
         }
     }
 
-    async fn clear(&mut self, id: AllocId) {
-        self.cleared.insert(id);
+    async fn remove_logs(&mut self, id: AllocId) {
+        self.logs_removed.insert(id);
         let store = self.shared.tasks.store.clone();
-        let cleared = self.shared.tasks.on_disk(move || store.remove_logs(id)).await;
+        let cleared = self.shared.tasks.run_blocking(move || store.remove_logs(id)).await;
         if let Ok(Err(error)) = cleared {
-            tracing::warn!(alloc = %id, %error, "cannot remove its logs");
+            tracing::warn!(alloc = %id, %error, "cannot remove allocation logs");
         }
     }
 }

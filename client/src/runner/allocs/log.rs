@@ -1,23 +1,23 @@
 //! Writes task events to the agent's log.
 
-use client_core::task_machine::{AttemptEnd, TaskEvent};
+use client_core::task_machine::{AttemptExit, TaskEvent};
 use proto::ids::AllocId;
 
-/// Logs what happens to a task.
-pub(super) fn happened(alloc: AllocId, task: &str, event: &TaskEvent) {
+/// Logs a task event.
+pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent) {
     match event {
-        TaskEvent::Started { attempt, pid, .. } => tracing::info!(%alloc, task, attempt, pid, "runs"),
+        TaskEvent::Started { attempt, pid, .. } => tracing::info!(%alloc, task, attempt, pid, "task started"),
         TaskEvent::StartFailed { attempt, reason, .. } => {
-            tracing::warn!(%alloc, task, attempt, %reason, "did not start");
+            tracing::warn!(%alloc, task, attempt, %reason, "task failed to start");
         }
-        TaskEvent::Ended(AttemptEnd { attempt, reason, ran, .. }) => {
-            tracing::info!(%alloc, task, attempt, %reason, ?ran, "ended");
+        TaskEvent::Exited(AttemptExit { attempt, reason, ran, .. }) => {
+            tracing::info!(%alloc, task, attempt, %reason, ?ran, "task exited");
         }
         TaskEvent::Unknown { attempt } => {
-            tracing::warn!(%alloc, task, attempt, "the driver does not know it")
+            tracing::warn!(%alloc, task, attempt, "attempt is unknown to the driver")
         }
-        TaskEvent::CheckFailed { attempt, why } => {
-            tracing::warn!(%alloc, task, attempt, why, "is to be restarted for a check");
+        TaskEvent::CheckFailed { attempt, message } => {
+            tracing::warn!(%alloc, task, attempt, reason = message, "restarting task after failed health check");
         }
         TaskEvent::Start | TaskEvent::Stop | TaskEvent::Timer => {}
     }

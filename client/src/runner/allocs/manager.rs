@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::assignments::{self, Action, Decision, Foreign, Position, Wanted};
+use client_core::assignments::{self, Action, AssignmentUpdate, Decision, ForeignClusterError, Position};
 use client_core::task_machine::TaskEvent;
-use proto::ids::{AllocId, Incarnation, Revision};
+use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::model::{AllocState, AllocStatus};
 use proto::time::BootTime;
 use proto::wire::v1;
@@ -15,12 +15,12 @@ use tokio::time::MissedTickBehavior;
 
 use super::alloc::{self, Message as ToAlloc, Shared};
 use super::effects::SAVE_RETRY;
-use super::shutdown::Closing;
+use super::shutdown::ShutdownReason;
 use super::view::{self, View};
 use super::{additions, orphans, reattach};
-use crate::drivers::{AttemptId, Ended, Ends, Known};
+use crate::drivers::{AttemptId, AttemptInfo, ExitStream, Exited};
 use crate::node::disk_usage::DiskUsage;
-use crate::runner::tasks::perform::{self, end_of};
+use crate::runner::tasks::perform::{self, to_attempt_exit};
 use crate::store::data_dir::DataDir;
 use crate::store::file::FileError;
 use crate::store::position;
@@ -32,166 +32,172 @@ const MANAGER_INBOX: usize = 64;
 /// How often terminal allocations are garbage collected. A disk can fill within minutes.
 const GC_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The manager is gone: the agent is being stopped.
+/// The manager has shut down because the agent is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the agent is being stopped")]
-pub struct Gone;
+#[error("the agent is shutting down")]
+pub struct AgentStopping;
 
-/// Why servers are not followed.
+/// The reason that the agent rejects a server.
 #[derive(Debug, thiserror::Error)]
-pub enum GreetError {
-    /// They are another cluster.
+pub enum HandshakeError {
+    /// The server belongs to another cluster.
     #[error(transparent)]
-    Foreign(#[from] Foreign),
+    Foreign(#[from] ForeignClusterError),
 }
 
-/// What became of a message.
+/// The result of applying an assignment message.
 #[derive(Debug)]
-pub enum Followed {
-    /// It was followed; the next increment builds on this.
-    Base(Revision),
-    /// Nothing new.
+pub enum ApplyOutcome {
+    /// The message was applied. The next incremental update is based on this revision.
+    Applied(Revision),
+    /// The message contains nothing new.
     Duplicate,
-    /// A complete set is needed.
-    AskComplete,
-    /// It is of another cluster, or came before a greeting.
+    /// The agent needs a complete set of assignments.
+    NeedFullSync,
+    /// The message is from another cluster, or arrived before the handshake.
     Ignored,
 }
 
 enum Message {
-    Greet(Position, Option<Incarnation>, oneshot::Sender<Result<(), GreetError>>),
-    Follow(Wanted, Option<Revision>, oneshot::Sender<Followed>),
+    Handshake(Position, Option<ClusterEpoch>, oneshot::Sender<Result<(), HandshakeError>>),
+    Apply(AssignmentUpdate, Option<Revision>, oneshot::Sender<ApplyOutcome>),
     Confirmed(BootTime, oneshot::Sender<()>),
     Registration(oneshot::Sender<Registration>),
     Views(oneshot::Sender<BTreeMap<AllocId, View>>),
     Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
-    EndAll(Closing, oneshot::Sender<()>),
+    StopAll(ShutdownReason, oneshot::Sender<()>),
     Swept(Sweep),
 }
 
-/// One look at what runs.
+/// A comparison of the expected attempts with the driver's listing.
 struct Sweep {
-    /// What should have been running before `listed` was made: so that what starts meanwhile is not missed in it.
+    /// The attempts that were running before `listed` was requested. Attempts that start in between are thus
+    /// not reported as lost.
     expected: Vec<AttemptId>,
-    listed: Vec<Known>,
+    listed: Vec<AttemptInfo>,
 }
 
-/// What a registration says of this node's allocations.
+/// The allocation state that the agent sends when it registers.
 #[derive(Clone, Debug)]
 pub struct Registration {
-    /// All that servers have not released, and what runs here without a record.
-    pub held: Vec<v1::Held>,
+    /// All unreleased allocations, and orphans.
+    pub allocs: Vec<v1::ReportedAlloc>,
     /// The newest position seen.
     pub position: Option<Position>,
 }
 
-/// Reaches the manager.
+/// A handle to the allocation manager.
 #[derive(Clone, Debug)]
 pub struct Handle {
     inbox: mpsc::Sender<Message>,
-    leftovers: watch::Receiver<BTreeSet<AllocId>>,
+    orphans: watch::Receiver<BTreeSet<AllocId>>,
     fence: watch::Receiver<Option<Duration>>,
 }
 
 impl Handle {
-    /// Asks whether to follow servers that answered a registration, and remembers their position if so.
+    /// Validates the position that a server sent in its registration response, and stores it if it is
+    /// accepted.
     ///
     /// # Errors
-    /// Outer: the agent is being stopped. Inner: they must not be followed.
-    pub async fn greet(
+    /// The outer error means that the agent is stopping. The inner error means that the server is rejected.
+    pub async fn handshake(
         &self,
-        theirs: Position,
-        previous: Option<Incarnation>,
-    ) -> Result<Result<(), GreetError>, Gone> {
-        self.ask(|reply| Message::Greet(theirs, previous, reply)).await
+        server_position: Position,
+        previous: Option<ClusterEpoch>,
+    ) -> Result<Result<(), HandshakeError>, AgentStopping> {
+        self.call(|reply| Message::Handshake(server_position, previous, reply)).await
     }
 
-    /// Follows a message of greeted servers; `base` is the answer to the one before it in this session.
+    /// Applies assignments from an accepted server. `base` is the revision that the previous message of this
+    /// session resulted in.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn follow(&self, wanted: Wanted, base: Option<Revision>) -> Result<Followed, Gone> {
-        self.ask(|reply| Message::Follow(wanted, base, reply)).await
+    /// If the agent is stopping.
+    pub async fn apply(
+        &self,
+        assignments: AssignmentUpdate,
+        base: Option<Revision>,
+    ) -> Result<ApplyOutcome, AgentStopping> {
+        self.call(|reply| Message::Apply(assignments, base, reply)).await
     }
 
-    /// Lets the fences of all allocations hold on: servers stand behind a heartbeat that was sent then.
+    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn confirmed(&self, sent: BootTime) -> Result<(), Gone> {
-        self.ask(|reply| Message::Confirmed(sent, reply)).await
+    /// If the agent is stopping.
+    pub async fn confirm_heartbeat(&self, sent: BootTime) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::Confirmed(sent, reply)).await
     }
 
-    /// Returns the shortest fence of what is here, as that changes; none where nothing has one.
+    /// Subscribes to the shortest fence duration on this node. `None` if no allocation is fenced.
     pub fn fence(&self) -> watch::Receiver<Option<Duration>> {
         self.fence.clone()
     }
 
-    /// Returns what a registration says.
+    /// Returns the allocation state for a registration request.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn registration(&self) -> Result<Registration, Gone> {
-        self.ask(Message::Registration).await
+    /// If the agent is stopping.
+    pub async fn registration(&self) -> Result<Registration, AgentStopping> {
+        self.call(Message::Registration).await
     }
 
-    /// Returns the latest of every allocation.
+    /// Returns the latest snapshot of every allocation.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn views(&self) -> Result<BTreeMap<AllocId, View>, Gone> {
-        self.ask(Message::Views).await
+    /// If the agent is stopping.
+    pub async fn views(&self) -> Result<BTreeMap<AllocId, View>, AgentStopping> {
+        self.call(Message::Views).await
     }
 
-    /// Returns the latest of one allocation as it changes; none when it is not here.
+    /// Subscribes to the snapshots of one allocation. Returns `None` if it is not on this node.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, Gone> {
-        self.ask(|reply| Message::Watch(id, reply)).await
+    /// If the agent is stopping.
+    pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, AgentStopping> {
+        self.call(|reply| Message::Watch(id, reply)).await
     }
 
-    /// Ends all tasks, begins nothing new, and returns when nothing runs any more. Servers are not asked.
+    /// Stops all tasks without involving the servers, and waits for them to exit. No new task starts
+    /// afterward.
     ///
     /// # Errors
-    /// When the agent is being stopped.
-    pub async fn end_all(&self, closing: Closing) -> Result<(), Gone> {
-        self.ask(|reply| Message::EndAll(closing, reply)).await
+    /// If the agent is stopping.
+    pub async fn stop_all(&self, reason: ShutdownReason) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::StopAll(reason, reply)).await
     }
 
-    /// Returns the allocations of which something runs here though no record says why, as that changes: it is reported and left
-    /// alone.
-    pub fn leftovers(&self) -> watch::Receiver<BTreeSet<AllocId>> {
-        self.leftovers.clone()
+    /// Subscribes to the set of orphans: allocations that have running tasks but no record. They are reported
+    /// and left running.
+    pub fn orphans(&self) -> watch::Receiver<BTreeSet<AllocId>> {
+        self.orphans.clone()
     }
 
-    async fn ask<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, Gone> {
-        let (reply, answer) = oneshot::channel();
-        self.inbox.send(message(reply)).await.map_err(|_| Gone)?;
-        answer.await.map_err(|_| Gone)
+    async fn call<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, AgentStopping> {
+        let (reply, response) = oneshot::channel();
+        self.inbox.send(message(reply)).await.map_err(|_| AgentStopping)?;
+        response.await.map_err(|_| AgentStopping)
     }
 }
 
-/// What the manager is made of.
-pub struct Parts {
-    /// For the allocations.
+/// The dependencies and initial state of the manager.
+pub struct ManagerConfig {
     pub shared: Arc<Shared>,
-    /// Opens the gate of `shared.may_start`.
+    /// Sender for `shared.may_start`.
     pub gate: watch::Sender<bool>,
-    /// Where the position is kept.
+    /// Data directory in which the position is stored.
     pub dir: Arc<DataDir>,
     /// The newest position seen so far.
     pub newest: Option<Position>,
-    /// This boot of the machine.
+    /// ID of the current boot.
     pub boot_id: String,
-    /// How much room the disk has.
-    pub gauge: DiskUsage,
-    /// How often what runs is compared with what should.
-    pub sweep_every: Duration,
-    /// What the records said, brought over to this boot, and what happened to each since.
-    pub found: Vec<(Record, Vec<(String, TaskEvent)>)>,
-    /// What ran without a record.
-    pub leftovers: BTreeSet<AllocId>,
+    pub disk_usage: DiskUsage,
+    /// How often running tasks are reconciled with their records.
+    pub sweep_interval: Duration,
+    /// The loaded records, adjusted to the current boot, with the events that happened since each was saved.
+    pub restored: Vec<(Record, Vec<(String, TaskEvent)>)>,
+    /// Allocations that have running tasks but no record.
+    pub orphans: BTreeSet<AllocId>,
 }
 
 pub(super) struct Manager {
@@ -199,39 +205,42 @@ pub(super) struct Manager {
     gate: watch::Sender<bool>,
     dir: Arc<DataDir>,
     newest: Option<Position>,
-    /// Whether the disk has `newest`.
+    /// Whether `newest` has been saved to disk.
     durable: watch::Sender<bool>,
-    /// Reported as absent once `newest` is durable. At most what servers assign to this node while the disk refuses.
+    /// Unknown allocations to report as stopped once `newest` is saved. Bounded by the assignments received
+    /// while the disk is unwritable.
     absent: BTreeSet<AllocId>,
     boot_id: String,
-    pub(super) gauge: DiskUsage,
-    sweep_every: Duration,
-    /// Ended allocations that lost their logs to others and whose record is still needed.
-    pub(super) cleared: BTreeSet<AllocId>,
+    pub(super) disk_usage: DiskUsage,
+    sweep_interval: Duration,
+    /// Terminal allocations whose logs were removed to free space, but whose record is still needed.
+    pub(super) logs_removed: BTreeSet<AllocId>,
     pub(super) allocs: BTreeMap<AllocId, alloc::Handle>,
-    /// What ran without a record when that was looked at last. At most what the driver holds.
-    leftovers: watch::Sender<BTreeSet<AllocId>>,
-    /// The shortest fence of what has not ended.
+    /// The orphans found by the last sweep. Bounded by the driver's attempts.
+    orphans: watch::Sender<BTreeSet<AllocId>>,
+    /// The shortest fence duration among non-terminal allocations.
     pub(super) fence: watch::Sender<Option<Duration>>,
-    /// The last heartbeat that servers stand behind.
+    /// Send time of the last confirmed heartbeat.
     pub(super) confirmed: Option<BootTime>,
     inbox: mpsc::Receiver<Message>,
-    /// For what comes back from work beside; weak, so that the last handle that goes ends the manager.
-    own: mpsc::WeakSender<Message>,
-    /// Why nothing new begins; none: it does.
-    pub(super) closing: Option<Closing>,
+    /// Sender for the results of background tasks. It is weak, so that dropping the last handle stops the
+    /// manager.
+    self_sender: mpsc::WeakSender<Message>,
+    /// Set during shutdown, when no new allocation may start.
+    pub(super) shutdown: Option<ShutdownReason>,
 }
 
-/// Begins the manager and the actors of all that was found.
-pub fn spawn(parts: Parts, ends: Ends) -> Handle {
+/// Spawns the manager and the actors of all restored allocations.
+pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
     let (sender, inbox) = mpsc::channel(MANAGER_INBOX);
-    let Parts { shared, gate, dir, newest, boot_id, gauge, sweep_every, found, leftovers } = parts;
-    let allocs = found
+    let ManagerConfig { shared, gate, dir, newest, boot_id, disk_usage, sweep_interval, restored, orphans } =
+        parts;
+    let allocs = restored
         .into_iter()
         .map(|(record, events)| (record.id, alloc::spawn(shared.clone(), record, events)))
         .collect();
-    let own = sender.downgrade();
-    let (leftovers, watched) = watch::channel(leftovers);
+    let self_sender = sender.downgrade();
+    let (orphans, orphans_rx) = watch::channel(orphans);
     let (fence, shortest) = watch::channel(None);
     let manager = Manager {
         fence,
@@ -243,31 +252,31 @@ pub fn spawn(parts: Parts, ends: Ends) -> Handle {
         durable: watch::Sender::new(true),
         absent: BTreeSet::new(),
         boot_id,
-        gauge,
-        sweep_every,
-        cleared: BTreeSet::new(),
+        disk_usage,
+        sweep_interval,
+        logs_removed: BTreeSet::new(),
         allocs,
-        leftovers,
+        orphans,
         inbox,
-        own,
-        closing: None,
+        self_sender,
+        shutdown: None,
     };
     let tracker = manager.shared.tracker.clone();
-    let following = additions::follow(manager.shared.clone());
-    tracker.spawn(manager.shared.token.clone().run_until_cancelled_owned(following));
-    manager.note_fences();
-    tracker.spawn(manager.run(ends));
-    Handle { inbox: sender, leftovers: watched, fence: shortest }
+    let poller = additions::poll(manager.shared.clone());
+    tracker.spawn(manager.shared.token.clone().run_until_cancelled_owned(poller));
+    manager.publish_min_fence();
+    tracker.spawn(manager.run(exits));
+    Handle { inbox: sender, orphans: orphans_rx, fence: shortest }
 }
 
 impl Manager {
-    async fn run(mut self, mut ends: Ends) {
+    async fn run(mut self, mut exits: ExitStream) {
         let token = self.shared.token.clone();
-        let mut sweep = tokio::time::interval(self.sweep_every);
-        let mut tidy = tokio::time::interval(GC_INTERVAL);
+        let mut sweep = tokio::time::interval(self.sweep_interval);
+        let mut gc = tokio::time::interval(GC_INTERVAL);
         let mut save = tokio::time::interval(SAVE_RETRY);
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut driver_lives = true;
+        let mut driver_alive = true;
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
@@ -275,94 +284,99 @@ impl Manager {
                     Some(message) => self.handle_message(message).await,
                     None => return,
                 },
-                ended = ends.next(), if driver_lives => match ended {
-                    Some(ended) => self.hand_on(ended).await,
-                    None => driver_lives = false,
+                exit = exits.next(), if driver_alive => match exit {
+                    Some(exit) => self.dispatch_exit(exit).await,
+                    None => driver_alive = false,
                 },
                 _ = sweep.tick() => self.begin_sweep(),
-                _ = tidy.tick() => self.tidy().await,
+                _ = gc.tick() => self.collect_garbage().await,
                 _ = save.tick() => self.save().await,
             }
         }
     }
 
     async fn handle_message(&mut self, message: Message) {
-        // Whoever asked may have gone meanwhile; what was done stays done.
+        // The caller may no longer be waiting. The request takes effect regardless.
         match message {
-            Message::Greet(theirs, previous, reply) => {
-                let _ = reply.send(self.greet(theirs, previous).await);
+            Message::Handshake(server_position, previous, reply) => {
+                let _ = reply.send(self.handshake(server_position, previous).await);
             }
-            Message::Follow(wanted, base, reply) => {
-                let _ = reply.send(self.follow(wanted, base).await);
+            Message::Apply(assignments, base, reply) => {
+                let _ = reply.send(self.apply(assignments, base).await);
             }
             Message::Confirmed(sent, reply) => {
                 self.renew_fences(sent).await;
                 let _ = reply.send(());
             }
-            // What ends now is not to be told, and a registration tells everything: there is none any more.
-            Message::Registration(_) if self.closing == Some(Closing::MachineHalts) => {}
+            // Exits during a host shutdown must not be reported, and a registration would report them, so do
+            // not respond.
+            Message::Registration(_) if self.shutdown == Some(ShutdownReason::HostShutdown) => {}
             Message::Registration(reply) => {
-                let held = self.allocs.values().map(alloc::Handle::view);
-                let held = held.filter(|view| view.released_at.is_none()).map(|view| view.to_wire());
-                let leftovers = self.leftovers.borrow().clone();
-                let left = leftovers.into_iter().filter(|id| !self.allocs.contains_key(id));
-                let held = held.chain(left.map(view::leftover_to_wire));
-                let _ = reply.send(Registration { held: held.collect(), position: self.newest });
+                let allocs = self.allocs.values().map(alloc::Handle::view);
+                let allocs = allocs.filter(|view| view.released_at.is_none()).map(|view| view.to_wire());
+                let orphans = self.orphans.borrow().clone();
+                let unrecorded = orphans.into_iter().filter(|id| !self.allocs.contains_key(id));
+                let allocs = allocs.chain(unrecorded.map(view::orphan_to_wire));
+                let _ = reply.send(Registration { allocs: allocs.collect(), position: self.newest });
             }
             Message::Views(reply) => {
-                let _ = reply.send(self.allocs.iter().map(|(id, one)| (*id, one.view())).collect());
+                let _ = reply.send(self.allocs.iter().map(|(id, handle)| (*id, handle.view())).collect());
             }
             Message::Watch(id, reply) => {
                 let _ = reply.send(self.allocs.get(&id).map(alloc::Handle::watch));
             }
-            Message::Swept(sweep) => self.compare(sweep).await,
-            Message::EndAll(closing, reply) => self.end_all(closing, reply),
+            Message::Swept(sweep) => self.reconcile(sweep).await,
+            Message::StopAll(reason, reply) => self.stop_all(reason, reply),
         }
     }
 
-    async fn greet(&mut self, theirs: Position, previous: Option<Incarnation>) -> Result<(), GreetError> {
-        let position = assignments::greet(self.newest, theirs, previous)?;
-        self.remember(position).await;
+    async fn handshake(
+        &mut self,
+        server_position: Position,
+        previous: Option<ClusterEpoch>,
+    ) -> Result<(), HandshakeError> {
+        let position = assignments::accept_position(self.newest, server_position, previous)?;
+        self.update_position(position).await;
         Ok(())
     }
 
-    async fn follow(&mut self, wanted: Wanted, base: Option<Revision>) -> Followed {
-        let Some(newest) = self.newest else { return Followed::Ignored };
-        let (position, completes) = (wanted.position, wanted.completes());
-        let named = wanted.orders.keys().chain(&wanted.released);
-        let held = named
-            .filter_map(|id| self.allocs.get(id).map(|one| (*id, one.view().held())))
+    async fn apply(&mut self, assignments: AssignmentUpdate, base: Option<Revision>) -> ApplyOutcome {
+        let Some(newest) = self.newest else { return ApplyOutcome::Ignored };
+        let (position, completes) = (assignments.position, assignments.is_complete());
+        let named = assignments.desired.keys().chain(&assignments.released);
+        let existing = named
+            .filter_map(|id| self.allocs.get(id).map(|handle| (*id, handle.view().to_existing())))
             .collect::<BTreeMap<_, _>>();
-        let actions = match assignments::decide(newest, base, &held, wanted) {
-            Decision::Follow(actions) => actions,
-            Decision::Duplicate => return Followed::Duplicate,
-            Decision::AskComplete => return Followed::AskComplete,
-            Decision::Ignore => return Followed::Ignored,
+        let actions = match assignments::decide(newest, base, &existing, assignments) {
+            Decision::Apply(actions) => actions,
+            Decision::Duplicate => return ApplyOutcome::Duplicate,
+            Decision::Resync => return ApplyOutcome::NeedFullSync,
+            Decision::Ignore => return ApplyOutcome::Ignored,
         };
-        // First the position, then what must end by it: see `store::position`. What begins need not wait for the disk. While
-        // the disk refuses, what must end ends all the same: see `remember`.
+        // Save the position before stopping anything (see `store::position`). Starts do not need to wait for
+        // the disk. If the save fails, the stops still proceed (see `update_position`).
         let stops = |action: &Action| matches!(action, Action::Stop(_) | Action::ReportAbsent(_));
         let (after, before): (Vec<_>, Vec<_>) = actions.into_iter().partition(stops);
         for action in before {
-            self.act(action, position.incarnation).await;
+            self.act(action, position.cluster_epoch).await;
         }
-        self.remember(position).await;
+        self.update_position(position).await;
         for action in after {
-            self.act(action, position.incarnation).await;
+            self.act(action, position.cluster_epoch).await;
         }
         if completes {
             self.gate.send_replace(true);
         }
-        self.note_fences();
-        Followed::Base(position.revision)
+        self.publish_min_fence();
+        ApplyOutcome::Applied(position.revision)
     }
 
-    /// Makes a position the newest, on disk if the disk takes it.
+    /// Makes `position` the newest, and tries to save it.
     ///
-    /// A disk that refuses, which may be full for hours, must not keep orders to end from being obeyed: the position then
-    /// counts from memory. What a death meanwhile could cost is the order of an older server being taken for new; so nobody
-    /// is told that an allocation without a record is stopped before its order is durable.
-    async fn remember(&mut self, position: Position) {
+    /// A disk can stay full for hours, and that must not block stops, so an unsaved position still takes
+    /// effect in memory. If the agent then crashes, it could mistake an older server's assignments for new
+    /// ones. An allocation without a record is therefore only reported as stopped once the position is saved.
+    async fn update_position(&mut self, position: Position) {
         if self.newest == Some(position) {
             return;
         }
@@ -370,7 +384,7 @@ impl Manager {
         self.write(position).await;
     }
 
-    /// Tries again what the disk refused.
+    /// Retries saving the position if the last write failed.
     async fn save(&mut self) {
         if let Some(newest) = self.newest.filter(|_| !*self.durable.borrow()) {
             self.write(newest).await;
@@ -389,53 +403,53 @@ impl Manager {
             Ok(()) if was_durable => {}
             Ok(()) => {
                 self.absent.clear();
-                tracing::info!("the position of the servers is on disk again");
+                tracing::info!("cluster position saved again");
             }
             Err(error) if was_durable => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
-                tracing::error!(%error, cause, "cannot remember the position of the servers; followed all the same");
+                tracing::error!(%error, cause, "cannot save the cluster position; still applying assignments");
             }
             Err(_) => {}
         }
     }
 
-    async fn act(&mut self, action: Action, incarnation: Incarnation) {
+    async fn act(&mut self, action: Action, cluster_epoch: ClusterEpoch) {
         match action {
-            Action::Start(id, _) if self.closing.is_some() => {
-                tracing::debug!(alloc = %id, "not begun: closing");
+            Action::Start(id, _) if self.shutdown.is_some() => {
+                tracing::debug!(alloc = %id, "allocation not started: agent is shutting down");
             }
             Action::Start(id, spec) => {
-                tracing::info!(alloc = %id, job = spec.job, group = spec.group_name, "assigned");
-                let record = Record::new(id, incarnation, *spec, self.boot_id.clone());
+                tracing::info!(alloc = %id, job = spec.job, group = spec.group_name, "allocation assigned");
+                let record = Record::new(id, cluster_epoch, *spec, self.boot_id.clone());
                 let fenced = record.spec.fence.is_some();
-                let one = alloc::spawn(self.shared.clone(), record, Vec::new());
+                let handle = alloc::spawn(self.shared.clone(), record, Vec::new());
                 if let Some(sent) = self.confirmed.filter(|_| fenced) {
-                    one.send(ToAlloc::Confirmed(sent)).await;
+                    handle.send(ToAlloc::Confirmed(sent)).await;
                 }
-                self.allocs.insert(id, one);
+                self.allocs.insert(id, handle);
             }
-            Action::Update(id, spec) => self.tell(id, ToAlloc::Update(spec)).await,
-            Action::Stop(id) => self.tell(id, ToAlloc::Stop).await,
-            Action::Release(id) => self.tell(id, ToAlloc::Release).await,
+            Action::Update(id, spec) => self.send_to(id, ToAlloc::Update(spec)).await,
+            Action::Stop(id) => self.send_to(id, ToAlloc::Stop).await,
+            Action::Release(id) => self.send_to(id, ToAlloc::Release).await,
             Action::ReportAbsent(id) => {
-                let is_known = !*self.durable.borrow() && !self.absent.insert(id);
-                if !is_known {
-                    self.spawn_beside(orphans::end_of(self.shared.clone(), id, self.durable.subscribe()));
+                let is_pending = !*self.durable.borrow() && !self.absent.insert(id);
+                if !is_pending {
+                    self.spawn_background(orphans::stop(self.shared.clone(), id, self.durable.subscribe()));
                 }
             }
-            Action::ReportUnreadable(id, fault) => {
-                tracing::error!(alloc = %id, error = %fault, "cannot read what to run: is this agent too old?");
+            Action::ReportUnreadable(id, error) => {
+                tracing::error!(alloc = %id, error = %error, "cannot decode the allocation spec; the agent may need an upgrade");
                 let status = AllocStatus { id, seq: 1, state: AllocState::Failed, tasks: Vec::new() };
                 self.shared.outbox.put(status);
             }
             Action::KeepConflicting(id) => {
-                tracing::error!(alloc = %id, "servers use the number of something else that runs here; it goes on");
+                tracing::error!(alloc = %id, "assigned allocation ID conflicts with a different allocation on this node; leaving that one running");
             }
         }
     }
 
-    /// Runs work that ends with the agent at the latest.
-    pub(super) fn spawn_beside(&self, work: impl Future<Output = ()> + Send + 'static) {
+    /// Spawns a background task that is canceled when the agent stops.
+    pub(super) fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) {
         let token = self.shared.token.clone();
         self.shared.tracker.spawn(async move {
             tokio::select! {
@@ -445,55 +459,57 @@ impl Manager {
         });
     }
 
-    async fn tell(&self, id: AllocId, message: ToAlloc) {
-        if let Some(one) = self.allocs.get(&id) {
-            one.send(message).await;
+    async fn send_to(&self, id: AllocId, message: ToAlloc) {
+        if let Some(handle) = self.allocs.get(&id) {
+            handle.send(message).await;
         }
     }
 
-    async fn hand_on(&self, ended: Ended) {
-        let id = ended.id.clone();
-        if ended.dropped_bytes > 0 {
-            tracing::warn!(attempt = %id, bytes = ended.dropped_bytes, "output did not get where it should");
+    async fn dispatch_exit(&self, exit: Exited) {
+        let id = exit.id.clone();
+        if exit.dropped_bytes > 0 {
+            tracing::warn!(attempt = %id, bytes = exit.dropped_bytes, "task output was dropped");
         }
         match self.allocs.get(&AllocId(id.alloc)) {
-            Some(one) => one.send(ToAlloc::Task(id.task, TaskEvent::Ended(end_of(ended)))).await,
+            Some(handle) => {
+                handle.send(ToAlloc::Task(id.task, TaskEvent::Exited(to_attempt_exit(exit)))).await
+            }
             None => {
-                tracing::warn!(attempt = %id, "ended, and no record says what it was");
-                self.spawn_beside(perform::forget(self.shared.tasks.clone(), id));
+                tracing::warn!(attempt = %id, "task without an allocation record exited");
+                self.spawn_background(perform::collect(self.shared.tasks.clone(), id));
             }
         }
     }
 
-    /// Looks at what the driver runs, beside; see [`Self::compare`].
+    /// Lists the driver's attempts in the background. [`Self::reconcile`] handles the result.
     fn begin_sweep(&self) {
-        let Some(own) = self.own.upgrade() else { return };
-        let expected = self.allocs.iter().flat_map(|(id, one)| {
-            let running = one.view().running;
+        let Some(own) = self.self_sender.upgrade() else { return };
+        let expected = self.allocs.iter().flat_map(|(id, handle)| {
+            let running = handle.view().running;
             running.into_iter().map(|(task, attempt)| perform::attempt_id(*id, &task, attempt))
         });
         let expected = expected.collect();
         let driver = self.shared.tasks.driver.clone();
-        self.spawn_beside(async move {
+        self.spawn_background(async move {
             if let Ok(listed) = driver.list().await {
                 let _ = own.send(Message::Swept(Sweep { expected, listed })).await;
             }
         });
     }
 
-    /// Compares what runs with what should: what is lost is told to its allocation, what nobody asked for is reported and
-    /// left alone.
-    async fn compare(&mut self, sweep: Sweep) {
-        let found = reattach::leftovers(&sweep.listed, |id| self.allocs.contains_key(&id));
-        self.leftovers.send_if_modified(|known| {
-            let is_new = *known != found;
-            *known = found;
+    /// Compares the driver's attempts with the expected ones. Lost attempts are passed to their allocation.
+    /// Orphans are reported and left running.
+    async fn reconcile(&mut self, sweep: Sweep) {
+        let found = reattach::find_orphans(&sweep.listed, |id| self.allocs.contains_key(&id));
+        self.orphans.send_if_modified(|current| {
+            let is_new = *current != found;
+            *current = found;
             is_new
         });
         for id in sweep.expected {
-            if !sweep.listed.iter().any(|known| known.id == id) {
+            if !sweep.listed.iter().any(|info| info.id == id) {
                 let lost = TaskEvent::Unknown { attempt: id.attempt };
-                self.tell(AllocId(id.alloc), ToAlloc::Task(id.task, lost)).await;
+                self.send_to(AllocId(id.alloc), ToAlloc::Task(id.task, lost)).await;
             }
         }
     }

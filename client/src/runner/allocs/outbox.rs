@@ -17,7 +17,7 @@ pub const STATUS_BATCH_BYTES: usize = 128 << 10;
 /// Time after which an unacknowledged batch is resent within a session.
 pub(crate) const STATUS_RESEND: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The queue of unacknowledged statuses.
 #[derive(Debug, Default)]
 pub struct Outbox {
     entries: Mutex<BTreeMap<AllocId, Entry>>,
@@ -27,23 +27,23 @@ pub struct Outbox {
 #[derive(Debug)]
 struct Entry {
     status: AllocStatus,
-    /// The batch that took it, and when.
+    /// Number and send time of the batch that contained this status.
     sent: Option<(u64, BootTime)>,
 }
 
 impl Outbox {
-    /// Puts the latest of an allocation in the place of what was there.
+    /// Queues a status, replacing any earlier one of the same allocation.
     pub fn put(&self, status: AllocStatus) {
         self.lock().insert(status.id, Entry { status, sent: None });
         self.changed.notify_one();
     }
 
-    /// Drops what servers need not learn any more.
+    /// Drops the queued status of an allocation.
     pub fn remove(&self, id: AllocId) {
         self.lock().remove(&id);
     }
 
-    /// Forgets that anything was sent: a new session knows nothing of the one before.
+    /// Marks all statuses as unsent, because a new session does not acknowledge old batches.
     pub fn begin_session(&self) {
         for entry in self.lock().values_mut() {
             entry.sent = None;
@@ -51,8 +51,8 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// Returns a batch of what was not sent, or was sent long ago and never acknowledged; none when there is nothing. It
-    /// stops at [`STATUS_BATCH_BYTES`]: call it again for the rest.
+    /// Returns a batch of the statuses that are unsent or due to be resent, or `None` if there are none. A
+    /// batch is limited to [`STATUS_BATCH_BYTES`]; call again for the rest.
     #[must_use]
     pub fn take(&self, batch: u64, now: BootTime) -> Option<v1::StatusBatch> {
         let mut statuses = Vec::new();
@@ -61,41 +61,40 @@ impl Outbox {
             if entry.sent.is_some_and(|(_, at)| now.since(at) < STATUS_RESEND) {
                 continue;
             }
-            let one = status::to_wire(&entry.status);
-            bytes += prost::Message::encoded_len(&one);
+            let encoded = status::to_wire(&entry.status);
+            bytes += prost::Message::encoded_len(&encoded);
             if bytes > STATUS_BATCH_BYTES && !statuses.is_empty() {
                 break;
             }
             entry.sent = Some((batch, now));
-            statuses.push(one);
+            statuses.push(encoded);
         }
         (!statuses.is_empty()).then_some(v1::StatusBatch { batch, statuses })
     }
 
-    /// Drops what a batch took and has not changed since. An unknown number changes nothing.
+    /// Drops the statuses of a batch, unless they have changed since. Unknown batch numbers are ignored.
     pub fn acknowledge(&self, batch: u64) {
         self.lock().retain(|_, entry| entry.sent.is_none_or(|(taken_by, _)| taken_by != batch));
     }
 
-    /// Waits until something may have changed. Cancel safe.
+    /// Waits until there may be something to send. Cancel safe.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Returns how many allocations servers have still to learn of.
+    /// Returns the number of allocations with an unacknowledged status.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().len()
     }
 
-    /// Returns whether servers know everything.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Entry>> {
-        // Every change under the lock is whole, so a panic of another holder leaves nothing half done.
+        // Every update under the lock is atomic, so poisoning can be ignored.
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -111,13 +110,14 @@ mod tests {
     }
 
     fn seqs(batch: Option<v1::StatusBatch>) -> Vec<(u64, u64)> {
-        batch.map_or(Vec::new(), |batch| batch.statuses.iter().map(|one| (one.id, one.seq)).collect())
+        batch
+            .map_or(Vec::new(), |batch| batch.statuses.iter().map(|status| (status.id, status.seq)).collect())
     }
 
     const NOW: BootTime = BootTime(1_000);
 
     #[test]
-    fn only_the_latest_of_an_allocation_is_sent() {
+    fn only_latest_status_is_sent() {
         let outbox = Outbox::default();
         for seq in 1..=3 {
             outbox.put(status(7, seq));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_after_a_batch_survives_its_acknowledgement() {
+    fn newer_status_survives_ack_of_older_batch() {
         let outbox = Outbox::default();
         outbox.put(status(7, 1));
         assert_eq!(seqs(outbox.take(1, NOW)), [(7, 1)]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_never_acknowledged_is_sent_again() {
+    fn unacknowledged_status_is_resent() {
         let outbox = Outbox::default();
         outbox.put(status(7, 1));
         assert_eq!(seqs(outbox.take(1, NOW)), [(7, 1)]);
@@ -149,16 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_a_bound_and_the_rest_follows() {
+    fn large_backlog_is_split_into_batches() {
         let outbox = Outbox::default();
         let mut taken = 0;
         for id in 0..20_000 {
             outbox.put(status(id + 1, 1));
         }
         for batch in 1.. {
-            let Some(one) = outbox.take(batch, NOW) else { break };
-            assert!(prost::Message::encoded_len(&one) <= STATUS_BATCH_BYTES * 2);
-            taken += one.statuses.len();
+            let Some(next) = outbox.take(batch, NOW) else { break };
+            assert!(prost::Message::encoded_len(&next) <= STATUS_BATCH_BYTES * 2);
+            taken += next.statuses.len();
         }
         assert_eq!(taken, 20_000);
     }

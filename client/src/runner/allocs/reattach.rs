@@ -9,77 +9,81 @@ use proto::ids::AllocId;
 use proto::time::Timestamp;
 
 use crate::clock::Clock;
-use crate::drivers::{AttemptId, Driver, Known, KnownState};
-use crate::runner::tasks::perform::{attempt_id, until_answered};
-use crate::store::allocs::{Allocs, AllocsError};
+use crate::drivers::{AttemptId, AttemptInfo, AttemptState, Driver};
+use crate::runner::tasks::perform::{attempt_id, retry_until_available};
+use crate::store::allocs::{AllocStore, LoadError};
 use crate::store::record::Record;
 
-/// What the agent had and has.
+/// The state that is restored at agent startup.
 #[derive(Debug)]
-pub struct Found {
-    /// Records, and what happened to each since it was written.
+pub struct Restored {
+    /// Each record, with the events that happened since it was saved.
     pub allocs: Vec<(Record, Vec<(String, TaskEvent)>)>,
-    /// Whether the machine has booted since any record was written.
+    /// Whether any record was saved during an earlier boot.
     pub has_rebooted: bool,
-    /// What runs without a record.
-    pub leftovers: BTreeSet<AllocId>,
+    /// Allocations that have running tasks but no record.
+    pub orphans: BTreeSet<AllocId>,
 }
 
-/// Reads all records and asks the driver what became of them; waits until it answers.
+/// Loads all records and compares them with the driver's attempts. Waits until the driver responds. Corrupt
+/// records are logged and skipped.
 ///
 /// # Errors
-/// When the records cannot be read; one that makes no sense is logged and left out.
-pub async fn find(
-    store: &Allocs,
+/// If the records cannot be read.
+pub async fn restore(
+    store: &AllocStore,
     driver: &dyn Driver,
     clock: Clock,
     boot_id: &str,
-) -> Result<Found, AllocsError> {
+) -> Result<Restored, LoadError> {
     let loaded = store.load(clock.wall())?;
-    for spoilt in &loaded.spoilt {
-        tracing::error!(alloc = %spoilt.id, kept = %spoilt.kept.display(), error = %spoilt.error, "a record is spoilt");
+    for corrupt in &loaded.corrupt {
+        tracing::error!(alloc = %corrupt.id, moved_to = %corrupt.moved_to.display(), error = %corrupt.error, "corrupt allocation record");
     }
-    let known = until_answered(|| driver.list()).await;
-    let leftovers = leftovers(&known, |id| loaded.records.iter().any(|record| record.id == id));
-    let known = known.into_iter().map(|known| (known.id.clone(), known)).collect();
-    let mut found = Found { allocs: Vec::new(), has_rebooted: false, leftovers };
+    let attempts = retry_until_available(|| driver.list()).await;
+    let orphans = find_orphans(&attempts, |id| loaded.records.iter().any(|record| record.id == id));
+    let attempts = attempts.into_iter().map(|attempts| (attempts.id.clone(), attempts)).collect();
+    let mut restored = Restored { allocs: Vec::new(), has_rebooted: false, orphans };
     for mut record in loaded.records {
-        found.has_rebooted |= record.adopt_boot(boot_id, clock.boot());
-        let events = events(&record, &known);
-        found.allocs.push((record, events));
+        restored.has_rebooted |= record.update_boot(boot_id, clock.boot());
+        let events = events(&record, &attempts);
+        restored.allocs.push((record, events));
     }
-    Ok(found)
+    Ok(restored)
 }
 
-/// Returns the allocations of which something runs and `has_record` is false, and says so in the log. They are left alone: a record
-/// that was lost is no order to stop.
-pub fn leftovers(listed: &[Known], has_record: impl Fn(AllocId) -> bool) -> BTreeSet<AllocId> {
-    let runs = |known: &&Known| matches!(known.state, KnownState::Running { .. });
-    let mut left = BTreeSet::new();
-    for known in listed.iter().filter(runs).filter(|known| !has_record(AllocId(known.id.alloc))) {
-        tracing::warn!(attempt = %known.id, pid = known.pid, "is here, and no record says why; left alone");
-        left.insert(AllocId(known.id.alloc));
+/// Logs and returns the allocations that have running tasks but no record. They are left running, because a
+/// lost record is not a request to stop.
+pub fn find_orphans(listed: &[AttemptInfo], has_record: impl Fn(AllocId) -> bool) -> BTreeSet<AllocId> {
+    let is_running = |info: &&AttemptInfo| matches!(info.state, AttemptState::Running { .. });
+    let mut orphans = BTreeSet::new();
+    for info in listed.iter().filter(is_running).filter(|info| !has_record(AllocId(info.id.alloc))) {
+        tracing::warn!(attempt = %info.id, pid = info.pid, "task has no allocation record; leaving it running");
+        orphans.insert(AllocId(info.id.alloc));
     }
-    left
+    orphans
 }
 
-/// Returns the events of every task: first what runs, then the rest, both in the order of their names. What waits for its turn, and what must stop, follows from the
-/// record: an order that was saved with one task ends the others before anything else happens to them.
-pub fn events(record: &Record, known: &BTreeMap<AttemptId, Known>) -> Vec<(String, TaskEvent)> {
+/// Returns the events that bring a record up to date: those of running tasks first, then the rest, each
+/// sorted by task name.
+///
+/// Pending starts and stops follow from the record itself. A stop that was saved with one task stops the
+/// others before any other event reaches them.
+pub fn events(record: &Record, attempts: &BTreeMap<AttemptId, AttemptInfo>) -> Vec<(String, TaskEvent)> {
     let mut events = Vec::new();
     for (name, task) in &record.tasks {
         let mut push = |event| events.push((name.clone(), event));
         let attempt = task.attempt;
         match task.phase {
             Phase::Waiting | Phase::Ended(_) => {}
-            // Arms the timer.
+            // This event restarts the backoff timer.
             Phase::Backoff(_) => push(TaskEvent::Unknown { attempt }),
             Phase::Starting | Phase::Running | Phase::Stopping => {
-                match known.get(&attempt_id(record.id, name, attempt)) {
-                    Some(Known { state: KnownState::Running { .. }, pid, started_at_ms, .. }) => {
+                match attempts.get(&attempt_id(record.id, name, attempt)) {
+                    Some(AttemptInfo { state: AttemptState::Running { .. }, pid, started_at_ms, .. }) => {
                         push(TaskEvent::Started { attempt, pid: *pid, at: Timestamp(*started_at_ms) });
                     }
-                    Some(Known { state: KnownState::Ended(_), .. }) => {}
+                    Some(AttemptInfo { state: AttemptState::Exited(_), .. }) => {}
                     None => push(TaskEvent::Unknown { attempt }),
                 }
             }
@@ -94,23 +98,23 @@ mod tests {
     use super::*;
     use crate::store::record::tests::record;
 
-    fn running(id: AttemptId) -> (AttemptId, Known) {
-        let state = KnownState::Running { stopping: false };
-        (id.clone(), Known { id, pid: 42, started_at_ms: 9, state })
+    fn running(id: AttemptId) -> (AttemptId, AttemptInfo) {
+        let state = AttemptState::Running { stopping: false };
+        (id.clone(), AttemptInfo { id, pid: 42, started_at_ms: 9, state })
     }
 
     #[test]
-    fn what_runs_is_found_and_what_nobody_knows_is_said_so() {
+    fn running_task_is_reattached_and_missing_task_is_unknown() {
         let mut record = record(5);
         for task in record.tasks.values_mut() {
             task.phase = Phase::Running;
             task.attempt = 3;
         }
-        let known = BTreeMap::from([running(attempt_id(record.id, "web", 3))]);
+        let attempts = BTreeMap::from([running(attempt_id(record.id, "web", 3))]);
         let expected = [
             ("web".to_owned(), TaskEvent::Started { attempt: 3, pid: 42, at: Timestamp(9) }),
             ("shipper".to_owned(), TaskEvent::Unknown { attempt: 3 }),
         ];
-        assert_eq!(events(&record, &known), expected);
+        assert_eq!(events(&record, &attempts), expected);
     }
 }

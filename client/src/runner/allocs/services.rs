@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
-use client_core::registry::{Here, Known, entries};
+use client_core::registry::{AllocView, LocalNode, entries};
 use proto::model::Lifecycle;
 use proto::model::service::Address;
 
@@ -12,21 +12,23 @@ use super::alloc::Alloc;
 use crate::runner::tasks::perform::attempt_id;
 
 impl Alloc {
-    /// Puts on the board what is offered now; returns its version, none where no registry is told.
-    pub(super) fn announce(&self) -> Option<u64> {
-        let (node, board) = self.shared.registry.as_ref()?;
+    /// Publishes the allocation's current services. Returns their version, or `None` if no registry is
+    /// configured.
+    pub(super) fn publish_services(&self) -> Option<u64> {
+        let (node, services) = self.shared.registry.as_ref()?;
         let record = &self.record;
         let containers = self.container_addresses();
-        let (tasks, course) = (&record.tasks, record.course);
-        let known = Known { alloc: record.id, spec: &self.spec, tasks, course, containers: &containers };
-        let asked = |task: &str| self.health.as_ref().map(|health| health.asked(task)).unwrap_or_default();
-        let local = self.shared.tasks.local.borrow();
-        let public = local.node.attributes.get("network.public").map(String::as_str);
-        let here = Here { node: *node, address: &local.node.address, public };
-        Some(board.put(record.id, entries(here, known, asked, self.shared.now())))
+        let (tasks, flags) = (&record.tasks, record.flags);
+        let alloc = AllocView { alloc: record.id, spec: &self.spec, tasks, flags, containers: &containers };
+        let check_states =
+            |task: &str| self.health.as_ref().map(|health| health.check_states(task)).unwrap_or_default();
+        let settings = self.shared.tasks.settings.borrow();
+        let public = settings.node.attributes.get("network.public").map(String::as_str);
+        let node_info = LocalNode { node: *node, address: &settings.node.address, public };
+        Some(services.put(record.id, entries(node_info, alloc, check_states, self.shared.now())))
     }
 
-    /// Returns the addresses of the containers that services are shown at.
+    /// Returns the container addresses, by task, for services that register at their container's address.
     fn container_addresses(&self) -> BTreeMap<String, String> {
         let services =
             self.spec.group.services.iter().filter(|service| service.address == Address::Container);
@@ -39,13 +41,14 @@ impl Alloc {
             .collect()
     }
 
-    /// Waits until nobody is sent to a task any more that is about to be told to end, and then for those who still come with an old answer.
-    pub(super) fn withdraw(&self, task: &str) -> impl Future<Output = ()> + Send + use<> {
-        let gone = self.announce().filter(|_| !self.spec.group.services.is_empty());
-        let (shared, delay) = (self.shared.clone(), self.delay(task));
+    /// Deregisters the services of a task that is about to be stopped. The returned future waits for the
+    /// deregistration and then for the shutdown delay, which gives clients time to notice.
+    pub(super) fn deregister(&self, task: &str) -> impl Future<Output = ()> + Send + use<> {
+        let published = self.publish_services().filter(|_| !self.spec.group.services.is_empty());
+        let (shared, delay) = (self.shared.clone(), self.shutdown_delay(task));
         async move {
-            if let (Some(version), Some((_, board))) = (gone, &shared.registry) {
-                board.withdrawn(version).await;
+            if let (Some(version), Some((_, services))) = (published, &shared.registry) {
+                services.wait_deregistered(version).await;
             }
             if !delay.is_zero() {
                 shared.clock.sleep_until(shared.clock.boot().plus(delay)).await;
@@ -53,11 +56,12 @@ impl Alloc {
         }
     }
 
-    /// One that fails its checks has lost its visitors already, and what ends last had its time while the main tasks had theirs.
-    fn delay(&self, task: &str) -> Duration {
+    /// Returns the shutdown delay of a task. Unhealthy tasks have none, because they already receive no
+    /// traffic. Other lifecycle tasks have none, because it passed while the main tasks stopped.
+    fn shutdown_delay(&self, task: &str) -> Duration {
         let group = &self.spec.group;
         let is_main = group.tasks.get(task).is_some_and(|task| task.lifecycle == Lifecycle::Main);
-        let is_unwell = self.record.tasks.get(task).is_some_and(|task| task.unwell.is_some());
-        if is_main && !is_unwell { group.shutdown_delay } else { Duration::ZERO }
+        let is_unhealthy = self.record.tasks.get(task).is_some_and(|task| task.check_failure.is_some());
+        if is_main && !is_unhealthy { group.shutdown_delay } else { Duration::ZERO }
     }
 }

@@ -5,33 +5,33 @@ use tokio::sync::oneshot;
 use super::alloc::Message;
 use super::manager::Manager;
 
-/// Why everything ends.
+/// The reason for stopping all allocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Closing {
-    /// The node's owner wants it so: what ends is over.
-    Asked,
-    /// The machine goes down. Servers are not told that anything ended, and nothing of it is remembered: until the node counts as lost its
-    /// work belongs here, and when it is back it goes on from what servers want then, as after a power cut.
-    MachineHalts,
+pub enum ShutdownReason {
+    /// The operator requested it. The allocations become terminal.
+    Requested,
+    /// The host is shutting down. The exits are neither reported nor saved. The allocations stay assigned
+    /// until the node is considered lost, and resume after the reboot as they would after a power failure.
+    HostShutdown,
 }
 
 impl Manager {
-    /// Lets nothing new begin, ends all tasks in their order, and answers when nothing runs any more.
-    pub(super) fn end_all(&mut self, closing: Closing, reply: oneshot::Sender<()>) {
-        self.closing = Some(closing);
+    /// Blocks new allocations, stops all tasks in lifecycle order, and replies when they have exited.
+    pub(super) fn stop_all(&mut self, reason: ShutdownReason, reply: oneshot::Sender<()>) {
+        self.shutdown = Some(reason);
         let all: Vec<_> = self.allocs.values().cloned().collect();
-        self.spawn_beside(async move {
-            for one in &all {
-                let message = match closing {
-                    Closing::Asked => Message::Stop,
-                    Closing::MachineHalts => Message::Halt,
+        self.spawn_background(async move {
+            for handle in &all {
+                let message = match reason {
+                    ShutdownReason::Requested => Message::Stop,
+                    ShutdownReason::HostShutdown => Message::Halt,
                 };
-                one.send(message).await;
+                handle.send(message).await;
             }
-            for one in &all {
-                match closing {
-                    Closing::Asked => one.ended().await,
-                    Closing::MachineHalts => one.halted().await,
+            for handle in &all {
+                match reason {
+                    ShutdownReason::Requested => handle.wait_terminal().await,
+                    ShutdownReason::HostShutdown => handle.wait_halted().await,
                 }
             }
             let _ = reply.send(());

@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 use proto::ids::AllocId;
 use tokio::sync::watch;
 
-/// Those of this node. At most its tasks.
+/// The tasks on this node that are waiting for a template restart.
 #[derive(Debug, Default)]
 pub struct PendingRestarts(watch::Sender<BTreeSet<(AllocId, String)>>);
 
 impl PendingRestarts {
-    /// Notes whether a task is.
-    pub(super) fn note(&self, id: AllocId, task: &str, is_stale: bool) {
-        self.0.send_if_modified(|stale| match is_stale {
-            true => stale.insert((id, task.to_owned())),
-            false => stale.remove(&(id, task.to_owned())),
+    /// Sets whether a task needs a restart.
+    pub(super) fn set(&self, id: AllocId, task: &str, needs_restart: bool) {
+        self.0.send_if_modified(|pending| match needs_restart {
+            true => pending.insert((id, task.to_owned())),
+            false => pending.remove(&(id, task.to_owned())),
         });
     }
 
-    /// Returns them as they change.
+    /// Subscribes to the set of pending restarts.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<BTreeSet<(AllocId, String)>> {
         self.0.subscribe()

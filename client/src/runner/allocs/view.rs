@@ -3,42 +3,41 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client_core::assignments::Held;
-use client_core::retention::{self, Remains};
+use client_core::assignments::LocalAlloc;
+use client_core::retention::{self, TerminalAlloc};
 use client_core::spec::Spec;
-use proto::ids::{AllocId, Incarnation};
+use proto::ids::{AllocId, ClusterEpoch};
 use proto::model::{AllocState, AllocStatus, Resources};
 use proto::time::Timestamp;
 use proto::wire::{job, status, v1};
 
-/// The latest of one allocation.
+/// A snapshot of one allocation.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The life of the cluster's state that assigned it.
-    pub incarnation: Incarnation,
-    /// What it runs.
+    /// The cluster epoch in which the allocation was assigned.
+    pub cluster_epoch: ClusterEpoch,
     pub spec: Arc<Spec>,
-    /// What servers are told.
+    /// The status that is reported to the servers.
     pub status: AllocStatus,
-    /// Attempts that the driver should know as running, by task.
+    /// Attempt numbers, by task, that the driver should list as running.
     pub running: BTreeMap<String, u32>,
-    /// When servers said that they know its end.
+    /// When the servers confirmed that the allocation is terminal.
     pub released_at: Option<Timestamp>,
 }
 
 impl View {
-    /// As the decision about orders sees it.
+    /// Returns the input for deciding how to apply assignments.
     #[must_use]
-    pub fn held(&self) -> Held {
-        Held { spec: self.spec.clone(), has_ended: self.status.state.has_ended() }
+    pub fn to_existing(&self) -> LocalAlloc {
+        LocalAlloc { spec: self.spec.clone(), has_ended: self.status.state.is_terminal() }
     }
 
-    /// As the decision about what is kept sees it; none while it has not ended.
+    /// Returns the input for garbage collection, or `None` if the allocation is not terminal.
     #[must_use]
-    pub fn remains(&self) -> Option<Remains> {
-        let ended_at = self.status.tasks.iter().filter_map(|task| Some(task.last_end.as_ref()?.at)).max();
+    pub fn gc_candidate(&self) -> Option<TerminalAlloc> {
+        let ended_at = self.status.tasks.iter().filter_map(|task| Some(task.last_exit.as_ref()?.at)).max();
         let retain = retention::retain(&self.spec.group);
-        self.status.state.has_ended().then(|| Remains {
+        self.status.state.is_terminal().then(|| TerminalAlloc {
             id: self.status.id,
             ended_at: ended_at.or(self.released_at).unwrap_or(Timestamp(0)),
             released_at: self.released_at,
@@ -46,24 +45,24 @@ impl View {
         })
     }
 
-    /// As a registration names it.
+    /// Converts the snapshot for a registration request.
     #[must_use]
-    pub fn to_wire(&self) -> v1::Held {
-        v1::Held {
-            incarnation: self.incarnation.0,
+    pub fn to_wire(&self) -> v1::ReportedAlloc {
+        v1::ReportedAlloc {
+            cluster_epoch: self.cluster_epoch.0,
             status: Some(status::to_wire(&self.status)),
             resources: Some(job::resources_to_wire(self.spec.group.resources())),
         }
     }
 }
 
-/// Names something that runs here without a record as a registration does: of no cluster that anybody knows, so that servers tell
-/// people and stop nothing.
+/// Describes an orphan for a registration request. It has cluster epoch 0, so that the servers notify
+/// operators instead of stopping it.
 #[must_use]
-pub fn leftover_to_wire(id: AllocId) -> v1::Held {
+pub fn orphan_to_wire(id: AllocId) -> v1::ReportedAlloc {
     let status = AllocStatus { id, seq: 0, state: AllocState::Running, tasks: Vec::new() };
-    v1::Held {
-        incarnation: 0,
+    v1::ReportedAlloc {
+        cluster_epoch: 0,
         status: Some(status::to_wire(&status)),
         resources: Some(job::resources_to_wire(Resources::default())),
     }

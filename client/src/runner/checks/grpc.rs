@@ -8,34 +8,34 @@ use tonic::transport::Endpoint;
 
 use super::Address;
 
-/// Asks whether a service is well; an empty name means the whole server.
+/// Queries the gRPC health service. An empty `service` checks the whole server.
 ///
 /// # Errors
-/// What it answered instead, or why it did not.
+/// If the request fails or the status is not `SERVING`.
 pub(super) async fn call((host, port): &Address, service: &str) -> Result<(), String> {
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     let endpoint = Endpoint::from_shared(format!("http://{host}:{port}"));
-    let endpoint = endpoint.map_err(|error| format!("it cannot be asked: {error}"))?;
-    let channel = endpoint.connect().await.map_err(|error| deepest(&error))?;
+    let endpoint = endpoint.map_err(|error| format!("invalid address: {error}"))?;
+    let channel = endpoint.connect().await.map_err(|error| root_cause(&error))?;
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
-        Ok(answer) => match answer.into_inner().status() {
+        Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
-            other => Err(format!("it says {}", other.as_str_name())),
+            other => Err(format!("status is {}", other.as_str_name())),
         },
         Err(status) if status.code() == Code::Unimplemented => {
-            Err("it has no health service (grpc.health.v1.Health)".into())
+            Err("server does not implement grpc.health.v1.Health".into())
         }
-        Err(status) if status.code() == Code::NotFound => Err("it knows no such service".into()),
+        Err(status) if status.code() == Code::NotFound => Err("unknown service".into()),
         Err(status) => Err(status.message().to_owned()),
     }
 }
 
-/// Returns what the kernel said, below what libraries put around it.
-fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
+/// Describes the root cause of an error.
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
-    while let Some(below) = cause.source() {
-        cause = below;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
-    cause.downcast_ref::<std::io::Error>().map_or_else(|| cause.to_string(), super::said)
+    cause.downcast_ref::<std::io::Error>().map_or_else(|| cause.to_string(), super::describe_io_error)
 }

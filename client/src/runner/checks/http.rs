@@ -11,58 +11,67 @@ use proto::model::HttpProbe;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::{Address, CHECK_OUTPUT_BYTES, said};
+use super::{Address, CHECK_OUTPUT_BYTES, describe_io_error};
 
-/// Asks for a path. An answer of 200 to 299 is a good one.
+/// Sends the probe's request. The check passes with a status from 200 to 299.
 ///
 /// # Errors
-/// What it answered instead, or why it did not.
+/// If the request fails or has another status.
 pub(super) async fn call((host, port): &Address, probe: &HttpProbe) -> Result<(), String> {
-    let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(|error| said(&error))?;
+    let stream =
+        TcpStream::connect((host.as_str(), *port)).await.map_err(|error| describe_io_error(&error))?;
     if !probe.tls {
         return exchange((host, *port), probe, stream).await;
     }
-    let outside = ExternalTls::insecure_skip_verify().map_err(|error| said(&error))?;
-    let secured = outside.connect(host, stream).await.map_err(|error| format!("no TLS: {}", said(&error)))?;
-    exchange((host, *port), probe, secured).await
+    let tls = ExternalTls::insecure_skip_verify().map_err(|error| describe_io_error(&error))?;
+    let tls_stream = tls
+        .connect(host, stream)
+        .await
+        .map_err(|error| format!("TLS handshake failed: {}", describe_io_error(&error)))?;
+    exchange((host, *port), probe, tls_stream).await
 }
 
 async fn exchange<S>((host, port): (&str, u16), probe: &HttpProbe, stream: S) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let shown = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let own = [("host", shown.as_str()), ("user-agent", "minijob-check"), ("connection", "close")];
+    let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let default_headers =
+        [("host", authority.as_str()), ("user-agent", "minijob-check"), ("connection", "close")];
     let mut request = Request::builder().method(probe.method.as_str()).uri(&probe.path);
-    for (name, value) in own.iter().filter(|(name, _)| !probe.headers.contains_key(*name)) {
+    for (name, value) in default_headers.iter().filter(|(name, _)| !probe.headers.contains_key(*name)) {
         request = request.header(*name, *value);
     }
     for (name, value) in &probe.headers {
         request = request.header(name, value);
     }
-    let request = request.body(probe.body.clone()).map_err(|error| format!("it cannot be asked: {error}"))?;
-    let foreign = |error: hyper::Error| format!("no answer of HTTP: {error}");
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(foreign)?;
+    let request = request.body(probe.body.clone()).map_err(|error| format!("invalid request: {error}"))?;
+    let http_error = |error: hyper::Error| format!("HTTP request failed: {error}");
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(http_error)?;
     let exchange = async {
-        let answer = sender.send_request(request).await.map_err(foreign)?;
-        let status = answer.status();
-        // Who hangs up in the middle of an answer fills the server's log with complaints.
-        read_away(answer.into_body()).await;
-        if status.is_success() { Ok(()) } else { Err(told(status)) }
+        let response = sender.send_request(request).await.map_err(http_error)?;
+        let status = response.status();
+        // Closing the connection in the middle of a response would fill the server's log with errors.
+        drain(response.into_body()).await;
+        if status.is_success() { Ok(()) } else { Err(describe_status(status)) }
     };
-    // The connection has to be driven as long as somebody waits for something on it.
+    // The connection must be polled for the request to make progress.
     tokio::select! {
-        answer = exchange => answer,
-        Err(error) = connection => Err(foreign(error)),
+        outcome = exchange => outcome,
+        Err(error) = connection => Err(http_error(error)),
     }
 }
 
-fn told(status: StatusCode) -> String {
-    let hint = if status.is_redirection() { "; write the path that it leads to" } else { "" };
+fn describe_status(status: StatusCode) -> String {
+    let hint = if status.is_redirection() {
+        "; redirects are not followed, so check the target path instead"
+    } else {
+        ""
+    };
     format!("{status}{hint}")
 }
 
-async fn read_away(mut body: Incoming) {
+async fn drain(mut body: Incoming) {
     let mut bytes = 0;
     while bytes < CHECK_OUTPUT_BYTES {
         match std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {

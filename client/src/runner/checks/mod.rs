@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::model::service::ALIVE;
+use proto::model::service::TTL_FILE;
 use proto::model::{Check, Probe};
 use proto::time::BootTime;
 use proto::units::show_duration;
@@ -24,31 +24,30 @@ use crate::clock::Clock;
 use crate::drivers::{AttemptId, Driver, Health};
 
 /// Maximum number of concurrent network and Docker checks.
-const CHECKS_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_CHECKS: usize = 256;
 
 /// Maximum number of concurrent script checks. Each one uses a thread and a process.
-const CHECK_SCRIPTS_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_SCRIPTS: usize = 16;
 
 /// Maximum number of bytes read from a check's output or response.
 const CHECK_OUTPUT_BYTES: usize = 4 << 10;
 
 /// Maximum length of a check's failure message, which is replicated through Raft.
-const CHECK_WHY_CHARS: usize = 300;
+const MAX_MESSAGE_CHARS: usize = 300;
 
-/// What an answer says.
+/// The outcome of one check run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// It is well.
-    Good,
-    /// It is not; which check says so, and why.
-    Bad(String),
-    /// Nobody can say: who knows it is away, or has not looked yet.
-    None,
-    /// Not yet, and it has time left; which check says so, and why.
-    Early(String),
+pub enum CheckOutcome {
+    Passed,
+    /// The check failed. The message names the check and the cause.
+    Failed(String),
+    /// No result is available, because Docker is unavailable or has not run the check yet.
+    Unknown,
+    /// The check failed within its start period. The message names the check and the cause.
+    Starting(String),
 }
 
-/// What all questions of an agent share.
+/// Runs health checks and limits their concurrency across the agent.
 #[derive(Clone)]
 pub struct CheckRunner {
     driver: Arc<dyn Driver>,
@@ -57,137 +56,146 @@ pub struct CheckRunner {
     scripts: Arc<Semaphore>,
 }
 
-/// Who is asked: one attempt to run a task.
+/// The attempt that a check runs against.
 #[derive(Debug)]
 pub struct Target {
-    /// Which.
     pub id: AttemptId,
-    /// Its main process.
+    /// PID of the main process.
     pub pid: u32,
-    /// Its own directory.
-    pub folder: PathBuf,
-    /// The same, held by the first script.
-    held: OnceCell<OwnedFd>,
+    /// The task directory.
+    pub dir: PathBuf,
+    /// A pidfd of the main process, opened by the first script check.
+    pidfd: OnceCell<OwnedFd>,
 }
 
-/// Where a service of it is reached: a host or an address, and a port of the node.
+/// The host and port at which a task's service is reached.
 pub type Address = (String, u16);
 
 impl Target {
-    /// Means this attempt.
     #[must_use]
-    pub fn new(id: AttemptId, pid: u32, folder: PathBuf) -> Self {
-        Self { id, pid, folder, held: OnceCell::new() }
+    pub fn new(id: AttemptId, pid: u32, dir: PathBuf) -> Self {
+        Self { id, pid, dir, pidfd: OnceCell::new() }
     }
 }
 
 impl CheckRunner {
-    /// Asks the tasks of a driver.
+    /// Creates a runner for the tasks of `driver`.
     #[must_use]
     pub fn new(driver: Arc<dyn Driver>, clock: Clock) -> Self {
-        let (calls, scripts) = (Semaphore::new(CHECKS_AT_ONCE), Semaphore::new(CHECK_SCRIPTS_AT_ONCE));
+        let (calls, scripts) =
+            (Semaphore::new(MAX_CONCURRENT_CHECKS), Semaphore::new(MAX_CONCURRENT_SCRIPTS));
         Self { driver, clock, calls: Arc::new(calls), scripts: Arc::new(scripts) }
     }
 
-    /// Asks once, as soon as few enough others are being asked. Returns when that was, and the answer, at the latest after the check's
-    /// `timeout`.
-    pub async fn ask(&self, target: &Target, check: &Check, address: Option<Address>) -> (BootTime, Answer) {
-        let places = if matches!(check.probe, Probe::Script(_)) { &self.scripts } else { &self.calls };
-        // It is never closed; without a place the question is only less bounded.
-        let place = places.acquire().await;
-        let asked = self.clock.boot();
-        let answer = self.answer(target, check, address).await;
-        drop(place);
-        let named = |why| line(&format!("{}: {why}", check.probe));
-        let answer = match answer {
-            Answer::Bad(why) => Answer::Bad(named(why)),
-            Answer::Early(why) => Answer::Early(named(why)),
-            Answer::Good | Answer::None => answer,
+    /// Runs a check once a concurrency slot is free. Returns its start time and its outcome. The check fails
+    /// if it exceeds its `timeout`.
+    pub async fn run_once(
+        &self,
+        target: &Target,
+        check: &Check,
+        address: Option<Address>,
+    ) -> (BootTime, CheckOutcome) {
+        let permits = if matches!(check.probe, Probe::Script(_)) { &self.scripts } else { &self.calls };
+        // The semaphore is never closed, so acquiring cannot fail.
+        let permit = permits.acquire().await;
+        let started_at = self.clock.boot();
+        let outcome = self.run_probe(target, check, address).await;
+        drop(permit);
+        let with_name = |message| sanitize(&format!("{}: {message}", check.probe));
+        let outcome = match outcome {
+            CheckOutcome::Failed(message) => CheckOutcome::Failed(with_name(message)),
+            CheckOutcome::Starting(message) => CheckOutcome::Starting(with_name(message)),
+            CheckOutcome::Passed | CheckOutcome::Unknown => outcome,
         };
-        (asked, answer)
+        (started_at, outcome)
     }
 
-    /// Runs a program beside a task, as soon as few enough others run, and waits for its end.
+    /// Runs a command in a task's context once a concurrency slot is free, and waits for it to exit.
     ///
     /// # Errors
-    /// How it ended instead of with 0 and the last line that it said, or why it did not begin.
-    pub async fn run(&self, target: &Target, argv: Vec<String>, patience: Duration) -> Result<(), String> {
-        // It is never closed; without a place the program is only less bounded.
-        let place = self.scripts.acquire().await;
-        let answer = in_time(patience, script::run(&*self.driver, target, argv)).await;
-        drop(place);
-        match answer {
-            Answer::Bad(why) => Err(line(&why)),
+    /// If the command cannot start, times out or exits with a failure. The message includes its last line of
+    /// output.
+    pub async fn run(&self, target: &Target, argv: Vec<String>, limit: Duration) -> Result<(), String> {
+        // The semaphore is never closed, so acquiring cannot fail.
+        let permit = self.scripts.acquire().await;
+        let outcome = with_timeout(limit, script::run(&*self.driver, target, argv)).await;
+        drop(permit);
+        match outcome {
+            CheckOutcome::Failed(message) => Err(sanitize(&message)),
             _ => Ok(()),
         }
     }
 
-    async fn answer(&self, target: &Target, check: &Check, address: Option<Address>) -> Answer {
-        let patience = check.timeout;
+    async fn run_probe(&self, target: &Target, check: &Check, address: Option<Address>) -> CheckOutcome {
+        let limit = check.timeout;
         match (&check.probe, address) {
-            (Probe::Http(request), Some(address)) => in_time(patience, http::call(&address, request)).await,
-            (Probe::Grpc(service), Some(address)) => in_time(patience, grpc::call(&address, service)).await,
+            (Probe::Http(request), Some(address)) => with_timeout(limit, http::call(&address, request)).await,
+            (Probe::Grpc(service), Some(address)) => with_timeout(limit, grpc::call(&address, service)).await,
             (Probe::Tcp, Some((host, port))) => {
                 let connect = async {
-                    TcpStream::connect((host.as_str(), port)).await.map(drop).map_err(|error| said(&error))
+                    TcpStream::connect((host.as_str(), port))
+                        .await
+                        .map(drop)
+                        .map_err(|error| describe_io_error(&error))
                 };
-                in_time(patience, connect).await
+                with_timeout(limit, connect).await
             }
             (Probe::Script(argv), _) => {
-                in_time(patience, script::run(&*self.driver, target, argv.clone())).await
+                with_timeout(limit, script::run(&*self.driver, target, argv.clone())).await
             }
             (Probe::Docker, _) => match self.driver.health(target.id.clone()).await {
-                Ok(Ok(Health::Healthy)) => Answer::Good,
-                Ok(Ok(Health::Unhealthy(why))) => Answer::Bad(why),
+                Ok(Ok(Health::Healthy)) => CheckOutcome::Passed,
+                Ok(Ok(Health::Unhealthy(message))) => CheckOutcome::Failed(message),
                 Ok(Ok(Health::None)) => {
-                    Answer::Bad("there is none, neither in the image nor in the job".into())
+                    CheckOutcome::Failed("no health check is defined in the image or the job".into())
                 }
-                Ok(Ok(Health::Starting(why))) if !why.is_empty() => Answer::Early(why),
-                Ok(Ok(Health::Starting(_)) | Err(_)) | Err(_) => Answer::None,
+                Ok(Ok(Health::Starting(message))) if !message.is_empty() => CheckOutcome::Starting(message),
+                Ok(Ok(Health::Starting(_)) | Err(_)) | Err(_) => CheckOutcome::Unknown,
             },
-            (Probe::Ttl(within), _) => alive(&target.folder.join(ALIVE), *within),
-            // A service that asks a port has one: the file's reader and the servers see to it.
+            (Probe::Ttl(ttl), _) => check_ttl(&target.dir.join(TTL_FILE), *ttl),
+            // Job validation ensures that a service with a network check has a port.
             (Probe::Http(_) | Probe::Tcp | Probe::Grpc(_), None) => {
-                Answer::Bad("the allocation has no such port".into())
+                CheckOutcome::Failed("the allocation has no such port".into())
             }
         }
     }
 }
 
-/// Looks when a task has touched its file last. A clock that was put back makes it younger than now, and good.
-fn alive(file: &Path, within: Duration) -> Answer {
+/// Checks that a task has touched its file within `ttl`. A modification time in the future, as after a clock
+/// change, passes.
+fn check_ttl(file: &Path, ttl: Duration) -> CheckOutcome {
     let Ok(touched) = std::fs::symlink_metadata(file).and_then(|file| file.modified()) else {
-        return Answer::Bad(format!("there is no file `{ALIVE}` in its directory"));
+        return CheckOutcome::Failed(format!("file `{TTL_FILE}` not found in the task directory"));
     };
     match touched.elapsed() {
-        Ok(age) if age > within => {
+        Ok(age) if age > ttl => {
             let age = show_duration(Duration::from_secs(age.as_secs()));
-            Answer::Bad(format!("the task has said nothing for {age}"))
+            CheckOutcome::Failed(format!("not updated for {age}"))
         }
-        _ => Answer::Good,
+        _ => CheckOutcome::Passed,
     }
 }
 
-async fn in_time(patience: Duration, answer: impl Future<Output = Result<(), String>>) -> Answer {
-    match timeout(patience, answer).await {
-        Ok(Ok(())) => Answer::Good,
-        Ok(Err(why)) => Answer::Bad(why),
-        Err(_) => Answer::Bad(format!("no answer within {}", show_duration(patience))),
+async fn with_timeout(limit: Duration, probe: impl Future<Output = Result<(), String>>) -> CheckOutcome {
+    match timeout(limit, probe).await {
+        Ok(Ok(())) => CheckOutcome::Passed,
+        Ok(Err(message)) => CheckOutcome::Failed(message),
+        Err(_) => CheckOutcome::Failed(format!("timed out after {}", show_duration(limit))),
     }
 }
 
-/// Says what went wrong without the number that the kernel has for it.
-fn said(error: &std::io::Error) -> String {
+/// Describes an I/O error without its OS error number.
+fn describe_io_error(error: &std::io::Error) -> String {
     match error.raw_os_error() {
         Some(number) => nix::errno::Errno::from_raw(number).desc().to_lowercase(),
         None => error.to_string(),
     }
 }
 
-/// Makes a line for people of what others say.
-fn line(text: &str) -> String {
+/// Converts untrusted output to a single line of limited length.
+fn sanitize(text: &str) -> String {
     let clean = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-    clean.take(CHECK_WHY_CHARS).collect::<String>().trim_end().to_owned()
+    clean.take(MAX_MESSAGE_CHARS).collect::<String>().trim_end().to_owned()
 }
 
 #[cfg(test)]

@@ -8,76 +8,77 @@ use futures::future::FusedFuture;
 use tokio::time::timeout;
 
 use super::{CHECK_OUTPUT_BYTES, Target};
-use crate::drivers::{Driver, Known, KnownState};
-use crate::runner::exec::EXEC_QUIET;
-use crate::runner::exec::context::{ExecContext, ExecContextError, hold};
-use crate::runner::exec::spawn::{Ended, Spec, Wires, spawn};
-use crate::runner::exec::wire::Wire;
+use crate::drivers::{AttemptInfo, AttemptState, Driver};
+use crate::runner::exec::EXEC_IDLE_TIMEOUT;
+use crate::runner::exec::context::{ExecContext, ExecContextError, open_pidfd};
+use crate::runner::exec::pipe::Pipe;
+use crate::runner::exec::spawn::{CommandExit, CommandSpec, Streams, spawn};
 
-/// Runs a program beside an attempt. Dropping it ends the program.
+/// Runs a command in an attempt's context. Dropping the future terminates the command.
 ///
 /// # Errors
-/// How it ended instead of with 0 and the last line that it said, or why it did not begin.
+/// If the command cannot start or exits with a failure. The message includes its last line of output.
 pub(super) async fn run(driver: &dyn Driver, target: &Target, argv: Vec<String>) -> Result<(), String> {
-    let held = target.held.get_or_try_init(|| hold_it(driver, target)).await?;
-    let again = held.try_clone().map_err(|error| format!("cannot hold the task: {error}"))?;
-    let place = ExecContext::of(target.pid, again).map_err(|error| error.to_string())?;
-    let spec = Spec { argv, stdin: false, terminal: None };
-    let mut running = spawn(spec, place).await.map_err(|error| error.to_string())?;
+    let pidfd = target.pidfd.get_or_try_init(|| open_task_pidfd(driver, target)).await?;
+    let pidfd_copy =
+        pidfd.try_clone().map_err(|error| format!("cannot duplicate the task's pidfd: {error}"))?;
+    let context = ExecContext::capture(target.pid, pidfd_copy).map_err(|error| error.to_string())?;
+    let spec = CommandSpec { argv, stdin: false, terminal: None };
+    let mut running = spawn(spec, context).await.map_err(|error| error.to_string())?;
     let last = Mutex::new(Vec::new());
     let end = {
-        let Wires { stdout, stderr, ended, .. } = running.wires();
+        let Streams { stdout, stderr, exit, .. } = running.streams();
         let listen = async {
             match stderr {
                 Some(stderr) => {
-                    futures::join!(gather(stdout, &last), gather(stderr, &last));
+                    futures::join!(read_tail(stdout, &last), read_tail(stderr, &last));
                 }
-                None => gather(stdout, &last).await,
+                None => read_tail(stdout, &last).await,
             }
         };
         let mut listen = std::pin::pin!(listen.fuse());
         let end = tokio::select! {
-            end = &mut *ended => end,
-            () = &mut listen => (&mut *ended).await,
+            end = &mut *exit => end,
+            () = &mut listen => (&mut *exit).await,
         };
-        // What it said last may still be in the pipe, and what it left behind may say more for ever.
+        // The last output may still be in the pipe, but background processes could keep writing forever.
         let rest = async {
             if !listen.is_terminated() {
                 listen.await;
             }
         };
-        let _ = timeout(EXEC_QUIET, rest).await;
+        let _ = timeout(EXEC_IDLE_TIMEOUT, rest).await;
         end
     };
     running.release();
-    let how = match end.unwrap_or(Ended::Unknown) {
-        Ended::Code(0) => return Ok(()),
-        Ended::Code(code) => format!("exit code {code}"),
-        Ended::Signal(signal) => format!("killed by signal {signal}"),
-        Ended::Unknown => "nobody knows how it ended".to_owned(),
+    let summary = match end.unwrap_or(CommandExit::Unknown) {
+        CommandExit::Code(0) => return Ok(()),
+        CommandExit::Code(code) => format!("exit code {code}"),
+        CommandExit::Signal(signal) => format!("killed by signal {signal}"),
+        CommandExit::Unknown => "unknown exit status".to_owned(),
     };
-    let said = last.into_inner().unwrap_or_default();
-    let said = String::from_utf8_lossy(&said);
-    let line = said.lines().rev().map(str::trim).find(|line| !line.is_empty());
-    Err(line.map_or_else(|| how.clone(), |line| format!("{how}: {line}")))
+    let output = last.into_inner().unwrap_or_default();
+    let output = String::from_utf8_lossy(&output);
+    let line = output.lines().rev().map(str::trim).find(|line| !line.is_empty());
+    Err(line.map_or_else(|| summary.clone(), |line| format!("{summary}: {line}")))
 }
 
-/// Holds the main process of an attempt: once, and then its number can mean no other one.
-async fn hold_it(driver: &dyn Driver, target: &Target) -> Result<OwnedFd, String> {
-    let ended = || ExecContextError::Ended { pid: target.pid }.to_string();
-    let held = hold(target.pid).map_err(|error| error.to_string())?;
-    // In this order: what is held first, and is known to run afterwards, is what was meant.
-    let listed = driver.list().await.map_err(|gone| gone.to_string())?;
-    let runs = |known: &Known| {
-        known.id == target.id && known.pid == target.pid && matches!(known.state, KnownState::Running { .. })
+/// Opens a pidfd for an attempt's main process, which protects against PID reuse.
+async fn open_task_pidfd(driver: &dyn Driver, target: &Target) -> Result<OwnedFd, String> {
+    let exited = || ExecContextError::Exited { pid: target.pid }.to_string();
+    let pidfd = open_pidfd(target.pid).map_err(|error| error.to_string())?;
+    // Open the pidfd first. If the attempt is still running afterward, the pidfd refers to the right process.
+    let listed = driver.list().await.map_err(|error| error.to_string())?;
+    let is_running = |info: &AttemptInfo| {
+        info.id == target.id && info.pid == target.pid && matches!(info.state, AttemptState::Running { .. })
     };
-    if listed.iter().any(runs) { Ok(held) } else { Err(ended()) }
+    if listed.iter().any(is_running) { Ok(pidfd) } else { Err(exited()) }
 }
 
-/// Keeps the last bytes of what comes from a program.
-async fn gather(wire: &Wire, last: &Mutex<Vec<u8>>) {
+/// Reads a command's output, keeping only the last `CHECK_OUTPUT_BYTES`.
+async fn read_tail(pipe: &Pipe, last: &Mutex<Vec<u8>>) {
     let mut buffer = vec![0; CHECK_OUTPUT_BYTES];
-    while let Ok(count @ 1..) = wire.read(&mut buffer).await {
+    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
         let Ok(mut last) = last.lock() else { return };
         last.extend_from_slice(&buffer[..count]);
         let surplus = last.len().saturating_sub(CHECK_OUTPUT_BYTES);

@@ -5,31 +5,31 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::drivers::testing::mock::Mock;
 
-fn asker() -> CheckRunner {
-    CheckRunner::new(Arc::new(Mock::default()), Clock::Machine)
+fn runner() -> CheckRunner {
+    CheckRunner::new(Arc::new(Mock::default()), Clock::System)
 }
 
 fn target() -> Target {
     Target::new(AttemptId { alloc: 1, task: "web".into(), attempt: 1 }, 0, std::env::temp_dir())
 }
 
-async fn ask(probe: Probe, port: u16) -> Answer {
+async fn run_check(probe: Probe, port: u16) -> CheckOutcome {
     let check = Check { timeout: Duration::from_millis(300), ..Check::new(probe) };
-    asker().ask(&target(), &check, Some(("127.0.0.1".into(), port))).await.1
+    runner().run_once(&target(), &check, Some(("127.0.0.1".into(), port))).await.1
 }
 
-/// Answers every request with these bytes; returns the port, and what was asked last.
-async fn server(answer: &'static str) -> (u16, tokio::sync::watch::Receiver<String>) {
+/// Starts a server that sends `response` to every request. Returns its port and the last request.
+async fn server(response: &'static str) -> (u16, tokio::sync::watch::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (heard, last) = tokio::sync::watch::channel(String::new());
+    let (last_request, last) = tokio::sync::watch::channel(String::new());
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = vec![0; 4096];
             let count = stream.read(&mut request).await.unwrap_or(0);
-            heard.send_replace(String::from_utf8_lossy(&request[..count]).into_owned());
-            let _ = stream.write_all(answer.as_bytes()).await;
-            if answer.is_empty() {
+            last_request.send_replace(String::from_utf8_lossy(&request[..count]).into_owned());
+            let _ = stream.write_all(response.as_bytes()).await;
+            if response.is_empty() {
                 tokio::time::sleep(Duration::from_secs(5)).await;
             }
         }
@@ -38,69 +38,75 @@ async fn server(answer: &'static str) -> (u16, tokio::sync::watch::Receiver<Stri
 }
 
 #[tokio::test]
-async fn a_server_is_well_when_it_answers_with_success() {
-    let (port, heard) = server("HTTP/1.1 204 No Content\r\n\r\n").await;
+async fn http_check_passes_on_success_status() {
+    let (port, request) = server("HTTP/1.1 204 No Content\r\n\r\n").await;
     let headers = [("host".to_owned(), "shop.example".to_owned())].into();
     let probe =
         HttpProbe { method: "POST".into(), headers, body: "deep".into(), ..HttpProbe::get("/health?x=1") };
-    assert_eq!(ask(Probe::Http(probe), port).await, Answer::Good);
-    let heard = heard.borrow().clone();
-    assert!(heard.starts_with("POST /health?x=1 HTTP/1.1\r\n") && heard.ends_with("\r\n\r\ndeep"), "{heard}");
-    assert!(heard.contains("host: shop.example\r\n") && !heard.contains("127.0.0.1"), "{heard}");
+    assert_eq!(run_check(Probe::Http(probe), port).await, CheckOutcome::Passed);
+    let request = request.borrow().clone();
+    assert!(
+        request.starts_with("POST /health?x=1 HTTP/1.1\r\n") && request.ends_with("\r\n\r\ndeep"),
+        "{request}"
+    );
+    assert!(request.contains("host: shop.example\r\n") && !request.contains("127.0.0.1"), "{request}");
 }
 
 #[tokio::test]
-async fn whatever_else_it_answers_is_told() {
-    for (answer, why) in [
+async fn http_check_reports_other_responses() {
+    for (response, message) in [
         (
             "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 4\r\n\r\nsoon",
             "GET /: 503 Service Unavailable",
         ),
         (
             "HTTP/1.1 302 Found\r\nLocation: /login\r\n\r\n",
-            "GET /: 302 Found; write the path that it leads to",
+            "GET /: 302 Found; redirects are not followed, so check the target path instead",
         ),
-        ("", "GET /: no answer within 300ms"),
+        ("", "GET /: timed out after 300ms"),
     ] {
-        let (port, _) = server(answer).await;
-        assert_eq!(ask(Probe::Http(HttpProbe::get("/")), port).await, Answer::Bad(why.into()));
+        let (port, _) = server(response).await;
+        assert_eq!(
+            run_check(Probe::Http(HttpProbe::get("/")), port).await,
+            CheckOutcome::Failed(message.into())
+        );
     }
     let (port, _) = server("SSH-2.0-OpenSSH\r\n").await;
-    let Answer::Bad(why) = ask(Probe::Http(HttpProbe::get("/")), port).await else {
-        panic!("no server of HTTP")
+    let CheckOutcome::Failed(message) = run_check(Probe::Http(HttpProbe::get("/")), port).await else {
+        panic!("a non-HTTP server must fail the check")
     };
-    assert!(why.starts_with("GET /: no answer of HTTP: "), "{why}");
+    assert!(message.starts_with("GET /: HTTP request failed: "), "{message}");
 }
 
 #[tokio::test]
-async fn a_port_is_well_when_it_takes_a_connection() {
+async fn tcp_check_passes_if_port_accepts_connections() {
     let (port, _) = server("").await;
-    assert_eq!(ask(Probe::Tcp, port).await, Answer::Good);
+    assert_eq!(run_check(Probe::Tcp, port).await, CheckOutcome::Passed);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let free = listener.local_addr().unwrap().port();
     drop(listener);
-    assert_eq!(ask(Probe::Tcp, free).await, Answer::Bad("tcp: connection refused".into()));
+    assert_eq!(run_check(Probe::Tcp, free).await, CheckOutcome::Failed("tcp: connection refused".into()));
 }
 
 #[tokio::test]
-async fn who_is_away_says_nothing_about_a_container() {
+async fn docker_check_is_unknown_while_driver_is_unavailable() {
     let mock = Mock::default();
-    mock.set_away(true);
-    let asker = CheckRunner::new(Arc::new(mock), Clock::Machine);
-    assert_eq!(asker.ask(&target(), &Check::new(Probe::Docker), None).await.1, Answer::None);
+    mock.set_unavailable(true);
+    let runner = CheckRunner::new(Arc::new(mock), Clock::System);
+    assert_eq!(runner.run_once(&target(), &Check::new(Probe::Docker), None).await.1, CheckOutcome::Unknown);
 }
 
 #[test]
-fn what_others_say_is_one_short_line() {
-    assert_eq!(line("a\nb\tc\u{1b} "), "a b c");
-    assert_eq!(line(&"é".repeat(1000)).chars().count(), CHECK_WHY_CHARS);
+fn output_is_sanitized_to_one_short_line() {
+    assert_eq!(sanitize("a\nb\tc\u{1b} "), "a b c");
+    assert_eq!(sanitize(&"é".repeat(1000)).chars().count(), MAX_MESSAGE_CHARS);
 }
 
-/// Says of every service what its name says.
-struct Said;
+/// A gRPC health service whose status depends on the service name.
+struct FakeHealth;
 
 #[tonic::async_trait]
-impl proto::wire::health::health_server::Health for Said {
+impl proto::wire::health::health_server::Health for FakeHealth {
     async fn check(
         &self,
         request: tonic::Request<proto::wire::health::HealthCheckRequest>,
@@ -116,34 +122,40 @@ impl proto::wire::health::health_server::Health for Said {
 }
 
 #[tokio::test]
-async fn a_server_of_grpc_says_how_its_services_are() {
+async fn grpc_check_reports_service_status() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let health = proto::wire::health::health_server::HealthServer::new(Said);
+    let health = proto::wire::health::health_server::HealthServer::new(FakeHealth);
     tokio::spawn(tonic::transport::Server::builder().add_service(health).serve_with_incoming(incoming));
-    let of = |service: &str| ask(Probe::Grpc(service.into()), port);
-    assert_eq!((of("").await, of("good").await), (Answer::Good, Answer::Good));
-    assert_eq!(of("bad").await, Answer::Bad("grpc bad: it says NOT_SERVING".into()));
-    assert_eq!(of("x").await, Answer::Bad("grpc x: it knows no such service".into()));
+    let check = |service: &str| run_check(Probe::Grpc(service.into()), port);
+    assert_eq!((check("").await, check("good").await), (CheckOutcome::Passed, CheckOutcome::Passed));
+    assert_eq!(check("bad").await, CheckOutcome::Failed("grpc bad: status is NOT_SERVING".into()));
+    assert_eq!(check("x").await, CheckOutcome::Failed("grpc x: unknown service".into()));
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-    assert_eq!(ask(Probe::Grpc(String::new()), free).await, Answer::Bad("grpc: connection refused".into()));
+    assert_eq!(
+        run_check(Probe::Grpc(String::new()), free).await,
+        CheckOutcome::Failed("grpc: connection refused".into())
+    );
 }
 
 #[tokio::test]
-async fn a_task_is_well_as_long_as_it_says_so() {
-    let folder = tempfile::tempdir().expect("a scratch folder");
+async fn ttl_check_passes_while_file_is_fresh() {
+    let dir = tempfile::tempdir().expect("create temp dir");
     let id = AttemptId { alloc: 1, task: "web".into(), attempt: 1 };
-    let target = Target::new(id, 0, folder.path().to_owned());
+    let target = Target::new(id, 0, dir.path().to_owned());
     let check = Check::new(Probe::Ttl(Duration::from_secs(60)));
-    let ask = || async { asker().ask(&target, &check, None).await.1 };
-    assert_eq!(ask().await, Answer::Bad("ttl 1m: there is no file `alive` in its directory".into()));
-    let file = std::fs::File::create(folder.path().join("alive")).expect("ours");
-    assert_eq!(ask().await, Answer::Good);
-    let now = file.metadata().and_then(|file| file.modified()).expect("it has a time");
+    let ask = || async { runner().run_once(&target, &check, None).await.1 };
+    assert_eq!(
+        ask().await,
+        CheckOutcome::Failed("ttl 1m: file `alive` not found in the task directory".into())
+    );
+    let file = std::fs::File::create(dir.path().join("alive")).expect("create file");
+    assert_eq!(ask().await, CheckOutcome::Passed);
+    let now = file.metadata().and_then(|file| file.modified()).expect("file has a modification time");
     let long_ago = now - Duration::from_secs(120);
-    file.set_modified(long_ago).expect("ours");
+    file.set_modified(long_ago).expect("set modification time");
     assert!(
-        matches!(ask().await, Answer::Bad(why) if why.starts_with("ttl 1m: the task has said nothing for 2m"))
+        matches!(ask().await, CheckOutcome::Failed(message) if message.starts_with("ttl 1m: not updated for 2m"))
     );
 }

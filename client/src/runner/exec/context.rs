@@ -13,65 +13,51 @@ use rustix::process::{Pid, PidfdFlags, getpriority_process, pidfd_open};
 use super::proc;
 use crate::drivers::UserIds;
 
-/// Why a process cannot be entered.
+/// The reason that a command cannot enter a task's context.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecContextError {
-    /// It has ended.
-    #[error("its main process {pid} has just ended")]
-    Ended {
-        /// Which.
-        pid: u32,
-    },
-    /// The kernel does not let this agent look: it is neither root nor whose the process is.
-    #[error("only an agent that runs as root may enter process {pid}: it is another user's")]
-    Foreign {
-        /// Which.
-        pid: u32,
-    },
-    /// The kernel does not say.
-    #[error("cannot read {what} of process {pid}: {source}")]
-    Read {
-        /// What of it.
-        what: &'static str,
-        /// Which.
-        pid: u32,
-        /// Why.
-        source: io::Error,
-    },
-    /// Its control group is nowhere to be found.
-    #[error("cannot enter its control group `{group}`: that hierarchy is not mounted where the agent runs")]
-    Group {
-        /// The line of `/proc/PID/cgroup`.
+    #[error("the task's main process {pid} has exited")]
+    Exited { pid: u32 },
+    /// The process belongs to another user, and the agent is not root.
+    #[error("process {pid} belongs to another user; entering it requires an agent that runs as root")]
+    PermissionDenied { pid: u32 },
+    /// Reading from `/proc` failed.
+    #[error("cannot read {resource} of process {pid}: {source}")]
+    Read { resource: &'static str, pid: u32, source: io::Error },
+    /// The process's cgroup hierarchy is not mounted.
+    #[error("cannot enter cgroup `{group}`: its hierarchy is not mounted in the agent's mount namespace")]
+    Cgroup {
+        /// The line from `/proc/PID/cgroup`.
         group: String,
     },
 }
 
-/// Where and as what a process runs; holds on to it, so that it stays that process whatever becomes of its number.
+/// The user, environment, namespaces and limits of a process. Its pidfd protects against PID reuse.
 #[derive(Debug)]
 pub struct ExecContext {
-    /// Becomes readable when the process ends.
+    /// Becomes readable when the process exits.
     pub pidfd: OwnedFd,
-    /// The environment it was started with.
+    /// The initial environment of the process.
     pub env: Vec<(String, String)>,
-    /// Whom the command becomes.
+    /// The user that the command runs as.
     pub user: UserIds,
     pub(super) pid: u32,
     pub(super) workdir: File,
     pub(super) bounding: u64,
     pub(super) ambient: u64,
     pub(super) no_new_privileges: bool,
-    /// `cgroup.procs` of groups to join.
-    pub(super) groups: Vec<File>,
-    /// Namespaces to enter, that of mounts last: the others are opened already, and it changes what paths mean.
+    /// The `cgroup.procs` files of the cgroups to join.
+    pub(super) cgroups: Vec<File>,
+    /// Namespaces to enter. The mount namespace is last, because it changes path resolution.
     pub(super) namespaces: Vec<(CloneFlags, File)>,
-    /// The namespace to be born into.
+    /// The PID namespace in which the command is created.
     pub(super) pid_namespace: Option<File>,
     pub(super) rlimits: Vec<(u32, libc::rlimit)>,
     pub(super) nice: i32,
     pub(super) oom_score: String,
 }
 
-/// Namespaces that a task may have of its own, by their names in `/proc/PID/ns`.
+/// Namespaces that a task may have separately, by their names in `/proc/PID/ns`.
 const NAMESPACES: [(&str, CloneFlags); 4] = [
     ("ipc", CloneFlags::CLONE_NEWIPC),
     ("uts", CloneFlags::CLONE_NEWUTS),
@@ -80,40 +66,40 @@ const NAMESPACES: [(&str, CloneFlags); 4] = [
 ];
 
 impl ExecContextError {
-    /// What it means that something of a process cannot be read.
-    fn unread(what: &'static str, pid: u32) -> impl Fn(io::Error) -> Self {
+    /// Returns a function that converts an error from reading `/proc`.
+    fn from_read(resource: &'static str, pid: u32) -> impl Fn(io::Error) -> Self {
         move |source| match source.kind() {
-            io::ErrorKind::PermissionDenied => Self::Foreign { pid },
-            _ => Self::Read { what, pid, source },
+            io::ErrorKind::PermissionDenied => Self::PermissionDenied { pid },
+            _ => Self::Read { resource, pid, source },
         }
     }
 }
 
-/// Holds on to a process. Whether the number still is the process that is meant must be asked for afterwards.
+/// Opens a pidfd. The caller must verify afterward that the PID still belongs to the intended process.
 ///
 /// # Errors
-/// When there is none with that number.
-pub fn hold(pid: u32) -> Result<OwnedFd, ExecContextError> {
-    let number = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(ExecContextError::Ended { pid })?;
-    pidfd_open(number, PidfdFlags::NONBLOCK).map_err(|_| ExecContextError::Ended { pid })
+/// If no process has this PID.
+pub fn open_pidfd(pid: u32) -> Result<OwnedFd, ExecContextError> {
+    let number = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(ExecContextError::Exited { pid })?;
+    pidfd_open(number, PidfdFlags::NONBLOCK).map_err(|_| ExecContextError::Exited { pid })
 }
 
 impl ExecContext {
-    /// Looks at a process that is held and is known to run. Blocks on `/proc` alone.
+    /// Captures the context of a running process, given its pidfd. Blocks only on `/proc`.
     ///
     /// # Errors
-    /// See [`ExecContextError`].
-    pub fn of(pid: u32, pidfd: OwnedFd) -> Result<Self, ExecContextError> {
-        let fail = |what| ExecContextError::unread(what, pid);
+    /// If the process has exited, cannot be read, or is in an unreachable cgroup. See [`ExecContextError`].
+    pub fn capture(pid: u32, pidfd: OwnedFd) -> Result<Self, ExecContextError> {
+        let fail = |resource| ExecContextError::from_read(resource, pid);
         let text = |name: &'static str| fs::read_to_string(format!("/proc/{pid}/{name}")).map_err(fail(name));
         let own = |name: &'static str| fs::read_to_string(format!("/proc/self/{name}")).map_err(fail(name));
         let status = Status::from_read(text("status")?.as_bytes())
             .map_err(|error| fail("status")(io::Error::other(error)))?;
         let environ = environ(pid).map_err(fail("environ"))?;
-        let paths = proc::groups_to_join(&text("cgroup")?, &own("cgroup")?, &own("mountinfo")?)
-            .map_err(|group| ExecContextError::Group { group })?;
-        let open = |path| File::options().write(true).open(path).map_err(fail("the control group"));
-        let groups = paths.into_iter().map(open).collect::<Result<_, _>>()?;
+        let paths = proc::cgroups_to_join(&text("cgroup")?, &own("cgroup")?, &own("mountinfo")?)
+            .map_err(|group| ExecContextError::Cgroup { group })?;
+        let open = |path| File::options().write(true).open(path).map_err(fail("the cgroup"));
+        let cgroups = paths.into_iter().map(open).collect::<Result<_, _>>()?;
         let workdir = File::options()
             .read(true)
             .custom_flags(libc::O_PATH | libc::O_DIRECTORY)
@@ -123,7 +109,7 @@ impl ExecContext {
         for (name, flag) in NAMESPACES {
             namespaces.extend(foreign_namespace(pid, name)?.map(|file| (flag, file)));
         }
-        let place = Self {
+        let context = Self {
             env: proc::environment(&environ),
             user: UserIds { uid: status.euid, gid: status.egid, groups: status.groups },
             pid,
@@ -131,7 +117,7 @@ impl ExecContext {
             bounding: status.capbnd.unwrap_or(0),
             ambient: status.capamb.unwrap_or(0),
             no_new_privileges: status.nonewprivs == Some(1),
-            groups,
+            cgroups,
             namespaces,
             pid_namespace: foreign_namespace(pid, "pid")?,
             rlimits: proc::rlimits(&text("limits")?),
@@ -140,32 +126,33 @@ impl ExecContext {
             oom_score: text("oom_score_adj")?.trim().to_owned(),
             pidfd,
         };
-        // What was read is of that process only if it is there still.
-        if place.has_ended() { Err(ExecContextError::Ended { pid }) } else { Ok(place) }
+        // The values only belong to this process if it is still alive.
+        if context.has_exited() { Err(ExecContextError::Exited { pid }) } else { Ok(context) }
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         let mut fds = [rustix::event::PollFd::new(&self.pidfd, rustix::event::PollFlags::IN)];
         rustix::event::poll(&mut fds, Some(&rustix::time::Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
-    /// Sets a variable of the environment.
-    pub fn set(&mut self, name: &str, value: &str) {
-        self.env.retain(|(known, _)| known != name);
+    /// Sets an environment variable.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.env.retain(|(existing, _)| existing != name);
         self.env.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Makes the command another user's: nothing is handed on to it but what that user has.
-    pub fn become_user(&mut self, user: UserIds, home: &str) {
+    /// Runs the command as another user, without the task's ambient capabilities.
+    pub fn switch_user(&mut self, user: UserIds, home: &str) {
         (self.user, self.ambient) = (user, 0);
-        self.set("HOME", home);
+        self.set_env("HOME", home);
     }
 }
 
-/// Reads an environment. A process that has executed a moment ago has none yet, and every task has some.
+/// Reads a process's environment. It is briefly empty right after `exec`, and no task has an empty one, so
+/// that case is retried.
 fn environ(pid: u32) -> io::Result<Vec<u8>> {
-    const TRIES: u32 = 40;
-    for _ in 1..TRIES {
+    const MAX_ATTEMPTS: u32 = 40;
+    for _ in 1..MAX_ATTEMPTS {
         let bytes = fs::read(format!("/proc/{pid}/environ"))?;
         if !bytes.is_empty() {
             return Ok(bytes);
@@ -175,9 +162,9 @@ fn environ(pid: u32) -> io::Result<Vec<u8>> {
     fs::read(format!("/proc/{pid}/environ"))
 }
 
-/// Opens a namespace of a process that is not the agent's own.
+/// Opens a namespace of a process. Returns `None` if the agent is in the same namespace.
 fn foreign_namespace(pid: u32, name: &'static str) -> Result<Option<File>, ExecContextError> {
-    let fail = ExecContextError::unread("the namespaces", pid);
+    let fail = ExecContextError::from_read("the namespaces", pid);
     let path = format!("/proc/{pid}/ns/{name}");
     let theirs = fs::metadata(&path).map_err(&fail)?;
     let ours = fs::metadata(format!("/proc/self/ns/{name}")).map_err(&fail)?;
@@ -189,35 +176,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_like_this_one_needs_nothing_entered() {
+    fn similar_process_needs_no_cgroups_or_namespaces() {
         let mut child = std::process::Command::new("sleep").arg("100").env("SEEN", "yes").spawn().unwrap();
-        let place = hold(child.id()).and_then(|pidfd| ExecContext::of(child.id(), pidfd)).unwrap();
+        let context =
+            open_pidfd(child.id()).and_then(|pidfd| ExecContext::capture(child.id(), pidfd)).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(place.groups.is_empty() && place.namespaces.is_empty() && place.pid_namespace.is_none());
-        assert!(place.env.contains(&("SEEN".into(), "yes".into())));
-        assert_eq!((place.user.uid, place.rlimits.len()), (nix::unistd::geteuid().as_raw(), 16));
-        assert!(place.has_ended(), "the hold outlives the process");
+        assert!(
+            context.cgroups.is_empty() && context.namespaces.is_empty() && context.pid_namespace.is_none()
+        );
+        assert!(context.env.contains(&("SEEN".into(), "yes".into())));
+        assert_eq!((context.user.uid, context.rlimits.len()), (nix::unistd::geteuid().as_raw(), 16));
+        assert!(context.has_exited(), "the pidfd outlives the process");
     }
 
     #[test]
-    fn a_process_that_has_ended_is_said_to_have() {
+    fn exited_process_cannot_be_captured() {
         let mut child = std::process::Command::new("true").spawn().unwrap();
-        let pidfd = hold(child.id()).unwrap();
+        let pidfd = open_pidfd(child.id()).unwrap();
         child.wait().unwrap();
-        assert!(ExecContext::of(child.id(), pidfd).is_err());
-        assert!(matches!(hold(u32::MAX), Err(ExecContextError::Ended { .. })));
+        assert!(ExecContext::capture(child.id(), pidfd).is_err());
+        assert!(matches!(open_pidfd(u32::MAX), Err(ExecContextError::Exited { .. })));
     }
 
     #[test]
-    fn another_user_takes_over_no_privilege() {
+    fn switching_user_drops_ambient_capabilities() {
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
-        let mut place = hold(child.id()).and_then(|pidfd| ExecContext::of(child.id(), pidfd)).unwrap();
+        let mut context =
+            open_pidfd(child.id()).and_then(|pidfd| ExecContext::capture(child.id(), pidfd)).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
-        place.ambient = 1;
-        place.become_user(UserIds { uid: 5, gid: 5, groups: vec![] }, "/home/five");
-        assert_eq!((place.user.uid, place.ambient), (5, 0));
-        assert_eq!(place.env.iter().filter(|(name, _)| name == "HOME").count(), 1);
+        context.ambient = 1;
+        context.switch_user(UserIds { uid: 5, gid: 5, groups: vec![] }, "/home/five");
+        assert_eq!((context.user.uid, context.ambient), (5, 0));
+        assert_eq!(context.env.iter().filter(|(name, _)| name == "HOME").count(), 1);
     }
 }

@@ -13,13 +13,13 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 use super::context::ExecContext;
 
-/// What a child was doing when it failed. The numbers go through a pipe.
+/// A setup step in the child process. The number of a failed step is sent through a pipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Step {
     Session = 1,
     Terminal,
-    Group,
+    Cgroup,
     Limits,
     Ipc,
     Uts,
@@ -36,7 +36,7 @@ impl Step {
     const ALL: [Self; 13] = [
         Self::Session,
         Self::Terminal,
-        Self::Group,
+        Self::Cgroup,
         Self::Limits,
         Self::Ipc,
         Self::Uts,
@@ -53,26 +53,26 @@ impl Step {
         Self::ALL.into_iter().find(|step| *step as u8 == number)
     }
 
-    /// The words after "cannot".
-    pub(super) const fn words(self) -> &'static str {
+    /// Returns the text that follows "cannot" in an error message.
+    pub(super) const fn description(self) -> &'static str {
         match self {
-            Self::Session => "begin a session",
-            Self::Terminal => "get a terminal",
-            Self::Group => "enter the task's control group",
-            Self::Limits => "take over the task's limits",
+            Self::Session => "create a session",
+            Self::Terminal => "acquire a controlling terminal",
+            Self::Cgroup => "enter the task's cgroup",
+            Self::Limits => "apply the task's limits",
             Self::Ipc => "enter the task's ipc namespace",
             Self::Uts => "enter the task's uts namespace",
             Self::Network => "enter the task's network namespace",
             Self::Mounts => "enter the task's mount namespace",
             Self::Workdir => "change to the task's working directory",
-            Self::Capabilities => "take over the task's capabilities",
-            Self::User => "become the user",
-            Self::Privileges => "give up new privileges",
-            Self::Agent => "stay with the agent, which is gone",
+            Self::Capabilities => "apply the task's capabilities",
+            Self::User => "switch user",
+            Self::Privileges => "set no_new_privs",
+            Self::Agent => "start the command because the agent has exited",
         }
     }
 
-    fn of_namespace(flag: CloneFlags) -> Self {
+    fn for_namespace(flag: CloneFlags) -> Self {
         match flag {
             CloneFlags::CLONE_NEWIPC => Self::Ipc,
             CloneFlags::CLONE_NEWUTS => Self::Uts,
@@ -120,17 +120,17 @@ impl Entry {
             // SAFETY: `TIOCSCTTY` takes an integer, not a pointer.
             check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map_err(at(Step::Terminal))?;
         }
-        for group in &context.groups {
-            write(group, b"0").map_err(at(Step::Group))?;
+        for group in &context.cgroups {
+            write(group, b"0").map_err(at(Step::Cgroup))?;
         }
-        self.take_limits().map_err(at(Step::Limits))?;
+        self.apply_limits().map_err(at(Step::Limits))?;
         for (flag, namespace) in &context.namespaces {
-            let failed = |errno| (Step::of_namespace(*flag), Errno::from_raw_os_error(errno as i32));
+            let failed = |errno| (Step::for_namespace(*flag), Errno::from_raw_os_error(errno as i32));
             nix::sched::setns(namespace, *flag).map_err(failed)?;
         }
         process::fchdir(&context.workdir).map_err(at(Step::Workdir))?;
         if self.is_root {
-            self.take_identity()?;
+            self.switch_identity()?;
         }
         if context.no_new_privileges {
             thread::set_no_new_privs(true).map_err(at(Step::Privileges))?;
@@ -139,7 +139,7 @@ impl Entry {
         self.exit_with_agent().map_err(at(Step::Agent))
     }
 
-    fn take_limits(&self) -> Result<(), Errno> {
+    fn apply_limits(&self) -> Result<(), Errno> {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         if let Ok(file) = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty()) {
             // An unprivileged agent may not lower the score, but then it has not raised it either.
@@ -154,7 +154,7 @@ impl Entry {
 
     /// Switches to the user, with at most the task's capabilities. It uses the per-thread system calls,
     /// because libc's wrappers would try to signal the agent's other threads.
-    fn take_identity(&self) -> Result<(), Failure> {
+    fn switch_identity(&self) -> Result<(), Failure> {
         let context = &self.context;
         let (uid, gid) = (Uid::from_raw(context.user.uid), Gid::from_raw(context.user.gid));
         for capability in capabilities(!context.bounding) {
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_step_is_known_by_its_number() {
+    fn step_numbers_round_trip() {
         for step in Step::ALL {
             assert_eq!(Step::from_number(step as u8), Some(step));
         }

@@ -3,19 +3,21 @@
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getsid};
 
-/// Sends SIGHUP to the command's own group. A terminal that is closed does the same to what is in its foreground.
+/// Sends SIGHUP to the command's process group, as closing a terminal would.
 ///
-/// The command must not have been reaped: its number names its group and its session only until then.
+/// The command must not have been reaped yet, because its PID only identifies its group and session until
+/// then.
 pub(super) fn hang_up(leader: u32) {
-    // It may have ended.
+    // The command may already have exited.
     let _ = killpg(pid(leader), Signal::SIGHUP);
 }
 
-/// Sends SIGKILL to every process of the command's session, whatever group a shell has put it in. See [`hang_up`].
+/// Sends SIGKILL to every process in the command's session, including those in other process groups. See
+/// [`hang_up`].
 pub(super) fn kill_session(leader: u32) {
     let leader = pid(leader);
     let pids = executor::processes().map(pid);
-    for member in pids.filter(|one| getsid(Some(*one)) == Ok(leader)) {
+    for member in pids.filter(|candidate| getsid(Some(*candidate)) == Ok(leader)) {
         let _ = kill(member, Signal::SIGKILL);
     }
 }

@@ -8,12 +8,12 @@ pub mod context;
 #[expect(unsafe_code, reason = "two system calls have no suitable safe wrapper")]
 mod enter;
 mod hang_up;
+pub mod pipe;
 mod proc;
 pub mod spawn;
-pub mod wire;
 
 use std::time::Duration;
 
 /// After a command exits, reading stops once its output is idle for this long. Background processes may keep
 /// the pipe open.
-pub(crate) const EXEC_QUIET: Duration = Duration::from_millis(200);
+pub(crate) const EXEC_IDLE_TIMEOUT: Duration = Duration::from_millis(200);

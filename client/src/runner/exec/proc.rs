@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-/// Returns the `cgroup.procs` of every control group that `theirs` is in and `ours` is not, or the first that is not mounted here.
-/// All three are texts of `/proc`: `PID/cgroup`, `self/cgroup`, `self/mountinfo`.
-pub(super) fn groups_to_join(theirs: &str, ours: &str, mountinfo: &str) -> Result<Vec<PathBuf>, String> {
+/// Returns the `cgroup.procs` path of every cgroup that is in `theirs` but not in `ours`. Fails with the
+/// first line whose hierarchy is not mounted.
+///
+/// The arguments are the contents of `/proc/PID/cgroup`, `/proc/self/cgroup` and `/proc/self/mountinfo`.
+pub(super) fn cgroups_to_join(theirs: &str, ours: &str, mountinfo: &str) -> Result<Vec<PathBuf>, String> {
     let ours: Vec<&str> = ours.lines().collect();
     let foreign = theirs.lines().filter(|line| !ours.contains(line));
-    foreign.map(|line| folder_of(line, mountinfo).ok_or_else(|| line.to_owned())).collect()
+    foreign.map(|line| procs_path(line, mountinfo).ok_or_else(|| line.to_owned())).collect()
 }
 
-fn folder_of(line: &str, mountinfo: &str) -> Option<PathBuf> {
+fn procs_path(line: &str, mountinfo: &str) -> Option<PathBuf> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, path) = rest.split_once(':')?;
     mountinfo.lines().find_map(|mount| {
@@ -22,30 +24,30 @@ fn folder_of(line: &str, mountinfo: &str) -> Option<PathBuf> {
         let mut after = after.split(' ');
         let (kind, options) = (after.next()?, after.nth(1)?);
         let has = |controller: &str| options.split(',').any(|option| option == controller);
-        let is_it = match controllers {
+        let matches = match controllers {
             "" => kind == "cgroup2",
             names => kind == "cgroup" && names.split(',').all(has),
         };
         let below = Path::new(path).strip_prefix(root).ok()?;
-        is_it.then(|| Path::new(point).join(below).join("cgroup.procs"))
+        matches.then(|| Path::new(point).join(below).join("cgroup.procs"))
     })
 }
 
-/// Reads `/proc/PID/limits`: the resources with their limits. The kernel writes them in the order of their numbers, in columns. (It lets
-/// more agents read this text than ask by prlimit(2), which wants a capability of its own for another user's process.)
+/// Parses `/proc/PID/limits`, which lists the resources in numeric order and fixed columns. The file is used
+/// instead of prlimit(2), which needs an extra capability for another user's process.
 pub(super) fn rlimits(text: &str) -> Vec<(u32, libc::rlimit)> {
     const SOFT: std::ops::Range<usize> = 26..46;
     const HARD: std::ops::Range<usize> = 47..67;
-    let one = |line: &str, columns: std::ops::Range<usize>| match line.get(columns)?.trim() {
+    let parse = |line: &str, columns: std::ops::Range<usize>| match line.get(columns)?.trim() {
         "unlimited" => Some(libc::RLIM_INFINITY),
         number => number.parse().ok(),
     };
     let lines = (0..).zip(text.lines().skip(1));
-    let limit = |line| Some(libc::rlimit { rlim_cur: one(line, SOFT)?, rlim_max: one(line, HARD)? });
+    let limit = |line| Some(libc::rlimit { rlim_cur: parse(line, SOFT)?, rlim_max: parse(line, HARD)? });
     lines.filter_map(|(resource, line)| Some((resource, limit(line)?))).collect()
 }
 
-/// Reads `/proc/PID/environ`; what is no `NAME=value` in UTF-8 is left out.
+/// Parses `/proc/PID/environ`, skipping entries that are not `NAME=value` in UTF-8.
 pub(super) fn environment(bytes: &[u8]) -> Vec<(String, String)> {
     let entries = bytes.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok());
     let pairs = entries.filter_map(|entry| entry.split_once('='));
@@ -62,42 +64,42 @@ mod tests {
         33 25 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
 
     #[test]
-    fn only_groups_that_differ_are_joined_where_they_are_mounted() {
+    fn only_differing_cgroups_are_joined() {
         let theirs = "9:memory:/minijob/k/t1\n5:cpu,cpuacct:/minijob/k/t1\n2:name=systemd:/docker/x/a\n0::/minijob/k/t1\n";
         let ours = "9:memory:/agent\n5:cpu,cpuacct:/minijob/k/t1\n2:name=systemd:/docker/x/b\n0::/\n";
-        let found = groups_to_join(theirs, ours, MOUNTS).expect("all are mounted");
-        let wanted = ["memory/minijob/k/t1", "systemd/a", "unified/minijob/k/t1"];
-        assert_eq!(found, wanted.map(|path| PathBuf::from(format!("/sys/fs/cgroup/{path}/cgroup.procs"))));
-        assert_eq!(groups_to_join(ours, ours, MOUNTS), Ok(Vec::new()));
+        let found = cgroups_to_join(theirs, ours, MOUNTS).expect("all are mounted");
+        let expected = ["memory/minijob/k/t1", "systemd/a", "unified/minijob/k/t1"];
+        assert_eq!(found, expected.map(|path| PathBuf::from(format!("/sys/fs/cgroup/{path}/cgroup.procs"))));
+        assert_eq!(cgroups_to_join(ours, ours, MOUNTS), Ok(Vec::new()));
     }
 
     #[test]
-    fn a_group_that_cannot_be_reached_is_named() {
-        assert_eq!(groups_to_join("7:pids:/t1\n", "", MOUNTS), Err("7:pids:/t1".into()));
-        assert!(groups_to_join("2:name=systemd:/elsewhere\n", "", MOUNTS).is_err());
+    fn unmounted_cgroup_is_returned_as_error() {
+        assert_eq!(cgroups_to_join("7:pids:/t1\n", "", MOUNTS), Err("7:pids:/t1".into()));
+        assert!(cgroups_to_join("2:name=systemd:/elsewhere\n", "", MOUNTS).is_err());
     }
 
     #[test]
     #[expect(unsafe_code, reason = "no safe wrapper takes a resource by number")]
-    fn limits_are_read_as_the_kernel_writes_them() {
-        let text = std::fs::read_to_string("/proc/self/limits").expect("every process has them");
+    fn parsed_limits_match_getrlimit() {
+        let text = std::fs::read_to_string("/proc/self/limits").expect("read limits");
         let read = rlimits(&text);
         assert_eq!(
             read.iter().map(|(resource, _)| *resource).collect::<Vec<_>>(),
             (0..16).collect::<Vec<_>>()
         );
         for (resource, limit) in read {
-            let mut known = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-            // SAFETY: `known` is a valid, writable `rlimit`.
-            assert_eq!(unsafe { libc::getrlimit(resource as _, &raw mut known) }, 0);
-            assert_eq!((limit.rlim_cur, limit.rlim_max), (known.rlim_cur, known.rlim_max), "{resource}");
+            let mut actual = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+            // SAFETY: `actual` is a valid, writable `rlimit`.
+            assert_eq!(unsafe { libc::getrlimit(resource as _, &raw mut actual) }, 0);
+            assert_eq!((limit.rlim_cur, limit.rlim_max), (actual.rlim_cur, actual.rlim_max), "{resource}");
         }
     }
 
     #[test]
-    fn an_environment_is_read_as_far_as_it_is_one() {
+    fn invalid_environment_entries_are_skipped() {
         let read = environment(b"A=1\0B=x=y\0nonsense\0=z\0\xff=1\0EMPTY=\0");
-        let wanted = [("A", "1"), ("B", "x=y"), ("EMPTY", "")];
-        assert_eq!(read, wanted.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let expected = [("A", "1"), ("B", "x=y"), ("EMPTY", "")];
+        assert_eq!(read, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 }

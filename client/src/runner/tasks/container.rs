@@ -5,30 +5,30 @@ use std::path::{Path, PathBuf};
 use client_core::spec::Spec;
 use proto::model::{self, Group, Mount, Network, Task, TaskFile, VolumeSource};
 
-use super::folders::Folders;
-use crate::drivers::container::{EngineVolume, Publish};
+use super::dirs::TaskDirs;
+use crate::drivers::container::{DockerVolume, Publish};
 use crate::drivers::{Bind, Container};
 
-/// Where a container finds its own directory.
+/// Mount point of the task directory in a container.
 pub const TASK_DIR: &str = "/minijob/task";
-/// Where it finds the one that the tasks of its allocation share.
+/// Mount point of the allocation's shared directory in a container.
 pub const ALLOC_DIR: &str = "/minijob/alloc";
 
-/// A container asks for what only root of the node may have, and its owner gives that to no task.
+/// A container requests root-equivalent access on a node that does not allow it.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "docker.{key}: this node lets no task be root; add `allow_root: true` to its agent.yml, or run the job where that is said"
+    "docker.{key}: requires root access, which this node does not allow; add `allow_root: true` to its agent.yml, or run the job on a node that allows it"
 )]
-pub struct NotAllowed {
-    /// Which key of `docker`.
+pub struct RootNotAllowed {
+    /// The offending key of the `docker` section.
     pub key: &'static str,
 }
 
-/// Checks that a container asks for nothing that makes it root of the node.
+/// Checks that a container requests no root-equivalent access, unless `allow_root` is set.
 ///
 /// # Errors
-/// With the first key that does.
-pub fn check(settings: &model::Container, allow_root: bool) -> Result<(), NotAllowed> {
+/// Names the first key that requests such access.
+pub fn check(settings: &model::Container, allow_root: bool) -> Result<(), RootNotAllowed> {
     let wants_root = [
         ("privileged", settings.privileged),
         ("cap_add", !settings.cap_add.is_empty()),
@@ -37,12 +37,12 @@ pub fn check(settings: &model::Container, allow_root: bool) -> Result<(), NotAll
         ("security_opt", settings.security_opt.iter().any(|option| option.contains("unconfined"))),
     ];
     match wants_root.into_iter().find(|(_, wants)| *wants && !allow_root) {
-        Some((key, _)) => Err(NotAllowed { key }),
+        Some((key, _)) => Err(RootNotAllowed { key }),
         None => Ok(()),
     }
 }
 
-/// Returns the container of a task.
+/// Builds the container settings of a task.
 #[must_use]
 pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, label: String) -> Container {
     let group = &spec.group;
@@ -53,17 +53,18 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
         settings: settings.clone(),
         user: task.user.clone(),
         publish,
-        volumes: task.mounts.iter().filter_map(|mount| engine_volume(group, mount)).collect(),
+        volumes: task.mounts.iter().filter_map(|mount| docker_volume(group, mount)).collect(),
         has_siblings: has_siblings(group),
-        shares: is_shared.then(|| Box::new(holder(spec, settings, label.clone()))),
+        sandbox: is_shared.then(|| Box::new(sandbox(spec, settings, label.clone()))),
         label,
     }
 }
 
-/// Returns whether containers have to find each other: there is more than one address.
+/// Returns whether the group has more than one container address, so that its containers need name
+/// resolution.
 fn has_siblings(group: &Group) -> bool {
     let on = |network: Network| {
-        let is_on = move |task: &Task| task.container().is_some_and(|it| it.network == network);
+        let is_on = move |task: &Task| task.container().is_some_and(|container| container.network == network);
         group.tasks.values().filter(|task| is_on(task)).count()
     };
     on(Network::Bridge) + on(Network::Shared).min(1) > 1
@@ -71,47 +72,49 @@ fn has_siblings(group: &Group) -> bool {
 
 fn publish(spec: &Spec, task: &str) -> Vec<Publish> {
     let ports = spec.group.published_by(task).filter_map(|(name, port)| {
-        let outside = *spec.ports.get(name)?;
-        let inside = port.to.unwrap_or(outside);
-        Some(Publish { outside, inside, protocol: port.protocol, address: port.address })
+        let host_port = *spec.ports.get(name)?;
+        let container_port = port.to.unwrap_or(host_port);
+        Some(Publish { host_port, container_port, protocol: port.protocol, address: port.address })
     });
     ports.collect()
 }
 
-/// Returns the container that holds the address which others have in common: whatever one of them says of its network holds for all.
-fn holder(spec: &Spec, like: &model::Container, label: String) -> Container {
+/// Builds the sandbox container for `network: shared`. It combines the network settings of all containers
+/// that share it.
+fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
     let group = &spec.group;
-    let is_shared = |task: &Task| task.container().filter(|it| it.network == Network::Shared).is_some();
+    let is_shared =
+        |task: &Task| task.container().filter(|container| container.network == Network::Shared).is_some();
     let names = || group.tasks.iter().filter(|(_, task)| is_shared(task)).map(|(name, _)| name);
-    let mut settings = model::Container::new(&like.image);
-    settings.digest.clone_from(&like.digest);
+    let mut settings = model::Container::new(&base.image);
+    settings.digest.clone_from(&base.digest);
     settings.entrypoint = Some(vec!["/minijob/pause".into()]);
     settings.init = false;
-    settings.hostname = like.hostname.clone().or_else(|| Some(spec.group_name.clone()));
+    settings.hostname = base.hostname.clone().or_else(|| Some(spec.group_name.clone()));
     settings.aliases = names().cloned().collect();
-    for it in group.tasks.values().filter(|task| is_shared(task)).filter_map(|task| task.container()) {
+    for member in group.tasks.values().filter(|task| is_shared(task)).filter_map(|task| task.container()) {
         let lists = [
-            (&mut settings.aliases, &it.aliases),
-            (&mut settings.extra_hosts, &it.extra_hosts),
-            (&mut settings.dns, &it.dns),
-            (&mut settings.dns_search, &it.dns_search),
-            (&mut settings.dns_options, &it.dns_options),
+            (&mut settings.aliases, &member.aliases),
+            (&mut settings.extra_hosts, &member.extra_hosts),
+            (&mut settings.dns, &member.dns),
+            (&mut settings.dns_search, &member.dns_search),
+            (&mut settings.dns_options, &member.dns_options),
         ];
         lists.into_iter().for_each(|(all, own)| all.extend(own.iter().cloned()));
-        settings.sysctls.extend(it.sysctls.clone());
+        settings.sysctls.extend(member.sysctls.clone());
     }
     Container {
         publish: names().flat_map(|name| publish(spec, name)).collect(),
         has_siblings: has_siblings(group),
         label,
-        ..Container::new_of(settings)
+        ..Container::from_settings(settings)
     }
 }
 
-fn engine_volume(group: &Group, mount: &Mount) -> Option<EngineVolume> {
+fn docker_volume(group: &Group, mount: &Mount) -> Option<DockerVolume> {
     let volume = group.volumes.get(&mount.volume)?;
     let VolumeSource::Docker(name) = &volume.source else { return None };
-    Some(EngineVolume {
+    Some(DockerVolume {
         name: name.clone(),
         target: PathBuf::from(&mount.to),
         read_only: volume.read_only || mount.read_only,
@@ -119,25 +122,27 @@ fn engine_volume(group: &Group, mount: &Mount) -> Option<EngineVolume> {
     })
 }
 
-/// Splits the files of a container: those in its own directory, and those that it finds elsewhere, as paths below a directory for them.
+/// Splits a container's files into those in the task directory and those with absolute paths. The latter are
+/// returned relative to the staging directory.
 #[must_use]
 pub fn split_files(files: &[TaskFile]) -> (Vec<TaskFile>, Vec<TaskFile>) {
-    let (elsewhere, own): (Vec<&TaskFile>, Vec<&TaskFile>) =
+    let (absolute, relative): (Vec<&TaskFile>, Vec<&TaskFile>) =
         files.iter().partition(|file| file.to.starts_with('/'));
-    let below = |file: &TaskFile| TaskFile { to: file.to.trim_start_matches('/').to_owned(), ..file.clone() };
-    (own.into_iter().cloned().collect(), elsewhere.into_iter().map(below).collect())
+    let strip_root =
+        |file: &TaskFile| TaskFile { to: file.to.trim_start_matches('/').to_owned(), ..file.clone() };
+    (relative.into_iter().cloned().collect(), absolute.into_iter().map(strip_root).collect())
 }
 
-/// Returns what a container sees of its allocation's folders, and of the files that are elsewhere.
+/// Returns the bind mounts for the task directory, the shared directory and the files with absolute paths.
 #[must_use]
-pub fn binds(folders: &Folders, elsewhere: &[TaskFile]) -> Vec<Bind> {
+pub fn binds(dirs: &TaskDirs, absolute: &[TaskFile]) -> Vec<Bind> {
     let bind = |source: &Path, target: &str| Bind {
         source: source.to_owned(),
         target: PathBuf::from(target),
         read_only: false,
     };
-    let own = [bind(&folders.task, TASK_DIR), bind(&folders.shared, ALLOC_DIR)];
-    let files = elsewhere.iter().map(|file| bind(&folders.files.join(&file.to), &format!("/{}", file.to)));
+    let own = [bind(&dirs.task, TASK_DIR), bind(&dirs.shared, ALLOC_DIR)];
+    let files = absolute.iter().map(|file| bind(&dirs.files.join(&file.to), &format!("/{}", file.to)));
     own.into_iter().chain(files).collect()
 }
 
@@ -149,30 +154,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_volumes_and_siblings_follow_from_the_group() {
+    fn ports_volumes_and_siblings_come_from_group() {
         let mut spec = spec(JobType::Service, &["web", "db"]);
         for (name, task) in &mut spec.group.tasks {
             let mut container = model::Container::new(name);
             container.ports = if name == "web" { vec!["http".into()] } else { Vec::new() };
-            **task = Task::of_container(container);
+            **task = Task::from_container(container);
         }
         spec.group.ports.insert("http".into(), Port { to: Some(80), ..Port::DYNAMIC });
-        let volume = Volume::of(VolumeSource::Docker("pg".into()));
+        let volume = Volume::new(VolumeSource::Docker("pg".into()));
         spec.group.volumes.insert("data".into(), volume);
         let mount = Mount { volume: "data".into(), to: "/data".into(), read_only: true };
         spec.group.tasks.get_mut("db").unwrap().mounts.push(mount);
-        let made = |name: &str| {
+        let build = |name: &str| {
             let settings = spec.group.tasks[name].container().unwrap().clone();
             container(&spec, name, &settings, String::new())
         };
-        let (web, db) = (made("web"), made("db"));
+        let (web, db) = (build("web"), build("db"));
         assert!(web.has_siblings && db.has_siblings && db.publish.is_empty() && web.volumes.is_empty());
-        assert_eq!((web.publish[0].outside, web.publish[0].inside), (20_001, 80));
+        assert_eq!((web.publish[0].host_port, web.publish[0].container_port), (20_001, 80));
         assert_eq!((db.volumes[0].name.as_str(), db.volumes[0].read_only), ("pg", true));
     }
 
     #[test]
-    fn what_makes_it_root_of_the_node_is_for_its_owner_to_allow() {
+    fn privileged_container_requires_allow_root() {
         let settings = model::Container { privileged: true, ..model::Container::new("a") };
         assert!(check(&settings, true).is_ok());
         let error = check(&settings, false).unwrap_err().to_string();
@@ -181,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn files_elsewhere_are_mounted_one_by_one() {
+    fn absolute_files_are_mounted_individually() {
         let file = |to: &str| TaskFile { to: to.into(), content: "x".into(), mode: 0o644 };
-        let (own, elsewhere) = split_files(&[file("local/a"), file("/etc/nginx/nginx.conf")]);
-        assert_eq!((own[0].to.as_str(), elsewhere[0].to.as_str()), ("local/a", "etc/nginx/nginx.conf"));
-        let binds = binds(&Folders::of(Path::new("/data/x"), "web"), &elsewhere);
+        let (relative, absolute) = split_files(&[file("local/a"), file("/etc/nginx/nginx.conf")]);
+        assert_eq!((relative[0].to.as_str(), absolute[0].to.as_str()), ("local/a", "etc/nginx/nginx.conf"));
+        let binds = binds(&TaskDirs::new(Path::new("/data/x"), "web"), &absolute);
         let last = binds.last().unwrap();
         assert_eq!(last.target, Path::new("/etc/nginx/nginx.conf"));
         assert!(last.source.ends_with("files/web/etc/nginx/nginx.conf"), "{last:?}");

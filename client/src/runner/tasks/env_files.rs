@@ -8,71 +8,67 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use jobspec::envfile::{self, BYTES_MAX};
+use jobspec::envfile::{self, MAX_BYTES};
 use proto::model::NodeEnvFile;
 
 use super::user::UserPolicy;
 use crate::drivers::UserIds;
 
-/// Why an environment file cannot be used. Every one names the file.
+/// An environment file cannot be used. The message names the file.
 #[derive(Debug, thiserror::Error)]
-#[error("env_files: {path}: {fault}")]
+#[error("env_files: {path}: {kind}")]
 pub struct ReadEnvError {
-    /// Which.
     pub path: String,
-    /// Why.
-    pub fault: EnvFault,
+    pub kind: EnvErrorKind,
 }
 
-/// What is wrong with the file.
+/// The problem with an environment file.
 #[derive(Debug, thiserror::Error)]
-pub enum EnvFault {
-    /// There is none.
-    #[error("there is no such file on this node (`optional: true` starts the task without it)")]
+pub enum EnvErrorKind {
+    #[error("file not found on this node (set `optional: true` to start the task without it)")]
     Missing,
-    /// The system refuses.
-    #[error("cannot read it: {0}")]
+    #[error("cannot read file: {0}")]
     Read(io::Error),
-    /// The task's user may not read it.
-    #[error("user {0} of the task may not read it: give that user the right to, or name another `user`")]
-    NotForUser(u32),
-    /// It is a folder, a device, a pipe.
-    #[error("it is no regular file")]
+    /// The task's user has no permission to read the file.
+    #[error("not readable by the task's user {0}: grant that user read access, or set another `user`")]
+    NotReadableByUser(u32),
+    /// The path is a directory, device or pipe.
+    #[error("not a regular file")]
     NotRegular,
-    /// It is larger than [`BYTES_MAX`].
-    #[error("it is larger than {} KiB", BYTES_MAX >> 10)]
+    /// The file exceeds [`MAX_BYTES`].
+    #[error("file exceeds {} KiB", MAX_BYTES >> 10)]
     TooLarge,
-    /// It is not text.
-    #[error("it is not UTF-8")]
+    #[error("not valid UTF-8")]
     NotText,
-    /// A line makes no sense.
+    /// A line cannot be parsed.
     #[error("{0}")]
     Line(envfile::EnvFileError),
 }
 
 impl ReadEnvError {
-    /// Returns the system's number, 0 when there is none.
+    /// Returns the OS error code, or 0 if there is none.
     #[must_use]
     pub fn errno(&self) -> i32 {
-        match &self.fault {
-            EnvFault::Missing => libc::ENOENT,
-            EnvFault::Read(error) => error.raw_os_error().unwrap_or(0),
-            EnvFault::NotForUser(_) => libc::EACCES,
+        match &self.kind {
+            EnvErrorKind::Missing => libc::ENOENT,
+            EnvErrorKind::Read(error) => error.raw_os_error().unwrap_or(0),
+            EnvErrorKind::NotReadableByUser(_) => libc::EACCES,
             _ => 0,
         }
     }
 
-    /// Returns whether the next try must fail as well: a disk that does not answer may do so later, a file has to be mended.
+    /// Returns whether a retry would fail too. I/O errors may be transient, but the other problems require a
+    /// fix.
     #[must_use]
-    pub fn is_hopeless(&self) -> bool {
-        !matches!(&self.fault, EnvFault::Read(error) if error.kind() != io::ErrorKind::PermissionDenied)
+    pub fn is_permanent(&self) -> bool {
+        !matches!(&self.kind, EnvErrorKind::Read(error) if error.kind() != io::ErrorKind::PermissionDenied)
     }
 }
 
-/// Reads one file; none when it is missing and may be. Blocks on the disk.
+/// Reads one environment file. A missing optional file counts as empty. Performs blocking I/O.
 ///
 /// # Errors
-/// [`ReadEnvError`], which names the file and never what is in it.
+/// [`ReadEnvError`], which names the file but never quotes its contents.
 pub fn read(
     file: &NodeEnvFile,
     path: &str,
@@ -80,46 +76,47 @@ pub fn read(
     policy: &UserPolicy,
 ) -> Result<Vec<(String, String)>, ReadEnvError> {
     let user = user.filter(|_| !policy.allow_root);
-    match read_text(Path::new(path), user).and_then(|text| envfile::parse(&text).map_err(EnvFault::Line)) {
-        Err(EnvFault::Missing) if file.optional => Ok(Vec::new()),
-        result => result.map_err(|fault| ReadEnvError { path: path.to_owned(), fault }),
+    match read_text(Path::new(path), user).and_then(|text| envfile::parse(&text).map_err(EnvErrorKind::Line))
+    {
+        Err(EnvErrorKind::Missing) if file.optional => Ok(Vec::new()),
+        result => result.map_err(|kind| ReadEnvError { path: path.to_owned(), kind }),
     }
 }
 
-fn read_text(path: &Path, user: Option<&UserIds>) -> Result<String, EnvFault> {
-    let fault = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => EnvFault::Missing,
-        _ => EnvFault::Read(error),
+fn read_text(path: &Path, user: Option<&UserIds>) -> Result<String, EnvErrorKind> {
+    let to_kind = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => EnvErrorKind::Missing,
+        _ => EnvErrorKind::Read(error),
     };
     if let Some(user) = user {
-        let path = path.canonicalize().map_err(fault)?;
-        for folder in path.ancestors().skip(1) {
-            let meta = folder.metadata().map_err(fault)?;
-            if !may(user, &meta, 0o1) {
-                return Err(EnvFault::NotForUser(user.uid));
+        let path = path.canonicalize().map_err(to_kind)?;
+        for parent in path.ancestors().skip(1) {
+            let meta = parent.metadata().map_err(to_kind)?;
+            if !has_permission(user, &meta, 0o1) {
+                return Err(EnvErrorKind::NotReadableByUser(user.uid));
             }
         }
     }
-    // A pipe without a writer would hold up the start for ever.
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(fault)?;
-    let meta = file.metadata().map_err(EnvFault::Read)?;
+    // Without `O_NONBLOCK`, a pipe with no writer would block the start forever.
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(to_kind)?;
+    let meta = file.metadata().map_err(EnvErrorKind::Read)?;
     if !meta.is_file() {
-        return Err(EnvFault::NotRegular);
+        return Err(EnvErrorKind::NotRegular);
     }
-    // Of the open file: the path may lead elsewhere by now.
-    if let Some(user) = user.filter(|user| !may(user, &meta, 0o4)) {
-        return Err(EnvFault::NotForUser(user.uid));
+    // Check the open file, because the path may have been replaced in the meantime.
+    if let Some(user) = user.filter(|user| !has_permission(user, &meta, 0o4)) {
+        return Err(EnvErrorKind::NotReadableByUser(user.uid));
     }
     let mut bytes = Vec::new();
-    file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(EnvFault::Read)?;
-    if bytes.len() > BYTES_MAX {
-        return Err(EnvFault::TooLarge);
+    file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(EnvErrorKind::Read)?;
+    if bytes.len() > MAX_BYTES {
+        return Err(EnvErrorKind::TooLarge);
     }
-    String::from_utf8(bytes).map_err(|_| EnvFault::NotText)
+    String::from_utf8(bytes).map_err(|_| EnvErrorKind::NotText)
 }
 
-/// Returns whether the permission bits give a user this right (4: read, 1: pass).
-fn may(user: &UserIds, meta: &Metadata, right: u32) -> bool {
+/// Returns whether the mode bits give `user` a permission: 4 for read, or 1 for search.
+fn has_permission(user: &UserIds, meta: &Metadata, permission: u32) -> bool {
     let shift = if meta.uid() == user.uid {
         6
     } else if meta.gid() == user.gid || user.groups.contains(&meta.gid()) {
@@ -127,7 +124,7 @@ fn may(user: &UserIds, meta: &Metadata, right: u32) -> bool {
     } else {
         0
     };
-    user.uid == 0 || meta.mode() & (right << shift) != 0
+    user.uid == 0 || meta.mode() & (permission << shift) != 0
 }
 
 #[cfg(test)]
@@ -137,47 +134,47 @@ mod tests {
     use super::super::user::DefaultUser;
     use super::*;
 
-    const OPEN: UserPolicy = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
+    const ALLOW_ROOT: UserPolicy = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
 
     fn read_at(path: &Path, optional: bool) -> Result<Vec<(String, String)>, ReadEnvError> {
         let path = path.display().to_string();
-        read(&NodeEnvFile { path: path.clone(), optional }, &path, None, &OPEN)
+        read(&NodeEnvFile { path: path.clone(), optional }, &path, None, &ALLOW_ROOT)
     }
 
     #[test]
-    fn a_missing_file_is_hopeless_by_its_name_unless_it_is_optional() {
+    fn missing_file_is_permanent_error_unless_optional() {
         let path = Path::new("/no/such/file.env");
-        let error = read_at(path, false).expect_err("it is missing");
-        assert!(error.is_hopeless() && error.to_string().contains("/no/such/file.env"), "{error}");
-        assert_eq!(read_at(path, true).expect("it may be missing"), []);
+        let error = read_at(path, false).expect_err("the file is missing");
+        assert!(error.is_permanent() && error.to_string().contains("/no/such/file.env"), "{error}");
+        assert_eq!(read_at(path, true).expect("the file is optional"), []);
     }
 
     #[test]
-    fn a_file_that_is_none_or_too_large_or_broken_is_an_error_that_names_it() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn irregular_oversized_or_invalid_file_is_an_error() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("x.env");
-        assert!(matches!(read_at(dir.path(), true).expect_err("a folder").fault, EnvFault::NotRegular));
+        assert!(matches!(read_at(dir.path(), true).expect_err("a directory").kind, EnvErrorKind::NotRegular));
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
-        assert!(matches!(read_at(&path, true).expect_err("a pipe").fault, EnvFault::NotRegular));
-        std::fs::remove_file(&path).expect("it goes");
-        std::fs::write(&path, vec![b'#'; BYTES_MAX + 1]).expect("it is written");
-        assert!(matches!(read_at(&path, true).expect_err("huge").fault, EnvFault::TooLarge));
-        std::fs::write(&path, "A=1\nroot:secret").expect("it is written");
+        assert!(matches!(read_at(&path, true).expect_err("a pipe").kind, EnvErrorKind::NotRegular));
+        std::fs::remove_file(&path).expect("remove file");
+        std::fs::write(&path, vec![b'#'; MAX_BYTES + 1]).expect("write file");
+        assert!(matches!(read_at(&path, true).expect_err("huge").kind, EnvErrorKind::TooLarge));
+        std::fs::write(&path, "A=1\nroot:secret").expect("write file");
         let error = read_at(&path, true).expect_err("broken").to_string();
         assert!(error.contains("x.env: line 2") && !error.contains("secret"), "{error}");
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn only_files_that_the_tasks_user_may_read_are_read_as_root() {
+    fn only_files_readable_by_task_user_are_read_as_root() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("secret.env");
-        std::fs::write(&path, "PASSWORD=x").expect("it is written");
+        std::fs::write(&path, "PASSWORD=x").expect("write file");
         let set = |path: &Path, mode| {
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("it is set");
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("set permissions");
         };
-        let closed = UserPolicy { allow_root: false, ..OPEN };
+        let no_root = UserPolicy { allow_root: false, ..ALLOW_ROOT };
         let nobody = UserIds { uid: 65534, gid: 65534, groups: vec![] };
         let text = path.display().to_string();
         let file = NodeEnvFile { path: text.clone(), optional: false };
@@ -185,12 +182,15 @@ mod tests {
 
         set(dir.path(), 0o755);
         set(&path, 0o600);
-        let error = for_nobody(&closed).expect_err("it is another's");
-        assert!(matches!(error.fault, EnvFault::NotForUser(65534)) && error.is_hopeless(), "{error}");
-        assert_eq!(for_nobody(&OPEN).expect("tasks may be root here").len(), 1);
+        let error = for_nobody(&no_root).expect_err("the file belongs to another user");
+        assert!(
+            matches!(error.kind, EnvErrorKind::NotReadableByUser(65534)) && error.is_permanent(),
+            "{error}"
+        );
+        assert_eq!(for_nobody(&ALLOW_ROOT).expect("allow_root skips the check").len(), 1);
         set(&path, 0o644);
-        assert_eq!(for_nobody(&closed).expect("anybody may").len(), 1);
+        assert_eq!(for_nobody(&no_root).expect("the file is world-readable").len(), 1);
         set(dir.path(), 0o700);
-        assert!(for_nobody(&closed).is_err(), "nobody may not pass the folder");
+        assert!(for_nobody(&no_root).is_err(), "user `nobody` cannot search the directory");
     }
 }

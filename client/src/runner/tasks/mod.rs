@@ -5,9 +5,9 @@
 
 pub mod additions;
 pub mod container;
+pub mod dirs;
 pub mod env_files;
 pub mod files;
-pub mod folders;
 pub mod node_settings;
 pub mod perform;
 pub mod prepare;

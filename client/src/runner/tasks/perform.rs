@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::spec::Spec;
-use client_core::task_machine::{AttemptEnd, TaskEvent};
+use client_core::task_machine::{AttemptExit, TaskEvent};
 use proto::ids::AllocId;
-use proto::model::{EndReason, TaskFile};
+use proto::model::{ExitReason, TaskFile};
 use proto::time::{BootTime, Timestamp};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
@@ -18,42 +18,42 @@ use tokio_util::task::TaskTracker;
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
 use super::templates;
-use crate::discovery::lookup::Lookup;
+use crate::discovery::lookup::Resolver;
 use crate::drivers::{
-    AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, EndCause, Ended, Gone, StartSpec,
+    AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, StartSpec, Unavailable,
 };
-use crate::store::allocs::Allocs;
+use crate::store::allocs::AllocStore;
 
 /// Maximum number of concurrent blocking disk operations. Bounds the thread count when many allocations
 /// arrive at once.
-pub(crate) const DISK_AT_ONCE: usize = 32;
+pub(crate) const MAX_DISK_OPS: usize = 32;
 
-/// What all tasks of this agent share.
+/// Dependencies shared by all tasks of the agent.
 pub struct Context {
-    /// Runs them.
     pub driver: Arc<dyn Driver>,
-    /// Where records and folders are.
-    pub store: Allocs,
-    /// Where they run and what they may use there.
-    pub local: watch::Receiver<Arc<NodeSettings>>,
-    /// Knows when all work has ended, that on other threads too: the data directory is in use until then.
+    /// Storage for allocation records and directories.
+    pub store: AllocStore,
+    /// The current node settings.
+    pub settings: watch::Receiver<Arc<NodeSettings>>,
+    /// Tracks background work, including blocking threads. The data directory is in use until all of it has
+    /// finished.
     pub tracker: TaskTracker,
-    /// Knows what templates ask of others.
-    pub lookup: Lookup,
-    /// Bounds work on other threads, see `DISK_AT_ONCE`.
+    /// Consul lookups for templates.
+    pub lookup: Resolver,
+    /// Limits concurrent blocking work to `MAX_DISK_OPS`.
     pub disk: Semaphore,
 }
 
 impl Context {
-    /// Does what blocks on the disk on another thread, a few at a time.
+    /// Runs blocking disk I/O on another thread, with limited concurrency.
     ///
     /// # Errors
-    /// When the work panicked.
-    pub async fn on_disk<T: Send + 'static>(
+    /// If `work` panics.
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        // It is never closed; without a permit the work is only less bounded.
+        // The semaphore is never closed, so acquiring cannot fail.
         let permit = self.disk.acquire().await;
         let outcome = self.tracker.spawn_blocking(work).await;
         drop(permit);
@@ -61,8 +61,10 @@ impl Context {
     }
 }
 
-/// Starts one attempt and returns what came of it. `cancel`: a stop was ordered; what the driver was not asked for yet is
-/// never asked for, and what may have reached it is looked up. `deadline`: that of its fence.
+/// Starts one attempt and returns the resulting event. `deadline` is its fence deadline.
+///
+/// `cancel` signals a stop request. No further start request is sent after it, and the driver is queried for
+/// one that may already have arrived.
 pub async fn start(
     context: Arc<Context>,
     spec: Arc<Spec>,
@@ -71,32 +73,32 @@ pub async fn start(
     cancel: CancellationToken,
 ) -> TaskEvent {
     let attempt = id.attempt;
-    let made = tokio::select! {
-        made = templates::make(&context, &spec, &id) => made,
+    let rendered = tokio::select! {
+        rendered = templates::render_all(&context, &spec, &id) => rendered,
         () = cancel.cancelled() => return find(&context, &id).await,
     };
-    let prepared = match made {
-        Ok(made) => prepare_elsewhere(&context, spec, id.clone(), made.files).await,
-        Err(why) => Err(why),
+    let prepared = match rendered {
+        Ok(rendered) => prepare_blocking(&context, spec, id.clone(), rendered.files).await,
+        Err(failure) => Err(failure),
     };
     let start = match prepared {
         Ok(start) => Box::new(StartSpec { deadline_boot_ms: deadline.map(|at| at.0), ..*start }),
-        Err((reason, hopeless)) => return TaskEvent::StartFailed { attempt, reason, hopeless },
+        Err((reason, permanent)) => return TaskEvent::StartFailed { attempt, reason, permanent },
     };
-    let mut pause = DRIVER_RETRY_FIRST;
+    let mut backoff = DRIVER_RETRY_FIRST;
     loop {
         if cancel.is_cancelled() {
             return find(&context, &id).await;
         }
-        let mut answer = context.driver.start((*start).clone());
-        let answer = tokio::select! {
-            answer = &mut answer => answer,
+        let mut result = context.driver.start((*start).clone());
+        let result = tokio::select! {
+            result = &mut result => result,
             () = cancel.cancelled() => {
-                context.driver.call_off(&id);
-                answer.await
+                context.driver.cancel_start(&id);
+                result.await
             }
         };
-        match answer {
+        match result {
             Ok(Ok(started)) => {
                 return TaskEvent::Started {
                     attempt,
@@ -106,114 +108,117 @@ pub async fn start(
             }
             Ok(Err(failure)) => {
                 let errno = failure.errno.unwrap_or(0);
-                let reason = EndReason::StartFailed { step: failure.step, errno, message: failure.message };
-                return TaskEvent::StartFailed { attempt, reason, hopeless: failure.hopeless };
+                let reason = ExitReason::StartFailed { step: failure.step, errno, message: failure.message };
+                return TaskEvent::StartFailed { attempt, reason, permanent: failure.permanent };
             }
-            Err(gone) => {
-                tracing::warn!(attempt = %id, error = %gone, "the driver did not answer to a start");
-                let _ = tokio::time::timeout(pause, cancel.cancelled()).await;
-                pause = (pause * 2).min(DRIVER_RETRY_MAX);
+            Err(error) => {
+                tracing::warn!(attempt = %id, error = %error, "driver did not respond to a start request");
+                let _ = tokio::time::timeout(backoff, cancel.cancelled()).await;
+                backoff = (backoff * 2).min(DRIVER_RETRY_MAX);
             }
         }
     }
 }
 
-async fn prepare_elsewhere(
+async fn prepare_blocking(
     context: &Arc<Context>,
     spec: Arc<Spec>,
     id: AttemptId,
-    made: Vec<TaskFile>,
-) -> Result<Box<StartSpec>, (EndReason, bool)> {
-    let local = context.local.borrow().clone();
-    let folder = context.store.folder(AllocId(id.alloc));
+    rendered: Vec<TaskFile>,
+) -> Result<Box<StartSpec>, (ExitReason, bool)> {
+    let node_settings = context.settings.borrow().clone();
+    let dir = context.store.alloc_dir(AllocId(id.alloc));
     let work = move || {
-        prepare(AllocId(id.alloc), &spec, &id.task, id.attempt, &local, &folder, &made)
+        prepare(AllocId(id.alloc), &spec, &id.task, id.attempt, &node_settings, &dir, &rendered)
             .map(Box::new)
             .map_err(|error| error.reason())
     };
-    context.on_disk(work).await.unwrap_or_else(|error| {
-        let message = format!("a defect of the agent: {error}");
-        Err((EndReason::StartFailed { step: "prepare".into(), errno: 0, message }, false))
+    context.run_blocking(work).await.unwrap_or_else(|error| {
+        let message = format!("internal error: {error}");
+        Err((ExitReason::StartFailed { step: "prepare".into(), errno: 0, message }, false))
     })
 }
 
-/// Returns whether the driver has an attempt that it may or may not have been asked for.
+/// Checks whether the driver has an attempt whose start request may or may not have arrived.
 async fn find(context: &Context, id: &AttemptId) -> TaskEvent {
     let attempt = id.attempt;
-    let listed = until_answered(|| context.driver.list()).await;
-    match listed.into_iter().find(|known| known.id == *id) {
-        Some(known) => TaskEvent::Started { attempt, pid: known.pid, at: Timestamp(known.started_at_ms) },
+    let listed = retry_until_available(|| context.driver.list()).await;
+    match listed.into_iter().find(|info| info.id == *id) {
+        Some(info) => TaskEvent::Started { attempt, pid: info.pid, at: Timestamp(info.started_at_ms) },
         None => TaskEvent::Unknown { attempt },
     }
 }
 
-/// Ends one attempt. Returns [`TaskEvent::Unknown`] when the driver does not know it; its end comes from the driver.
+/// Requests a stop of one attempt. Returns [`TaskEvent::Unknown`] if the driver does not know it. Otherwise
+/// the exit arrives through the driver's exit stream.
 pub async fn stop(context: Arc<Context>, id: AttemptId, signal: i32, timeout: Duration) -> Option<TaskEvent> {
-    let refused = until_answered(|| context.driver.stop(id.clone(), signal, timeout)).await.err()?;
-    if refused.kind == "unknown" {
+    let rejection = retry_until_available(|| context.driver.stop(id.clone(), signal, timeout)).await.err()?;
+    if rejection.kind == "unknown" {
         return Some(TaskEvent::Unknown { attempt: id.attempt });
     }
-    tracing::error!(attempt = %id, error = %refused, "the driver will not stop an attempt");
+    tracing::error!(attempt = %id, error = %rejection, "driver rejected a stop request");
     None
 }
 
-/// Moves the fence of one attempt, once: when nobody answers, the next heartbeat moves it further.
+/// Extends the fence deadline of one attempt. A failure is not retried, because the next heartbeat extends it
+/// again.
 pub async fn renew(context: Arc<Context>, id: AttemptId, deadline: BootTime) {
     match context.driver.set_deadline(id.clone(), Some(deadline.0)).await {
         Ok(Ok(())) => {}
-        // It has ended, or its start is still on its way with a deadline of its own.
-        Ok(Err(refused)) => tracing::debug!(attempt = %id, error = %refused, "its fence was not moved"),
-        Err(gone) => tracing::warn!(attempt = %id, error = %gone, "its fence was not moved"),
+        // The attempt has exited, or is still starting with its own deadline.
+        Ok(Err(rejection)) => {
+            tracing::debug!(attempt = %id, error = %rejection, "cannot extend fence deadline")
+        }
+        Err(error) => tracing::warn!(attempt = %id, error = %error, "cannot extend fence deadline"),
     }
 }
 
-/// Lets the driver forget one attempt whose end is saved.
-pub async fn forget(context: Arc<Context>, id: AttemptId) {
-    if let Err(refused) = until_answered(|| context.driver.collect(id.clone())).await {
-        tracing::warn!(attempt = %id, error = %refused, "the driver will not forget an attempt");
+/// Tells the driver to discard an attempt whose exit has been saved.
+pub async fn collect(context: Arc<Context>, id: AttemptId) {
+    if let Err(rejection) = retry_until_available(|| context.driver.collect(id.clone())).await {
+        tracing::warn!(attempt = %id, error = %rejection, "driver rejected a collect request");
     }
 }
 
-/// The attempt's full name.
 #[must_use]
 pub fn attempt_id(alloc: AllocId, task: &str, attempt: u32) -> AttemptId {
     AttemptId { alloc: alloc.0, task: task.to_owned(), attempt }
 }
 
-/// Reads what the driver says of an end.
+/// Converts a driver's exit report for the task state machine.
 #[must_use]
-pub fn end_of(ended: Ended) -> AttemptEnd {
-    let reason = match ended.cause {
-        _ if ended.stopped_by_us => EndReason::Stopped,
-        EndCause::Exit(code) => EndReason::Exit(code),
-        EndCause::Signal(number) => EndReason::Signal(number),
-        EndCause::Oom => EndReason::Oom,
-        EndCause::Killed => EndReason::Stopped,
-        EndCause::Lease => EndReason::Lease,
-        EndCause::Removed => EndReason::Removed,
-        EndCause::Lost => EndReason::EngineGone,
+pub fn to_attempt_exit(exit: Exited) -> AttemptExit {
+    let reason = match exit.cause {
+        _ if exit.stop_requested => ExitReason::Stopped,
+        ExitCause::Exit(code) => ExitReason::Exit(code),
+        ExitCause::Signal(number) => ExitReason::Signal(number),
+        ExitCause::Oom => ExitReason::Oom,
+        ExitCause::Killed => ExitReason::Stopped,
+        ExitCause::Lease => ExitReason::Lease,
+        ExitCause::Removed => ExitReason::Removed,
+        ExitCause::Lost => ExitReason::DockerUnavailable,
     };
-    AttemptEnd {
-        attempt: ended.id.attempt,
+    AttemptExit {
+        attempt: exit.id.attempt,
         reason,
-        at: Timestamp(ended.at_ms),
-        ran: Duration::from_millis(ended.ran_ms),
-        tail: ended.tail,
+        at: Timestamp(exit.at_ms),
+        ran: Duration::from_millis(exit.ran_ms),
+        tail: exit.tail,
     }
 }
 
-/// Asks until somebody answers.
-pub async fn until_answered<T, F>(mut ask: impl FnMut() -> F) -> T
+/// Repeats a driver request with backoff until the driver responds.
+pub async fn retry_until_available<T, F>(mut request: impl FnMut() -> F) -> T
 where
-    F: Future<Output = Result<T, Gone>>,
+    F: Future<Output = Result<T, Unavailable>>,
 {
-    let mut pause = DRIVER_RETRY_FIRST;
+    let mut backoff = DRIVER_RETRY_FIRST;
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
-            Err(gone) => tracing::warn!(error = %gone, "the driver did not answer"),
+        match request().await {
+            Ok(response) => return response,
+            Err(error) => tracing::warn!(error = %error, "driver did not respond; retrying"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(DRIVER_RETRY_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(DRIVER_RETRY_MAX);
     }
 }

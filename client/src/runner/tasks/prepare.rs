@@ -10,127 +10,120 @@ use jobspec::interpolate::{self, render};
 use jobspec::template;
 use jobspec::validate::rules;
 use proto::ids::AllocId;
-use proto::model::{EndReason, Mount, Program, TaskFile};
+use proto::model::{ExitReason, Mount, Program, TaskFile};
 
 use super::container;
+use super::dirs::TaskDirs;
 use super::env_files::{self, ReadEnvError};
 use super::files::{self, WriteFileError};
-use super::folders::Folders;
 use super::node_settings::NodeSettings;
 use super::user::{self, Identity, UserError, UserPolicy};
 use super::variables::TaskVariables;
 use super::volumes::{self, HostVolume, VolumeError};
-use crate::drivers::isolation::{NoPlace, UnknownName};
-use crate::drivers::{self, AttemptId, Bind, Isolation, LogAlso, LogPolicy, StartSpec, UserIds};
+use crate::drivers::isolation::{MissingVolume, UnknownName};
+use crate::drivers::{self, AttemptId, Bind, Isolation, LogPolicy, LogSinks, StartSpec, UserIds};
 
-/// Why a task could not even be handed to the driver.
+/// An error that occurs before a task is passed to the driver.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
-    /// It is a container that wants more than this node gives.
+    /// The container requests access that this node does not allow.
     #[error(transparent)]
-    Container(container::NotAllowed),
-    /// It cannot run as the user it should.
+    Container(container::RootNotAllowed),
+    /// The task's user cannot be resolved or is not allowed.
     #[error("{0}")]
     User(UserError),
-    /// A text of the job names something that is not here.
+    /// A string in the job refers to an unknown variable.
     #[error("{field}: {unknown}")]
     Interpolate {
-        /// Where in the task.
+        /// The task field that contains the string.
         field: &'static str,
-        /// What.
         unknown: interpolate::UnknownName,
     },
-    /// A path of the node is none when it is filled in.
-    #[error("{field}: {path:?} is {fault}")]
+    /// A host path is invalid after interpolation.
+    #[error("{field}: {path:?} is {problem}")]
     Path {
-        /// Where in the task.
+        /// The task field that contains the path.
         field: &'static str,
-        /// As it came out.
+        /// The interpolated path.
         path: String,
-        /// What is wrong with it.
-        fault: &'static str,
+        problem: &'static str,
     },
-    /// A limit or capability has a name that this agent does not know.
+    /// An rlimit or capability name is unknown to this agent.
     #[error("{0}")]
     Isolation(UnknownName),
-    /// A volume that it mounts is not to be had.
+    /// A mounted volume is not available.
     #[error("mount {0}")]
-    Volume(NoPlace),
-    /// This node does not give a volume to jobs.
+    Mount(MissingVolume),
+    /// A volume cannot be resolved or is not allowed on this node.
     #[error(transparent)]
-    Place(VolumeError),
-    /// A folder could not be made.
-    #[error("cannot make {}: {source}", path.display())]
-    Folder {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// An environment file of the node cannot be used.
+    HostVolume(VolumeError),
+    /// A directory could not be created.
+    #[error("cannot create {}: {source}", path.display())]
+    CreateDir { path: PathBuf, source: std::io::Error },
+    /// An environment file on the node cannot be used.
     #[error("{0}")]
     EnvFile(ReadEnvError),
-    /// A file of the job cannot be written.
+    /// An embedded file cannot be written.
     #[error("{0}")]
     File(WriteFileError),
-    /// A template comes to nothing here.
-    #[error("template of `{to}`: {fault}")]
+    /// A template cannot be rendered.
+    #[error("template for `{to}`: {diagnostic}")]
     Template {
-        /// The file that it would make.
+        /// The template's destination file.
         to: String,
-        /// What is wrong.
-        fault: template::Diagnostic,
+        diagnostic: template::Diagnostic,
     },
 }
 
 impl PrepareError {
-    /// Returns what servers are told, and whether the same start must fail again.
+    /// Returns the exit reason to report, and whether the failure is permanent.
     #[must_use]
-    pub fn reason(&self) -> (EndReason, bool) {
-        let (step, errno, hopeless) = match self {
+    pub fn reason(&self) -> (ExitReason, bool) {
+        let (step, errno, permanent) = match self {
             Self::User(UserError::Lookup { errno, .. }) => ("user", *errno as i32, false),
             Self::User(_) => ("user", 0, true),
             Self::Interpolate { .. } | Self::Path { .. } => ("interpolate", 0, true),
             Self::Container(_) => ("docker", 0, true),
-            Self::Isolation(_) => ("confine", 0, true),
-            Self::Volume(_) => ("volume", 0, true),
-            Self::Place(error) => return error.reason(),
-            // A full disk may have room again.
-            Self::Folder { source, .. } => ("folder", source.raw_os_error().unwrap_or(0), false),
-            Self::EnvFile(error) => ("env_files", error.errno(), error.is_hopeless()),
-            // A key may come.
+            Self::Isolation(_) => ("isolation", 0, true),
+            Self::Mount(_) => ("volume", 0, true),
+            Self::HostVolume(error) => return error.reason(),
+            // Space may be freed on a full disk.
+            Self::CreateDir { source, .. } => ("directory", source.raw_os_error().unwrap_or(0), false),
+            Self::EnvFile(error) => ("env_files", error.errno(), error.is_permanent()),
+            // A missing key may be created later.
             Self::Template { .. } => ("templates", 0, false),
             Self::File(WriteFileError::Outside { .. }) => ("files", 0, true),
             Self::File(WriteFileError::Write { source, .. }) => {
                 ("files", source.raw_os_error().unwrap_or(0), false)
             }
         };
-        (EndReason::StartFailed { step: step.into(), errno, message: self.to_string() }, hopeless)
+        (ExitReason::StartFailed { step: step.into(), errno, message: self.to_string() }, permanent)
     }
 }
 
-/// A task as it is where it runs.
+/// The resolved variables, environment and user of a task.
 pub(super) struct TaskContext<'a> {
-    /// What it may know.
-    pub(super) facts: TaskVariables<'a>,
-    /// Its whole environment.
+    /// Variables that the task may interpolate.
+    pub(super) vars: TaskVariables<'a>,
+    /// The complete environment.
     pub(super) env: BTreeMap<String, String>,
-    /// Who it is on this node; none: whoever runs the agent, or a container, whose image says so.
+    /// The user on this node. `None` means the agent's user, or for a container, the image's user.
     pub(super) identity: Option<&'a Identity>,
 }
 
-/// Finds out who a task is here and what it is told, and goes on with that. Blocks on the disk and the user database.
-pub(super) fn in_scene<T>(
+/// Resolves a task's user, variables and environment, and passes them to `f`. Blocks on the disk and the user
+/// database.
+pub(super) fn with_task_context<T>(
     alloc: AllocId,
     spec: &Spec,
     task_name: &str,
-    local: &NodeSettings,
-    alloc_folder: &Path,
-    go_on: impl FnOnce(TaskContext<'_>) -> Result<T, PrepareError>,
+    node_settings: &NodeSettings,
+    alloc_root: &Path,
+    f: impl FnOnce(TaskContext<'_>) -> Result<T, PrepareError>,
 ) -> Result<T, PrepareError> {
-    let NodeSettings { node, users, .. } = local;
+    let NodeSettings { node, users, .. } = node_settings;
     let task = &spec.group.tasks[task_name];
-    let folders = Folders::of(alloc_folder, task_name);
+    let dirs = TaskDirs::new(alloc_root, task_name);
     let settings = task.container();
     if let Some(settings) = settings {
         container::check(settings, users.allow_root).map_err(PrepareError::Container)?;
@@ -139,19 +132,19 @@ pub(super) fn in_scene<T>(
         Some(_) => None,
         None => user::resolve(task.user.as_deref(), users).map_err(PrepareError::User)?,
     };
-    // As the task sees them.
+    // The paths as the task sees them.
     let (task_dir, alloc_dir) = match settings {
         Some(_) => (Path::new(container::TASK_DIR), Path::new(container::ALLOC_DIR)),
-        None => (folders.task.as_path(), folders.shared.as_path()),
+        None => (dirs.task.as_path(), dirs.shared.as_path()),
     };
-    let facts = TaskVariables { node, alloc, spec, task_name, task, task_dir, alloc_dir };
+    let vars = TaskVariables { node, alloc, spec, task_name, task, task_dir, alloc_dir };
     let home = identity.as_ref().map(|identity| identity.home.display().to_string());
-    let env = environment(&facts, home, identity.as_ref().map(|identity| &identity.user), users)?;
-    go_on(TaskContext { facts, env, identity: identity.as_ref() })
+    let env = environment(&vars, home, identity.as_ref().map(|identity| &identity.user), users)?;
+    f(TaskContext { vars, env, identity: identity.as_ref() })
 }
 
-/// Makes the folders and files of a task, `made` among them, and returns what the driver is to start. Blocks on the disk and the user
-/// database; a second call for the same attempt gives the same.
+/// Creates a task's directories and files, and returns the start request for the driver. `rendered` holds the
+/// rendered templates. Blocks on the disk and the user database. Idempotent.
 ///
 /// # Errors
 /// See [`PrepareError`].
@@ -160,138 +153,141 @@ pub fn prepare(
     spec: &Spec,
     task_name: &str,
     attempt: u32,
-    local: &NodeSettings,
-    alloc_folder: &Path,
-    made: &[TaskFile],
+    node_settings: &NodeSettings,
+    alloc_root: &Path,
+    rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
-    let places = volumes::resolve(&spec.group.volumes, &local.volumes).map_err(PrepareError::Place)?;
-    let folders = Folders::of(alloc_folder, task_name);
-    in_scene(alloc, spec, task_name, local, alloc_folder, |scene| {
-        start_of(scene, attempt, &places, folders, made)
+    let host_volumes =
+        volumes::resolve(&spec.group.volumes, &node_settings.volumes).map_err(PrepareError::HostVolume)?;
+    let dirs = TaskDirs::new(alloc_root, task_name);
+    with_task_context(alloc, spec, task_name, node_settings, alloc_root, |context| {
+        build_start_spec(context, attempt, &host_volumes, dirs, rendered)
     })
 }
 
-fn start_of(
-    scene: TaskContext<'_>,
+fn build_start_spec(
+    context: TaskContext<'_>,
     attempt: u32,
-    places: &BTreeMap<String, HostVolume>,
-    folders: Folders,
-    made: &[TaskFile],
+    host_volumes: &BTreeMap<String, HostVolume>,
+    dirs: TaskDirs,
+    rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
-    let TaskContext { facts, env, identity } = scene;
-    let TaskVariables { alloc, spec, task_name, task, .. } = facts;
-    let place = |name: &str| places.get(name).map(|volume| (volume.path.clone(), volume.read_only));
+    let TaskContext { vars, env, identity } = context;
+    let TaskVariables { alloc, spec, task_name, task, .. } = vars;
+    let lookup = |name: &str| host_volumes.get(name).map(|volume| (volume.path.clone(), volume.read_only));
     let settings = task.container();
     let user = identity.map(|identity| &identity.user);
-    let fill = |field, text: &str| fill(&facts, field, text, &env);
+    let fill = |field, text: &str| expand_field(&vars, field, text, &env);
     let args = task.args.iter().map(|arg| fill("args", arg)).collect::<Result<_, _>>()?;
     let workdir = task.workdir.as_deref().map(|workdir| fill("workdir", workdir)).transpose()?;
     let logs_file =
-        task.logs.file.as_deref().map(|path| fill_path(&facts, "logs.file", path, &env)).transpose()?;
-    let engines =
-        |mount: &&Mount| matches!(spec.group.volumes.get(&mount.volume), Some(volume) if volume.is_engines());
-    let mounts: Vec<Mount> = task.mounts.iter().filter(|mount| !engines(mount)).cloned().collect();
-    let mut binds = Bind::resolve(&mounts, place).map_err(PrepareError::Volume)?;
+        task.logs.file.as_deref().map(|path| expand_path(&vars, "logs.file", path, &env)).transpose()?;
+    let is_docker_volume =
+        |mount: &&Mount| matches!(spec.group.volumes.get(&mount.volume), Some(volume) if volume.is_docker());
+    let mounts: Vec<Mount> = task.mounts.iter().filter(|mount| !is_docker_volume(mount)).cloned().collect();
+    let mut binds = Bind::resolve(&mounts, lookup).map_err(PrepareError::Mount)?;
     let label = identifier(spec, task_name);
-    let (program, seen) = program(spec, task_name, &folders, user, &label)?;
-    files::write_all(&folders.task, made, user).map_err(PrepareError::File)?;
-    binds.extend(seen);
+    let (program, container_binds) = program(spec, task_name, &dirs, user, &label)?;
+    files::write_all(&dirs.task, rendered, user).map_err(PrepareError::File)?;
+    binds.extend(container_binds);
     Ok(StartSpec {
         id: AttemptId { alloc: alloc.0, task: task_name.to_owned(), attempt },
         program,
         args,
         workdir: match settings {
             Some(_) => workdir.map(Into::into),
-            // A relative one is meant from the task's own directory; an absolute one replaces it.
-            None => Some(workdir.map_or_else(|| folders.task.clone(), |workdir| folders.task.join(workdir))),
+            // A relative path is resolved against the task directory. An absolute path replaces it.
+            None => Some(workdir.map_or_else(|| dirs.task.clone(), |workdir| dirs.task.join(workdir))),
         },
         user: user.cloned(),
-        log_dir: folders.logs,
+        log_dir: dirs.logs,
         logs: LogPolicy { files: task.logs.max_files, file_bytes: task.logs.max_file_bytes },
-        logs_also: LogAlso { file: logs_file.map(Into::into), journal: task.logs.journald.then_some(label) },
+        log_sinks: LogSinks { file: logs_file.map(Into::into), journal: task.logs.journald.then_some(label) },
         stop_signal: task.stop_signal,
         stop_timeout: task.stop_timeout,
-        // Known when all of this is done.
+        // Set by the caller after preparation.
         deadline_boot_ms: None,
         fence_grace: spec.fence.map_or(Duration::ZERO, |fence| fence::grace(fence.after, task.stop_timeout)),
         cpu_millis: task.resources.cpu_millis,
         limits: task.limits,
         isolation: Isolation::resolve(&task.confinement).map_err(PrepareError::Isolation)?,
         binds,
-        folders: vec![folders.task, folders.shared],
+        dirs: vec![dirs.task, dirs.shared],
         env: env.into_iter().collect(),
     })
 }
 
-/// Makes the folders and files of a task, and returns what runs with what it sees of them elsewhere.
+/// Creates a task's directories and files. Returns its program and, for a container, the bind mounts that
+/// expose them.
 fn program(
     spec: &Spec,
     task_name: &str,
-    folders: &Folders,
+    dirs: &TaskDirs,
     user: Option<&UserIds>,
     label: &str,
 ) -> Result<(drivers::Program, Vec<Bind>), PrepareError> {
     let task = &spec.group.tasks[task_name];
-    let folder = |(path, source)| PrepareError::Folder { path, source };
+    let dir_error = |(path, source)| PrepareError::CreateDir { path, source };
     match &task.program {
         Program::Command(command) => {
-            folders.make(user).map_err(folder)?;
-            files::write_all(&folders.task, &task.files, user).map_err(PrepareError::File)?;
+            dirs.create(user).map_err(dir_error)?;
+            files::write_all(&dirs.task, &task.files, user).map_err(PrepareError::File)?;
             Ok((drivers::Program::Command(command.clone()), Vec::new()))
         }
         Program::Container(settings) => {
-            folders.make_for_container().map_err(folder)?;
-            let (own, elsewhere) = container::split_files(&task.files);
-            files::write_all(&folders.task, &own, None).map_err(PrepareError::File)?;
-            files::write_all(&folders.files, &elsewhere, None).map_err(PrepareError::File)?;
+            dirs.create_for_container().map_err(dir_error)?;
+            let (relative, absolute) = container::split_files(&task.files);
+            files::write_all(&dirs.task, &relative, None).map_err(PrepareError::File)?;
+            files::write_all(&dirs.files, &absolute, None).map_err(PrepareError::File)?;
             let container = container::container(spec, task_name, settings, label.to_owned());
-            Ok((drivers::Program::Container(Box::new(container)), container::binds(folders, &elsewhere)))
+            Ok((drivers::Program::Container(Box::new(container)), container::binds(dirs, &absolute)))
         }
     }
 }
 
-/// Returns the whole environment of a task: facts, then what files of the node say, then what the job says.
+/// Builds a task's environment. Later sources override earlier ones: built-in variables, environment files,
+/// and the job's `env`.
 fn environment(
-    facts: &TaskVariables<'_>,
+    vars: &TaskVariables<'_>,
     home: Option<String>,
     user: Option<&UserIds>,
     users: &UserPolicy,
 ) -> Result<BTreeMap<String, String>, PrepareError> {
-    let mut env = facts.environment();
+    let mut env = vars.environment();
     env.extend(home.map(|home| ("HOME".to_owned(), home)));
-    for file in &facts.task.env_files {
-        let path = fill_path(facts, "env_files", &file.path, &env)?;
+    for file in &vars.task.env_files {
+        let path = expand_path(vars, "env_files", &file.path, &env)?;
         env.extend(env_files::read(file, &path, user, users).map_err(PrepareError::EnvFile)?);
     }
     let base = env.clone();
-    for (name, value) in &facts.task.env {
-        env.insert(name.clone(), fill(facts, "env", value, &base)?);
+    for (name, value) in &vars.task.env {
+        env.insert(name.clone(), expand_field(vars, "env", value, &base)?);
     }
     Ok(env)
 }
 
-fn fill(
-    facts: &TaskVariables<'_>,
+fn expand_field(
+    vars: &TaskVariables<'_>,
     field: &'static str,
     text: &str,
     env: &BTreeMap<String, String>,
 ) -> Result<String, PrepareError> {
-    render(text, &|name| facts.look_up(name, env))
+    render(text, &|name| vars.look_up(name, env))
         .map_err(|unknown| PrepareError::Interpolate { field, unknown })
 }
 
-fn fill_path(
-    facts: &TaskVariables<'_>,
+fn expand_path(
+    vars: &TaskVariables<'_>,
     field: &'static str,
     text: &str,
     env: &BTreeMap<String, String>,
 ) -> Result<String, PrepareError> {
-    let path = fill(facts, field, text, env)?;
-    rules::absolute(&path).map_err(|fault| PrepareError::Path { field, path: path.clone(), fault })?;
+    let path = expand_field(vars, field, text, env)?;
+    rules::absolute(&path).map_err(|problem| PrepareError::Path { field, path: path.clone(), problem })?;
     Ok(path)
 }
 
-/// What a task is called in the node's journal: `shop.api.0/web`.
+/// Returns the task's name in the journal, such as `shop.api.0/web`.
 fn identifier(spec: &Spec, task: &str) -> String {
     format!("{}.{}.{}/{task}", spec.job, spec.group_name, spec.index)
 }
@@ -306,120 +302,124 @@ mod tests {
     use super::super::volumes::VolumePolicy;
     use super::*;
 
-    fn local(volumes: VolumePolicy) -> NodeSettings {
+    fn node_settings(volumes: VolumePolicy) -> NodeSettings {
         let users = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
         NodeSettings { node: node(), users, volumes }
     }
 
     fn prepared(change: impl FnOnce(&mut Task)) -> Result<StartSpec, PrepareError> {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let mut spec = spec(JobType::Service, &["web"]);
-        change(spec.group.tasks.get_mut("web").expect("it is there"));
-        prepare(AllocId(5), &spec, "web", 2, &local(VolumePolicy::default()), dir.path(), &[])
+        change(spec.group.tasks.get_mut("web").expect("task exists"));
+        prepare(AllocId(5), &spec, "web", 2, &node_settings(VolumePolicy::default()), dir.path(), &[])
     }
 
     #[test]
-    fn a_volume_is_mounted_where_the_node_gives_it_and_fails_the_start_by_its_name_elsewhere() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn host_volume_is_mounted_or_fails_start_if_undeclared() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let mut spec = spec(JobType::Service, &["web"]);
-        let data = Volume { read_only: true, ..Volume::of(VolumeSource::Host("pg".into())) };
+        let data = Volume { read_only: true, ..Volume::new(VolumeSource::Host("pg".into())) };
         spec.group.volumes.insert("data".into(), data);
         let mount = Mount { volume: "data".into(), to: "/srv/data".into(), read_only: false };
-        spec.group.tasks.get_mut("web").expect("it is there").mounts.push(mount);
-        let given = VolumePolicy { named: [("pg".into(), dir.path().into())].into(), ..Default::default() };
-        let start =
-            prepare(AllocId(5), &spec, "web", 1, &local(given), dir.path(), &[]).expect("it is prepared");
+        spec.group.tasks.get_mut("web").expect("task exists").mounts.push(mount);
+        let policy = VolumePolicy { named: [("pg".into(), dir.path().into())].into(), ..Default::default() };
+        let start = prepare(AllocId(5), &spec, "web", 1, &node_settings(policy), dir.path(), &[])
+            .expect("prepare succeeds");
         let bind = &start.binds[0];
         assert_eq!((bind.target.as_path(), bind.read_only), (Path::new("/srv/data"), true));
-        assert_eq!(bind.source, dir.path().canonicalize().expect("it is there"));
+        assert_eq!(bind.source, dir.path().canonicalize().expect("entry exists"));
 
-        let error = prepare(AllocId(5), &spec, "web", 1, &local(VolumePolicy::default()), dir.path(), &[]);
-        let (reason, hopeless) = error.expect_err("this node has none").reason();
-        let EndReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
-        assert_eq!((step.as_str(), hopeless, message.contains("pg")), ("volume", true, true), "{message}");
+        let error =
+            prepare(AllocId(5), &spec, "web", 1, &node_settings(VolumePolicy::default()), dir.path(), &[]);
+        let (reason, permanent) = error.expect_err("the volume is not declared").reason();
+        let ExitReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
+        assert_eq!((step.as_str(), permanent, message.contains("pg")), ("volume", true, true), "{message}");
     }
 
     #[test]
-    fn arguments_environment_and_folder_are_filled_in() {
+    fn args_env_and_workdir_are_interpolated() {
         let start = prepared(|task| {
             task.env.insert("DB".into(), "pg-${alloc.index}".into());
             task.args = vec!["--listen=${addr.http}".into(), "$${x}".into(), "${env.DB}".into()];
             task.workdir = Some("sub".into());
         })
-        .expect("it is prepared");
+        .expect("prepare succeeds");
         assert_eq!(start.args, ["--listen=10.0.0.7:20001", "${x}", "pg-0"]);
         assert!(start.env.contains(&("DB".into(), "pg-0".into())), "{:?}", start.env);
-        let workdir = start.workdir.expect("it has one");
+        let workdir = start.workdir.expect("workdir is set");
         assert!(workdir.ends_with("tasks/web/sub"), "{workdir:?}");
         assert_eq!(start.id.attempt, 2);
     }
 
     #[test]
-    fn env_wins_over_the_files_of_the_node_and_a_later_file_over_an_earlier() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    fn env_overrides_env_files_and_later_files_override_earlier() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = |name: &str| dir.path().join(name).display().to_string();
-        std::fs::write(path("1.env"), "A=1\nB=1\nC=1\nHOST=db\n").expect("it is written");
-        std::fs::write(path("2.env"), "B='2'\nC=2\n").expect("it is written");
+        std::fs::write(path("1.env"), "A=1\nB=1\nC=1\nHOST=db\n").expect("write file");
+        std::fs::write(path("2.env"), "B='2'\nC=2\n").expect("write file");
         let start = prepared(|task| {
             let file = |name| proto::model::NodeEnvFile { path: path(name), optional: false };
             task.env_files = vec![file("1.env"), file("2.env")];
             task.env.insert("C".into(), "3".into());
             task.env.insert("URL".into(), "pg://${env.HOST}".into());
         })
-        .expect("it is prepared");
+        .expect("prepare succeeds");
         for (name, value) in [("A", "1"), ("B", "2"), ("C", "3"), ("URL", "pg://db")] {
             assert!(start.env.contains(&(name.into(), value.into())), "{name}: {:?}", start.env);
         }
     }
 
     #[test]
-    fn a_missing_environment_file_is_hopeless_and_named() {
+    fn missing_env_file_is_permanent_and_named() {
         let error = prepared(|task| {
             let path = "/etc/no-such-${job.name}.env".to_owned();
             task.env_files = vec![proto::model::NodeEnvFile { path, optional: false }];
         })
-        .expect_err("it is missing");
-        let (EndReason::StartFailed { step, errno, message }, hopeless) = error.reason() else {
+        .expect_err("the file is missing");
+        let (ExitReason::StartFailed { step, errno, message }, permanent) = error.reason() else {
             panic!("{error}")
         };
-        assert_eq!((step.as_str(), errno, hopeless), ("env_files", 2, true));
+        assert_eq!((step.as_str(), errno, permanent), ("env_files", 2, true));
         assert!(message.contains("/etc/no-such-shop.env"), "{message}");
     }
 
     #[test]
-    fn a_filled_in_path_that_leads_elsewhere_is_hopeless() {
+    fn interpolated_path_with_parent_component_is_permanent_error() {
         let start = prepared(|task| task.logs.file = Some("/var/log/${alloc.index}.log".into()));
-        assert_eq!(start.expect("it is prepared").logs_also.file, Some("/var/log/0.log".into()));
+        assert_eq!(start.expect("prepare succeeds").log_sinks.file, Some("/var/log/0.log".into()));
         let error = prepared(|task| {
             task.env.insert("WHERE".into(), "../../etc/x".into());
             task.logs.file = Some("/var/log/${env.WHERE}".into());
         })
-        .expect_err("it leads elsewhere");
+        .expect_err("the path contains `..`");
         assert_eq!(error.to_string(), "logs.file: \"/var/log/../../etc/x\" is not plain: it holds `..`");
         assert!(error.reason().1);
     }
 
     #[test]
-    fn files_of_the_job_are_there_and_one_that_leaves_is_hopeless() {
+    fn embedded_file_outside_task_directory_is_permanent_error() {
         let file = |to: &str| proto::model::TaskFile { to: to.into(), content: "x".into(), mode: 0o600 };
-        prepared(|task| task.files = vec![file("local/x.conf")]).expect("it is prepared");
-        let error = prepared(|task| task.files = vec![file("../x")]).expect_err("it leaves");
+        prepared(|task| task.files = vec![file("local/x.conf")]).expect("prepare succeeds");
+        let error = prepared(|task| task.files = vec![file("../x")])
+            .expect_err("the path escapes the task directory");
         assert!(error.reason().1, "{error}");
     }
 
     #[test]
-    fn an_unknown_user_is_hopeless_and_named() {
-        let error = prepared(|task| task.user = Some("no-such-user-here".into())).expect_err("none");
-        let (reason, hopeless) = error.reason();
-        assert!(hopeless);
-        let EndReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
+    fn unknown_user_is_permanent_and_named() {
+        let error = prepared(|task| task.user = Some("no-such-user-here".into()))
+            .expect_err("the user does not exist");
+        let (reason, permanent) = error.reason();
+        assert!(permanent);
+        let ExitReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
         assert_eq!((step.as_str(), message.contains("no-such-user-here")), ("user", true));
     }
 
     #[test]
-    fn an_unknown_name_is_hopeless_and_named() {
-        let error = prepared(|task| task.args = vec!["${port.nope}".into()]).expect_err("none");
-        assert_eq!(error.to_string(), "args: `${port.nope}` names nothing that is known here");
+    fn unknown_variable_is_permanent_and_named() {
+        let error = prepared(|task| task.args = vec!["${port.nope}".into()])
+            .expect_err("the variable does not exist");
+        assert_eq!(error.to_string(), "args: unknown variable `${port.nope}`");
         assert!(error.reason().1);
     }
 }

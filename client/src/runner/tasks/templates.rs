@@ -7,125 +7,131 @@ use std::time::Duration;
 
 use client_core::spec::Spec;
 use futures::future::select_all;
-use jobspec::template::{self, Known, Need};
+use jobspec::template::{self, Lookup, LookupResults};
 use proto::ids::AllocId;
-use proto::model::{EndReason, TaskFile};
+use proto::model::{ExitReason, TaskFile};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::node_settings::NodeSettings;
 use super::perform::Context;
-use super::prepare::{PrepareError, TaskContext, in_scene};
-use crate::discovery::lookup::News;
+use super::prepare::{PrepareError, TaskContext, with_task_context};
+use crate::discovery::lookup::LookupState;
 use crate::drivers::{AttemptId, UserIds};
 
 /// How long a task start waits for the data that its templates need.
 const TEMPLATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the templates of a task come to at this moment.
+/// The current rendering of a task's templates.
 #[derive(Default)]
-pub struct Made {
-    /// The files, in the order of the templates.
+pub struct RenderedFiles {
+    /// The files, in template order.
     pub files: Vec<TaskFile>,
-    /// Whose they are; none: the agent's.
+    /// The owner of the files. `None` means the agent's user.
     pub user: Option<UserIds>,
-    watched: BTreeMap<Need, watch::Receiver<News>>,
+    watched: BTreeMap<Lookup, watch::Receiver<LookupState>>,
 }
 
-impl Made {
-    /// Returns whether they may ever read otherwise while the task runs.
+impl RenderedFiles {
+    /// Returns whether the files depend on Consul data and may therefore change.
     #[must_use]
     pub fn may_change(&self) -> bool {
         !self.watched.is_empty()
     }
 
-    /// Waits until something has changed that they are made of.
+    /// Waits until any of the watched data changes.
     pub async fn changed(&mut self) {
         if self.watched.is_empty() {
             return std::future::pending().await;
         }
-        // Watchers live as long as somebody listens; one that is gone belongs to an agent that ends.
-        let (changed, ..) = select_all(self.watched.values_mut().map(|news| Box::pin(news.changed()))).await;
+        // Watchers run while they have subscribers, so a closed channel means that the agent is stopping.
+        let (changed, ..) =
+            select_all(self.watched.values_mut().map(|state| Box::pin(state.changed()))).await;
         if changed.is_err() {
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Makes the files of a task, and asks others for what that takes.
+/// Renders a task's templates, waiting for the Consul data that they need.
 ///
 /// # Errors
-/// Why they cannot be made, and whether the same start must fail here again.
-pub async fn make(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<Made, (EndReason, bool)> {
+/// Returns the exit reason and whether the failure is permanent.
+pub async fn render_all(
+    context: &Context,
+    spec: &Arc<Spec>,
+    id: &AttemptId,
+) -> Result<RenderedFiles, (ExitReason, bool)> {
     let until = Instant::now() + TEMPLATE_TIMEOUT;
-    let mut made = Made::default();
+    let mut result = RenderedFiles::default();
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
-        return Ok(made);
+        return Ok(result);
     }
     loop {
-        let known = made.watched.iter_mut();
-        let known =
-            known.filter_map(|(need, news)| Some((need.clone(), news.borrow_and_update().answer.clone()?)));
-        let (known, spec, id) = (Arc::new(known.collect::<Known>()), spec.clone(), id.clone());
-        let (local, folder) = (context.local.borrow().clone(), context.store.folder(AllocId(id.alloc)));
-        let work = move || render(&spec, &id, &local, &folder, &known);
-        let rendered = context.on_disk(work).await;
-        let rendered = rendered.map_err(|error| failed(format!("a defect of the agent: {error}"), false))?;
-        let Rendered { files, user, needs } = rendered.map_err(|error| error.reason())?;
+        let watches = result.watched.iter_mut();
+        let lookups = watches
+            .filter_map(|(need, state)| Some((need.clone(), state.borrow_and_update().value.clone()?)));
+        let (lookups, spec, id) = (Arc::new(lookups.collect::<LookupResults>()), spec.clone(), id.clone());
+        let (node_settings, dir) =
+            (context.settings.borrow().clone(), context.store.alloc_dir(AllocId(id.alloc)));
+        let work = move || render(&spec, &id, &node_settings, &dir, &lookups);
+        let rendered = context.run_blocking(work).await;
+        let rendered = rendered.map_err(|error| failed(format!("internal error: {error}"), false))?;
+        let RenderPass { files, user, needs } = rendered.map_err(|error| error.reason())?;
         if let Some(files) = files {
-            made.watched.retain(|need, _| needs.contains(need));
-            return Ok(Made { files, user, ..made });
+            result.watched.retain(|need, _| needs.contains(need));
+            return Ok(RenderedFiles { files, user, ..result });
         }
         for need in needs {
-            let news = match made.watched.remove(&need) {
-                Some(news) => news,
-                None => context.lookup.ask(&need).map_err(|error| failed(error.to_string(), true))?,
+            let state = match result.watched.remove(&need) {
+                Some(state) => state,
+                None => context.lookup.subscribe(&need).map_err(|error| failed(error.to_string(), true))?,
             };
-            let news = made.watched.entry(need.clone()).or_insert(news);
-            let has_come =
-                matches!(timeout_at(until, news.wait_for(|news| news.answer.is_some())).await, Ok(Ok(_)));
-            if !has_come {
-                let why = news.borrow().trouble.clone().unwrap_or_else(|| "no answer".to_owned());
-                return Err(failed(format!("Consul does not say what {need} is: {why}"), false));
+            let state = result.watched.entry(need.clone()).or_insert(state);
+            let has_value =
+                matches!(timeout_at(until, state.wait_for(|state| state.value.is_some())).await, Ok(Ok(_)));
+            if !has_value {
+                let message = state.borrow().error.clone().unwrap_or_else(|| "timed out".to_owned());
+                return Err(failed(format!("cannot look up {need} in Consul: {message}"), false));
             }
         }
     }
 }
 
-fn failed(message: String, hopeless: bool) -> (EndReason, bool) {
-    (EndReason::StartFailed { step: "templates".into(), errno: 0, message }, hopeless)
+fn failed(message: String, permanent: bool) -> (ExitReason, bool) {
+    (ExitReason::StartFailed { step: "templates".into(), errno: 0, message }, permanent)
 }
 
-/// What one look at the templates came to.
-struct Rendered {
-    /// None: something that they need is not known.
+/// The result of one rendering pass.
+struct RenderPass {
+    /// `None` if some required data is still missing.
     files: Option<Vec<TaskFile>>,
     user: Option<UserIds>,
-    needs: BTreeSet<Need>,
+    needs: BTreeSet<Lookup>,
 }
 
 fn render(
     spec: &Spec,
     id: &AttemptId,
-    local: &NodeSettings,
-    alloc_folder: &Path,
-    known: &Arc<Known>,
-) -> Result<Rendered, PrepareError> {
-    in_scene(
+    node_settings: &NodeSettings,
+    alloc_root: &Path,
+    lookups: &Arc<LookupResults>,
+) -> Result<RenderPass, PrepareError> {
+    with_task_context(
         AllocId(id.alloc),
         spec,
         &id.task,
-        local,
-        alloc_folder,
-        |TaskContext { facts, env, identity }| {
-            let told = facts.by_name(&env);
+        node_settings,
+        alloc_root,
+        |TaskContext { vars, env, identity }| {
+            let context = vars.template_context(&env);
             let mut files = Some(Vec::new());
             let mut needs = BTreeSet::new();
-            for template in &facts.task.templates {
-                let rendered = template::render(&template.source, &told, known);
-                let rendered =
-                    rendered.map_err(|fault| PrepareError::Template { to: template.to.clone(), fault })?;
-                needs.extend(rendered.needs);
+            for template in &vars.task.templates {
+                let rendered = template::render(&template.source, &context, lookups);
+                let rendered = rendered
+                    .map_err(|diagnostic| PrepareError::Template { to: template.to.clone(), diagnostic })?;
+                needs.extend(rendered.lookups);
                 files = files.zip(rendered.text).map(|(mut files, text)| {
                     files.push(TaskFile {
                         to: template.to.clone(),
@@ -135,7 +141,7 @@ fn render(
                     files
                 });
             }
-            Ok(Rendered { files, user: identity.map(|identity| identity.user.clone()), needs })
+            Ok(RenderPass { files, user: identity.map(|identity| identity.user.clone()), needs })
         },
     )
 }

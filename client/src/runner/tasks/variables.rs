@@ -4,62 +4,55 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use client_core::spec::Spec;
-use jobspec::template::{self, FACTS};
+use jobspec::template::{self, VARIABLES};
 use proto::ids::AllocId;
 use proto::model::Task;
 
-/// What the agent's environment may hand on; nothing else of it reaches a task.
+/// The only variables that tasks inherit from the agent's environment.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
 
-/// Where programs are looked for when the agent itself has no PATH.
+/// The `PATH` of tasks if the agent has none.
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The node as its tasks know it.
+/// Information about the node that is exposed to tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeVariables {
-    /// Its name.
     pub name: String,
-    /// The address that others reach its tasks at.
+    /// Address at which clients reach the node's tasks.
     pub address: String,
-    /// Facts such as `os`, `kernel`, `arch`.
+    /// Node attributes such as `os`, `kernel` and `arch`.
     pub attributes: BTreeMap<String, String>,
     /// The part of the agent's own environment that tasks inherit.
     pub inherited: BTreeMap<String, String>,
 }
 
-/// Picks what tasks inherit from an environment.
+/// Selects the variables that tasks inherit from an environment.
 #[must_use]
 pub fn inherited(from: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, String> {
-    let mut kept: BTreeMap<String, String> =
+    let mut vars: BTreeMap<String, String> =
         from.into_iter().filter(|(name, _)| INHERITED.contains(&name.as_str())).collect();
-    kept.entry("PATH".into()).or_insert_with(|| PATH_DEFAULT.into());
-    kept
+    vars.entry("PATH".into()).or_insert_with(|| PATH_DEFAULT.into());
+    vars
 }
 
-/// Everything about one task of one allocation that texts may name.
+/// The values that the strings of one task can interpolate.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskVariables<'a> {
-    /// Where it runs.
     pub node: &'a NodeVariables,
-    /// Which allocation.
     pub alloc: AllocId,
-    /// What the allocation runs.
     pub spec: &'a Spec,
-    /// The task's name.
     pub task_name: &'a str,
-    /// The task.
     pub task: &'a Task,
-    /// Its own directory.
     pub task_dir: &'a Path,
     /// The directory that the tasks of the allocation share.
     pub alloc_dir: &'a Path,
 }
 
 impl TaskVariables<'_> {
-    /// Returns the environment of the task before its own entries: what it inherits, and the `MINIJOB_` facts.
+    /// Returns the base environment of the task: the inherited variables and the `MINIJOB_` variables.
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, String> {
-        // A container has what its image says.
+        // A container gets its base environment from its image.
         let is_container = self.task.container().is_some();
         let mut env = if is_container { BTreeMap::new() } else { self.node.inherited.clone() };
         let mut put = |name: String, value: String| env.insert(format!("MINIJOB_{name}"), value);
@@ -68,11 +61,11 @@ impl TaskVariables<'_> {
             put(format!("META_{}", variable_name(name)), value.clone());
         }
         for (name, port) in &spec.ports {
-            let seen = self.port_of(name, *port);
+            let task_port = self.task_port(name, *port);
             let name = variable_name(name);
-            put(format!("PORT_{name}"), seen.to_string());
+            put(format!("PORT_{name}"), task_port.to_string());
             put(format!("HOST_PORT_{name}"), port.to_string());
-            put(format!("ADDR_{name}"), self.reachable_at(*port));
+            put(format!("ADDR_{name}"), self.host_address(*port));
         }
         put("JOB".into(), spec.job.clone());
         put("NAMESPACE".into(), spec.namespace.clone());
@@ -92,7 +85,7 @@ impl TaskVariables<'_> {
         env
     }
 
-    /// Returns what `${name}` stands for; `env` is what `${env.X}` reads.
+    /// Returns the value of `${name}`. `env` supplies the values of `${env.X}`.
     #[must_use]
     pub fn look_up(&self, name: &str, env: &BTreeMap<String, String>) -> Option<String> {
         let spec = self.spec;
@@ -106,8 +99,8 @@ impl TaskVariables<'_> {
             ("alloc", "index") => Some(spec.index.to_string()),
             ("node", "name") => Some(self.node.name.clone()),
             ("node", "address") => Some(self.node.address.clone()),
-            ("port", port) => Some(self.port_of(port, *spec.ports.get(port)?).to_string()),
-            ("addr", port) => spec.ports.get(port).map(|port| self.reachable_at(*port)),
+            ("port", port) => Some(self.task_port(port, *spec.ports.get(port)?).to_string()),
+            ("addr", port) => spec.ports.get(port).map(|port| self.host_address(*port)),
             ("meta", key) => spec.meta.get(key).cloned(),
             ("attr", key) => self.node.attributes.get(key).cloned(),
             ("env", key) => env.get(key).cloned(),
@@ -115,12 +108,12 @@ impl TaskVariables<'_> {
         }
     }
 
-    /// Returns all that a text may name, as templates have it: `env` is what `env.X` reads.
+    /// Returns all variables as a template context. `env` supplies the values of `env.X`.
     #[must_use]
-    pub fn by_name(&self, env: &BTreeMap<String, String>) -> template::Facts {
+    pub fn template_context(&self, env: &BTreeMap<String, String>) -> template::TemplateContext {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let ports = || self.spec.ports.keys().cloned().collect();
-        let names: [(&'static str, Vec<String>); FACTS.len()] = [
+        let names: [(&'static str, Vec<String>); VARIABLES.len()] = [
             ("job", owned(&["name", "namespace"])),
             ("group", owned(&["name"])),
             ("task", owned(&["name"])),
@@ -132,30 +125,32 @@ impl TaskVariables<'_> {
             ("attr", self.node.attributes.keys().cloned().collect()),
             ("env", env.keys().cloned().collect()),
         ];
-        let told = |scope: &str, names: Vec<String>| {
+        let resolve = |scope: &str, names: Vec<String>| {
             let values = names.into_iter();
             values
                 .filter_map(|name| Some((name.clone(), self.look_up(&format!("{scope}.{name}"), env)?)))
                 .collect()
         };
-        names.into_iter().map(|(scope, names)| (scope, told(scope, names))).collect()
+        names.into_iter().map(|(scope, names)| (scope, resolve(scope, names))).collect()
     }
 
-    /// Returns the number by which the task knows a port. Of a container that is the port inside, for itself and for those that find it by name.
-    fn port_of(&self, name: &str, outside: u16) -> u16 {
+    /// Returns the port number that the task should use. Between containers, this is the container port
+    /// instead of the host port.
+    fn task_port(&self, name: &str, host_port: u16) -> u16 {
         let group = &self.spec.group;
-        let has_network = |task: &Task| task.container().is_some_and(|it| it.network.publishes());
+        let has_network =
+            |task: &Task| task.container().is_some_and(|container| container.network.publishes());
         let listener = group.listener(name).and_then(|task| group.tasks.get(task));
         match listener {
             Some(listener) if has_network(listener) && has_network(self.task) => {
-                group.ports.get(name).and_then(|port| port.to).unwrap_or(outside)
+                group.ports.get(name).and_then(|port| port.to).unwrap_or(host_port)
             }
-            _ => outside,
+            _ => host_port,
         }
     }
 
-    /// `ip:port`; an IPv6 address wears brackets.
-    fn reachable_at(&self, port: u16) -> String {
+    /// Formats the node's address as `ip:port`, with brackets around an IPv6 address.
+    fn host_address(&self, port: u16) -> String {
         let address = &self.node.address;
         if address.contains(':') && !address.starts_with('[') {
             format!("[{address}]:{port}")
@@ -165,7 +160,8 @@ impl TaskVariables<'_> {
     }
 }
 
-/// A name as part of a variable's name: upper case, every other character than letters and digits becomes `_`.
+/// Converts a name for use in an environment variable: uppercase, with `_` for every character that is not a
+/// letter or digit.
 fn variable_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
@@ -189,7 +185,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn with_facts<T>(node: &NodeVariables, check: impl FnOnce(TaskVariables<'_>) -> T) -> T {
+    fn with_vars<T>(node: &NodeVariables, check: impl FnOnce(TaskVariables<'_>) -> T) -> T {
         let mut spec = spec(JobType::Service, &["web"]);
         spec.meta.insert("data-center".into(), "east".into());
         spec.ports.insert("admin-ui".into(), 20_002);
@@ -205,15 +201,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_task_inherits_four_variables_and_nothing_else_of_the_agent() {
-        let env = with_facts(&node(), |facts| facts.environment());
+    fn task_inherits_only_allowlisted_variables() {
+        let env = with_vars(&node(), |vars| vars.environment());
         let foreign: Vec<_> = env.keys().filter(|name| !name.starts_with("MINIJOB_")).collect();
         assert_eq!(foreign, ["PATH", "TZ"]);
     }
 
     #[test]
-    fn names_become_variables_in_upper_case_without_dashes() {
-        let env = with_facts(&node(), |facts| facts.environment());
+    fn variable_names_are_uppercase_without_dashes() {
+        let env = with_vars(&node(), |vars| vars.environment());
         assert_eq!(env["MINIJOB_META_DATA_CENTER"], "east");
         assert_eq!(env["MINIJOB_PORT_ADMIN_UI"], "20002");
         assert_eq!(env["MINIJOB_HOST_PORT_HTTP"], "20001");
@@ -223,9 +219,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_documented_name_stands_for_something_and_others_for_nothing() {
+    fn documented_variables_resolve_and_others_do_not() {
         let node = node();
-        with_facts(&node, |facts| {
+        with_vars(&node, |vars| {
             let env = BTreeMap::from([("DB".to_owned(), "pg".to_owned())]);
             for (name, value) in [
                 ("job.name", "shop"),
@@ -239,24 +235,24 @@ pub(crate) mod tests {
                 ("env.DB", "pg"),
                 ("attr.os", "linux"),
             ] {
-                assert_eq!(facts.look_up(name, &env).as_deref(), Some(value), "{name}");
+                assert_eq!(vars.look_up(name, &env).as_deref(), Some(value), "{name}");
             }
             for name in ["port.nope", "job", "nope.name", ""] {
-                assert_eq!(facts.look_up(name, &env), None, "{name}");
+                assert_eq!(vars.look_up(name, &env), None, "{name}");
             }
         });
     }
 
     #[test]
-    fn a_container_listens_inside_and_others_reach_the_node() {
+    fn container_sees_container_port_and_node_address() {
         let node = node();
         let mut spec = spec(JobType::Service, &["web"]);
         let container = proto::model::Container::new("nginx");
-        spec.group.tasks.insert("web".into(), Task::of_container(container).into());
+        spec.group.tasks.insert("web".into(), Task::from_container(container).into());
         spec.group.ports.insert("http".into(), proto::model::Port { to: Some(80), ..<_>::default() });
         let (task_dir, alloc_dir) = (Path::new("/minijob/task"), Path::new("/minijob/alloc"));
         let task = &spec.group.tasks["web"];
-        let facts = TaskVariables {
+        let vars = TaskVariables {
             node: &node,
             alloc: AllocId(5),
             spec: &spec,
@@ -265,20 +261,20 @@ pub(crate) mod tests {
             task_dir,
             alloc_dir,
         };
-        let env = facts.environment();
+        let env = vars.environment();
         assert_eq!(
             (env["MINIJOB_PORT_HTTP"].as_str(), env["MINIJOB_HOST_PORT_HTTP"].as_str()),
             ("80", "20001")
         );
         assert_eq!(env["MINIJOB_ADDR_HTTP"], "10.0.0.7:20001");
-        assert_eq!(facts.look_up("port.http", &env).as_deref(), Some("80"));
-        assert!(!env.contains_key("PATH"), "the image has one");
+        assert_eq!(vars.look_up("port.http", &env).as_deref(), Some("80"));
+        assert!(!env.contains_key("PATH"), "`PATH` comes from the image");
     }
 
     #[test]
-    fn an_ipv6_address_wears_brackets() {
+    fn ipv6_address_is_bracketed() {
         let node = NodeVariables { address: "fd00::7".into(), ..node() };
-        let env = with_facts(&node, |facts| facts.environment());
+        let env = with_vars(&node, |vars| vars.environment());
         assert_eq!(env["MINIJOB_ADDR_HTTP"], "[fd00::7]:20001");
     }
 }

@@ -1,11 +1,11 @@
-//! One session with the servers, and the loop that always wants one.
+//! A session with the leader, and the loop that reconnects whenever it ends.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::assignments::{self, position_from_wire, position_to_wire};
-use proto::ids::Incarnation;
+use proto::ids::ClusterEpoch;
 use proto::model::NodeIdentity;
 use proto::time::BootTime;
 use proto::wire::v1::agent_message::Kind as Up;
@@ -18,15 +18,15 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::dial::Way;
-use super::follow::News;
+use super::apply::Update;
+use super::dial::Dialer;
+use super::disconnect::Disconnect;
 use super::heartbeat::{self, Schedule};
-use super::over::Over;
-use super::reach::Reach;
-use super::route::Route;
-use super::search::search;
+use super::leader_search::find_leader;
+use super::route::ServerSelector;
+use super::task_ops::TaskOps;
 use super::uplink::{Uplink, uplink};
-use super::{ask, exec, follow, logs, neighbours, report, stale};
+use super::{apply, exec, logs, monitored, report, restarts, rpc};
 use crate::clock::Clock;
 use crate::node::Observations;
 use crate::runner::allocs::manager;
@@ -38,266 +38,282 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Capacity of the queue of server messages. Applying them writes to disk; heartbeat acknowledgements are
 /// delayed only when the queue is full.
-const FOLLOW_QUEUE: usize = 16;
+const APPLY_QUEUE: usize = 16;
 
 /// Maximum number of concurrent log streams. Each one uses a connection.
 const LOG_STREAMS_MAX: usize = 32;
 
-/// The least time between heartbeats that a server can ask for.
-const HEARTBEAT_LEAST: Duration = Duration::from_millis(10);
+/// Minimum heartbeat interval that a server can request.
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What sessions need.
+/// Dependencies shared by all sessions.
 #[derive(Clone)]
-pub struct Needs {
-    /// Who this node is; a change is told to the servers at once.
+pub struct SessionContext {
+    /// The node's identity. A change triggers a new registration.
     pub identity: watch::Receiver<NodeIdentity>,
-    /// How servers are reached.
-    pub way: Way,
-    /// Follows orders.
+    pub dialer: Dialer,
+    /// Applies assignments.
     pub manager: manager::Handle,
-    /// Has what is to be reported.
+    /// Statuses to report.
     pub outbox: Arc<Outbox>,
-    /// Has what waits for a restart.
-    pub stale: Arc<PendingRestarts>,
-    /// Has what runs beside the servers' work.
-    pub neighbours: Observations,
-    /// Where time comes from.
+    /// Pending template restarts to report.
+    pub restarts: Arc<PendingRestarts>,
+    /// External services and node conditions to report.
+    pub monitored: Observations,
     pub clock: Clock,
-    /// Reaches running tasks for servers.
-    pub reach: Arc<Reach>,
-    /// The folder of all allocations, for logs.
+    /// Handles server requests for running tasks.
+    pub ops: Arc<TaskOps>,
+    /// The directory that contains all allocations, for reading logs.
     pub allocs: PathBuf,
-    /// Ends all sessions.
+    /// Ends the session and stops reconnecting.
     pub cancel: CancellationToken,
 }
 
-/// How the connection to the servers is.
+/// State of the connection to the servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Link {
-    /// The server that has this agent registered.
+pub struct LinkStatus {
+    /// The server with which the agent is registered, if any.
     pub server: Option<String>,
-    /// Why there is none, or was none before.
-    pub last_trouble: Option<String>,
+    /// The reason that the last session or connection attempt ended.
+    pub last_error: Option<String>,
 }
 
-/// Keeps a session with the servers until the agent is stopped.
-pub async fn run(needs: Needs, servers: Vec<String>, link: watch::Sender<Link>) {
-    let mut route = Route::new(servers);
-    let knock = |server| knock(&needs.way, server);
-    let ended = |route: &mut Route, server: &str, over: Over| {
-        tell(&over, server, &needs.way, &link);
-        match over {
-            Over::Redirect(leader) => route.redirected(&leader),
-            Over::Changed => {}
-            Over::Silent(_) => route.silent(server),
-            _ => route.failed(),
+/// Maintains a session with the leader until the agent stops.
+pub async fn run(context: SessionContext, servers: Vec<String>, link: watch::Sender<LinkStatus>) {
+    let mut selector = ServerSelector::new(servers);
+    let dial = |server| open_stream(&context.dialer, server);
+    let on_disconnect = |selector: &mut ServerSelector, server: &str, reason: Disconnect| {
+        report_disconnect(&reason, server, &context.dialer, &link);
+        match reason {
+            Disconnect::Redirect(leader) => selector.redirected(&leader),
+            Disconnect::NodeChanged => {}
+            Disconnect::Timeout(_) => selector.timed_out(server),
+            _ => selector.failed(),
         }
     };
     let sessions = async {
-        while let Some((server, greeted)) = search(&mut route, knock, ended).await {
-            match one_session(&needs, &server, greeted, &mut route, &link).await {
-                Over::Stopped => return tell(&Over::Stopped, &server, &needs.way, &link),
-                over => ended(&mut route, &server, over),
+        while let Some((server, stream)) = find_leader(&mut selector, dial, on_disconnect).await {
+            match run_session(&context, &server, stream, &mut selector, &link).await {
+                Disconnect::Stopped => {
+                    return report_disconnect(&Disconnect::Stopped, &server, &context.dialer, &link);
+                }
+                reason => on_disconnect(&mut selector, &server, reason),
             }
         }
     };
-    needs.cancel.run_until_cancelled(sessions).await;
+    context.cancel.run_until_cancelled(sessions).await;
 }
 
-/// Tells the log, and who asks this agent, why there is no session.
-fn tell(over: &Over, server: &str, way: &Way, link: &watch::Sender<Link>) {
-    let trouble = over.explain();
-    match over {
-        Over::Changed | Over::Redirect(_) => tracing::info!(server, "{trouble}"),
-        _ => tracing::warn!(server, "no session: {trouble}"),
+/// Logs why there is no session, and publishes the reason in the link status.
+fn report_disconnect(reason: &Disconnect, server: &str, dialer: &Dialer, link: &watch::Sender<LinkStatus>) {
+    let message = reason.explain();
+    match reason {
+        Disconnect::NodeChanged | Disconnect::Redirect(_) => tracing::info!(server, "{message}"),
+        _ => tracing::warn!(server, "no session: {message}"),
     }
-    link.send_replace(Link { server: None, last_trouble: Some(trouble) });
-    // What a connection broke under is not always told with it.
-    if let Over::Refused(error) | Over::Broken(error) = over
+    link.send_replace(LinkStatus { server: None, last_error: Some(message) });
+    // A broken connection may hide a certificate rejection, so probe for one.
+    if let Disconnect::Refused(error) | Disconnect::Broken(error) = reason
         && error.hint.is_empty()
     {
-        let (way, server) = (way.clone(), server.to_owned());
+        let (dialer, server) = (dialer.clone(), server.to_owned());
         tokio::spawn(async move {
-            if let Some(why) = way.refused(&server).await {
-                tracing::warn!(server, "{why}");
+            if let Some(message) = dialer.certificate_rejection(&server).await {
+                tracing::warn!(server, "{message}");
             }
         });
     }
 }
 
-async fn one_session(
-    needs: &Needs,
+async fn run_session(
+    context: &SessionContext,
     server: &str,
-    greeted: Greeted,
-    route: &mut Route,
-    link: &watch::Sender<Link>,
-) -> Over {
-    // Seen before the registration, so that a change while it is under way is one that it did not tell.
-    let mut identity = needs.identity.clone();
-    let told = identity.borrow_and_update().clone();
-    let mut leftovers = needs.manager.leftovers();
-    let known = leftovers.borrow_and_update().clone();
-    let session = match register(needs, greeted, told).await {
+    stream: LeaderStream,
+    selector: &mut ServerSelector,
+    link: &watch::Sender<LinkStatus>,
+) -> Disconnect {
+    // Mark these as seen before registering, so that a change during the registration triggers another one.
+    let mut identity = context.identity.clone();
+    let current_identity = identity.borrow_and_update().clone();
+    let mut orphans = context.manager.orphans();
+    let reported_orphans = orphans.borrow_and_update().clone();
+    let session = match register(context, stream, current_identity).await {
         Ok(session) => session,
-        Err(over) => return over,
+        Err(reason) => return reason,
     };
-    route.succeeded(server, session.pace.patience);
+    selector.succeeded(server, session.timing.timeout);
     tracing::info!(server, "registered");
     link.send_modify(|link| link.server = Some(server.to_owned()));
     tokio::select! {
-        served = session.serve(needs, server) => served.err().unwrap_or(Over::Closed),
-        // Without its owner nothing changes any more.
-        Ok(()) = identity.changed() => Over::Changed,
-        Ok(_) = leftovers.wait_for(|now| !now.is_subset(&known)) => Over::Changed,
+        served = session.serve(context, server) => served.err().unwrap_or(Disconnect::Closed),
+        // If the sender is dropped, the value cannot change anymore.
+        Ok(()) = identity.changed() => Disconnect::NodeChanged,
+        Ok(_) = orphans.wait_for(|current| !current.is_subset(&reported_orphans)) => Disconnect::NodeChanged,
     }
 }
 
-/// A session that a server has accepted.
+/// A session that the leader has accepted.
 struct Session {
     uplink: Uplink,
     down: Streaming<ServerMessage>,
-    pace: Pace,
+    timing: Timing,
 }
 
-/// How fast servers and agents miss each other; a setting of the cluster, which may change while a session lasts.
+/// Heartbeat timing. It is a cluster setting and can change during a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pace {
-    /// How often the servers want to hear that this node lives.
+struct Timing {
+    /// Interval between heartbeats.
     heartbeat: Duration,
-    /// When a server that says nothing counts as gone.
-    patience: Duration,
+    /// How long the server may be silent before the agent disconnects.
+    timeout: Duration,
 }
 
-impl Pace {
-    fn of(heartbeat_ms: u64, node_timeout_ms: u64) -> Self {
-        let heartbeat = Duration::from_millis(heartbeat_ms).max(HEARTBEAT_LEAST);
-        // Who leads next waits one timeout for this node: it must have given up the last one, paused and asked around by then.
-        let patience = Duration::from_millis(node_timeout_ms) * 3 / 4;
-        Self { heartbeat, patience: patience.max(heartbeat * 3) }
+impl Timing {
+    fn new(heartbeat_ms: u64, node_timeout_ms: u64) -> Self {
+        let heartbeat = Duration::from_millis(heartbeat_ms).max(MIN_HEARTBEAT_INTERVAL);
+        // The next leader waits one node timeout for this node. The agent must time out, back off and find
+        // that leader within that time.
+        let timeout = Duration::from_millis(node_timeout_ms) * 3 / 4;
+        Self { heartbeat, timeout: timeout.max(heartbeat * 3) }
     }
 }
 
-/// A stream that a server has answered as the one that leads. It knows nothing of this node yet.
-struct Greeted {
+/// A stream on which the leader has sent its greeting, before registration.
+struct LeaderStream {
     uplink: Uplink,
     down: Streaming<ServerMessage>,
-    /// The revision of its greeting.
-    seen: u64,
+    /// The revision in the greeting.
+    hello_revision: u64,
 }
 
-async fn knock(way: &Way, server: String) -> Result<Greeted, Over> {
-    let mut client = way.dial(&server).await?;
-    let (uplink, stream) = uplink();
-    let refused = |status: tonic::Status| Over::at_opening(&status, way);
+async fn open_stream(dialer: &Dialer, server: String) -> Result<LeaderStream, Disconnect> {
+    let mut client = dialer.dial(&server).await?;
+    let (uplink, outgoing) = uplink();
+    let refused = |status: tonic::Status| Disconnect::from_opening_status(&status, dialer);
     let greeting = async {
-        let mut down = client.session(way.request(stream)).await?.into_inner();
+        let mut down = client.session(dialer.request(outgoing)).await?.into_inner();
         let hello = down.message().await?;
         Ok::<_, tonic::Status>((down, hello))
     };
     let greeting = tokio::time::timeout(REGISTER_TIMEOUT, greeting).await;
-    let (down, hello) = greeting.map_err(|_| Over::Silent(REGISTER_TIMEOUT))?.map_err(refused)?;
-    match hello.ok_or(Over::Closed)?.kind {
-        Some(Down::Hello(hello)) => Ok(Greeted { uplink, down, seen: hello.revision }),
-        Some(Down::Redirect(redirect)) => Err(Over::Redirect(redirect.leader)),
-        _ => Err(Over::Protocol("the first message is neither a greeting nor a redirect")),
+    let (down, hello) = greeting.map_err(|_| Disconnect::Timeout(REGISTER_TIMEOUT))?.map_err(refused)?;
+    match hello.ok_or(Disconnect::Closed)?.kind {
+        Some(Down::Hello(hello)) => Ok(LeaderStream { uplink, down, hello_revision: hello.revision }),
+        Some(Down::Redirect(redirect)) => Err(Disconnect::Redirect(redirect.leader)),
+        _ => Err(Disconnect::Protocol("the first message is neither a greeting nor a redirect")),
     }
 }
 
-async fn register(needs: &Needs, greeted: Greeted, identity: NodeIdentity) -> Result<Session, Over> {
-    let Greeted { uplink, mut down, seen } = greeted;
-    let refused = |status: tonic::Status| Over::at_opening(&status, &needs.way);
-    // Looked up only now: what has begun before the greeting is named, see `Hello`.
-    let registration = needs.manager.registration().await.map_err(|_| Over::Stopped)?;
+async fn register(
+    context: &SessionContext,
+    stream: LeaderStream,
+    identity: NodeIdentity,
+) -> Result<Session, Disconnect> {
+    let LeaderStream { uplink, mut down, hello_revision } = stream;
+    let refused = |status: tonic::Status| Disconnect::from_opening_status(&status, &context.dialer);
+    // Collect this only now, so that it includes every allocation that started before the greeting (see
+    // `Hello`).
+    let registration = context.manager.registration().await.map_err(|_| Disconnect::Stopped)?;
     let register = v1::Register {
         wire: WIRE_VERSION,
         identity: Some(agent::identity_to_wire(&identity)),
-        held: registration.held,
+        allocs: registration.allocs,
         position: registration.position.map(position_to_wire),
-        seen,
+        hello_revision,
     };
-    uplink.send(Up::Register(register)).await.map_err(|_| Over::Closed)?;
-    let answer = tokio::time::timeout(REGISTER_TIMEOUT, down.message()).await;
-    let answer = answer.map_err(|_| Over::Silent(REGISTER_TIMEOUT))?.map_err(refused)?;
-    match answer.ok_or(Over::Closed)?.kind {
+    uplink.send(Up::Register(register)).await.map_err(|_| Disconnect::Closed)?;
+    let response = tokio::time::timeout(REGISTER_TIMEOUT, down.message()).await;
+    let response = response.map_err(|_| Disconnect::Timeout(REGISTER_TIMEOUT))?.map_err(refused)?;
+    match response.ok_or(Disconnect::Closed)?.kind {
         Some(Down::Registered(registered)) => {
-            let theirs = position_from_wire(registered.position)
-                .map_err(|_| Over::Protocol("a registration without a position"))?;
+            let server_position = position_from_wire(registered.position)
+                .map_err(|_| Disconnect::Protocol("registration response has no position"))?;
             let previous =
-                Some(registered.previous_incarnation).filter(|number| *number != 0).map(Incarnation);
-            needs.manager.greet(theirs, previous).await.map_err(|_| Over::Stopped)??;
-            let pace = Pace::of(registered.heartbeat_ms, registered.node_timeout_ms);
-            Ok(Session { uplink, down, pace })
+                Some(registered.previous_cluster_epoch).filter(|number| *number != 0).map(ClusterEpoch);
+            context.manager.handshake(server_position, previous).await.map_err(|_| Disconnect::Stopped)??;
+            let timing = Timing::new(registered.heartbeat_ms, registered.node_timeout_ms);
+            Ok(Session { uplink, down, timing })
         }
-        Some(Down::Redirect(redirect)) => Err(Over::Redirect(redirect.leader)),
-        _ => Err(Over::Protocol("the answer to a registration is neither a registration nor a redirect")),
+        Some(Down::Redirect(redirect)) => Err(Disconnect::Redirect(redirect.leader)),
+        _ => Err(Disconnect::Protocol("unexpected response to a registration")),
     }
 }
 
 impl Session {
-    /// Reads what the server says until it says no more. Everything that takes time runs beside, and ends with this.
-    async fn serve(mut self, needs: &Needs, server: &str) -> Result<(), Over> {
-        let (wanted, messages) = mpsc::channel(FOLLOW_QUEUE);
+    /// Receives server messages until the stream ends. Slow work runs in background tasks, which end with the
+    /// session.
+    async fn serve(mut self, context: &SessionContext, server: &str) -> Result<(), Disconnect> {
+        let (updates, messages) = mpsc::channel(APPLY_QUEUE);
         let log_slots = Arc::new(Semaphore::new(LOG_STREAMS_MAX));
-        let mut beside = JoinSet::new();
-        let mut fence = needs.manager.fence();
-        let schedule = watch::Sender::new(Schedule::new(self.pace.heartbeat, *fence.borrow_and_update()));
-        beside.spawn(heartbeat::run(self.uplink.clone(), needs.clock, schedule.subscribe()));
-        beside.spawn(follow::run(needs.manager.clone(), self.uplink.clone(), messages));
-        beside.spawn(neighbours::run(needs.neighbours.watch(), self.uplink.clone()));
-        beside.spawn(stale::run(needs.stale.watch(), self.uplink.clone()));
-        beside.spawn(report::run(needs.outbox.clone(), self.uplink.clone(), needs.clock));
+        let mut background = JoinSet::new();
+        let mut fence = context.manager.fence();
+        let schedule = watch::Sender::new(Schedule::new(self.timing.heartbeat, *fence.borrow_and_update()));
+        background.spawn(heartbeat::run(self.uplink.clone(), context.clock, schedule.subscribe()));
+        background.spawn(apply::run(context.manager.clone(), self.uplink.clone(), messages));
+        background.spawn(monitored::run(context.monitored.watch(), self.uplink.clone()));
+        background.spawn(restarts::run(context.restarts.watch(), self.uplink.clone()));
+        background.spawn(report::run(context.outbox.clone(), self.uplink.clone(), context.clock));
         let mut last_message = Instant::now();
         loop {
-            while beside.try_join_next().is_some() {}
+            while background.try_join_next().is_some() {}
             let message = tokio::select! {
-                message = tokio::time::timeout_at(last_message + self.pace.patience, self.down.message()) => message,
-                // Without its owner nothing changes any more.
+                message = tokio::time::timeout_at(last_message + self.timing.timeout, self.down.message()) => message,
+                // If the sender is dropped, the value cannot change anymore.
                 Ok(()) = fence.changed() => {
-                    schedule.send_replace(Schedule::new(self.pace.heartbeat, *fence.borrow_and_update()));
+                    schedule.send_replace(Schedule::new(self.timing.heartbeat, *fence.borrow_and_update()));
                     continue;
                 }
             };
-            let message =
-                message.map_err(|_| Over::Silent(self.pace.patience))?.map_err(|status| Over::of(&status))?;
+            let message = message
+                .map_err(|_| Disconnect::Timeout(self.timing.timeout))?
+                .map_err(|status| Disconnect::from_status(&status))?;
             last_message = Instant::now();
             let Some(message) = message else { return Ok(()) };
-            let unreadable = |_| Over::Protocol("a set without a position");
+            let invalid = |_| Disconnect::Protocol("assignment set has no position");
             match message.kind {
                 Some(Down::Complete(set)) => {
-                    let set = assignments::complete_from_wire(set).map_err(unreadable)?;
-                    wanted.send(News::Set(set)).await.map_err(|_| Over::Stopped)?;
+                    let set = assignments::complete_from_wire(set).map_err(invalid)?;
+                    updates.send(Update::Assignments(set)).await.map_err(|_| Disconnect::Stopped)?;
                 }
                 Some(Down::Increment(increment)) => {
-                    let increment = assignments::increment_from_wire(increment).map_err(unreadable)?;
-                    wanted.send(News::Set(increment)).await.map_err(|_| Over::Stopped)?;
+                    let increment = assignments::increment_from_wire(increment).map_err(invalid)?;
+                    updates.send(Update::Assignments(increment)).await.map_err(|_| Disconnect::Stopped)?;
                 }
                 Some(Down::FenceAck(ack)) => {
-                    let confirmed = News::Confirmed(BootTime(ack.boottime_ms));
-                    wanted.send(confirmed).await.map_err(|_| Over::Stopped)?;
+                    let confirmed = Update::Confirmed(BootTime(ack.boottime_ms));
+                    updates.send(confirmed).await.map_err(|_| Disconnect::Stopped)?;
                 }
-                Some(Down::StatusAck(ack)) => needs.outbox.acknowledge(ack.batch),
-                Some(Down::OpenLogs(ask)) => match log_slots.clone().try_acquire_owned() {
+                Some(Down::StatusAck(ack)) => context.outbox.acknowledge(ack.batch),
+                Some(Down::OpenLogs(request)) => match log_slots.clone().try_acquire_owned() {
                     Ok(slot) => {
-                        let manager = needs.manager.clone();
-                        let (allocs, way) = (needs.allocs.clone(), needs.way.clone());
-                        let serve = logs::serve(manager, allocs, server.to_owned(), way, ask);
-                        beside.spawn(async move {
+                        let manager = context.manager.clone();
+                        let (allocs, dialer) = (context.allocs.clone(), context.dialer.clone());
+                        let serve = logs::serve(manager, allocs, server.to_owned(), dialer, request);
+                        background.spawn(async move {
                             serve.await;
                             drop(slot);
                         });
                     }
-                    Err(_) => tracing::warn!("servers read too many logs at once; this one is not served"),
+                    Err(_) => tracing::warn!("too many concurrent log streams; ignoring the request"),
                 },
-                Some(Down::OpenExec(ask)) => {
-                    // Not beside this session: the command has a connection of its own, and goes on when another server leads.
-                    let (reach, way, cancel) = (needs.reach.clone(), needs.way.clone(), needs.cancel.clone());
-                    needs.reach.tasks.tracker.spawn(exec::serve(reach, server.to_owned(), way, cancel, ask));
+                Some(Down::OpenExec(request)) => {
+                    // The command is not tied to this session. It has its own connection and survives a
+                    // leader change.
+                    let (ops, dialer, cancel) =
+                        (context.ops.clone(), context.dialer.clone(), context.cancel.clone());
+                    context.ops.tasks.tracker.spawn(exec::serve(
+                        ops,
+                        server.to_owned(),
+                        dialer,
+                        cancel,
+                        request,
+                    ));
                 }
-                Some(Down::Ask(ask)) => ask::serve(&needs.reach, &self.uplink, ask),
-                Some(Down::Redirect(redirect)) => return Err(Over::Redirect(redirect.leader)),
+                Some(Down::Request(request)) => rpc::serve(&context.ops, &self.uplink, request),
+                Some(Down::Redirect(redirect)) => return Err(Disconnect::Redirect(redirect.leader)),
                 Some(Down::HeartbeatAck(ack)) => {
-                    self.pace = Pace::of(ack.heartbeat_ms, ack.node_timeout_ms);
-                    let new = Schedule::new(self.pace.heartbeat, *fence.borrow());
+                    self.timing = Timing::new(ack.heartbeat_ms, ack.node_timeout_ms);
+                    let new = Schedule::new(self.timing.heartbeat, *fence.borrow());
                     schedule.send_if_modified(|old| std::mem::replace(old, new) != new);
                 }
                 // `None` is a message kind that a newer server has added.

@@ -1,100 +1,89 @@
-//! The ways to people.
+//! Notification channels and their decoders.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::entries::{Entries, texts};
+use super::entries::{Entries, list_items};
 use super::is_map;
 use super::secret::{self, Secret};
 use crate::notification::NotificationTemplate;
 use crate::yaml::{Node, Reader, pairs, quote};
 
-/// Where Telegram's own servers are.
-const TELEGRAM: &str = "https://api.telegram.org";
-/// How long a receiver may take to answer unless the file says so.
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// A message is handed over in less, and more holds up those behind it.
-const TIMEOUT_LEAST: Duration = Duration::from_millis(100);
-/// The port of SMTP where the handshake comes first.
+const TELEGRAM_API_URL: &str = "https://api.telegram.org";
+/// Default timeout of an HTTP notification.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// The SMTP port for implicit TLS.
 const SMTPS: u16 = 465;
-/// The port of SMTP where mail is handed in.
+/// The SMTP submission port, used by default.
 const SUBMISSION: u16 = 587;
 
-/// A way to people.
+/// A destination for notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Channel {
-    /// A bot of Telegram.
     Telegram(Telegram),
-    /// Mail.
     Email(Email),
-    /// Any program that takes HTTP.
+    /// A generic HTTP endpoint.
     Webhook(Webhook),
-    /// An Alertmanager of Prometheus, version 2 of its API.
-    Alertmanager(Web),
-    /// Slack, Mattermost, and what speaks like them.
-    Slack(Web),
-    /// A program on the server that leads.
+    /// Prometheus Alertmanager, API v2.
+    Alertmanager(HttpEndpoint),
+    /// Slack or a compatible service, such as Mattermost.
+    Slack(HttpEndpoint),
+    /// A command that runs on the leader.
     Command(Vec<String>),
 }
 
-/// A bot, and to whom it writes.
+/// A Telegram bot and its recipients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Telegram {
-    /// What lets in as the bot.
+    /// The bot token.
     pub token: Secret,
-    /// Ids of chats, or `@names` of public channels.
+    /// Chat IDs, or the `@names` of public channels.
     pub chats: Vec<String>,
-    /// A topic in them.
+    /// The ID of a forum topic in those chats.
     pub thread: Option<i64>,
-    /// Ids of people who may press buttons; none: there are no buttons.
+    /// IDs of the users who may press a message's buttons. If empty, messages have no buttons.
     pub users: Vec<i64>,
-    /// Where its servers are.
     pub api_url: String,
-    /// What to go through: `socks5h://..` or `http://..`.
+    /// Proxy URL: `socks5h://..` or `http://..`.
     pub proxy: Option<String>,
 }
 
-/// A mailbox to send from, and to whom.
+/// An SMTP server, a sender and recipients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Email {
-    /// The server's name.
     pub host: String,
-    /// Its port.
     pub port: u16,
-    /// How it is spoken to.
     pub encryption: Encryption,
-    /// Who logs in, and with what; none: nobody.
+    /// User name and password. `None` disables authentication.
     pub login: Option<(String, Secret)>,
-    /// Whose CA to believe beside the machine's.
+    /// A CA certificate to trust in addition to the system's CAs.
     pub ca: Option<Secret>,
-    /// From whom.
     pub from: String,
-    /// To whom.
     pub to: Vec<String>,
 }
 
-/// How a mail server is spoken to.
+/// The encryption of an SMTP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encryption {
-    /// TLS after a greeting; a server that does not offer it gets no mail.
+    /// STARTTLS is required. Sending fails if the server does not offer it.
     StartTls,
-    /// TLS from the first byte.
+    /// Implicit TLS.
     Tls,
-    /// None: for a relay on the same machine.
+    /// No encryption, for a relay on the same host.
     None,
 }
 
-/// An address, part of which may be secret.
+/// A URL that is either written in the alert file or stored as a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
-    /// As it is written.
     Plain(String),
-    /// Who knows it may write there.
+    /// A URL that contains credentials, such as a Slack webhook URL.
     Secret(Secret),
 }
 
 impl Address {
-    /// Returns what is secret of it.
+    /// Returns the secret that holds the URL, if any.
     #[must_use]
     pub const fn secret(&self) -> Option<&Secret> {
         match self {
@@ -104,34 +93,32 @@ impl Address {
     }
 }
 
-/// Something that takes HTTP.
+/// The settings common to all HTTP channels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Web {
-    /// Where.
+pub struct HttpEndpoint {
     pub url: Address,
-    /// How long it may take to answer.
+    /// Request timeout. Defaults to 20 seconds.
     pub timeout: Duration,
-    /// Whose CA to believe beside the machine's.
+    /// A CA certificate to trust in addition to the system's CAs.
     pub ca: Option<Secret>,
-    /// What to go through.
     pub proxy: Option<String>,
 }
 
-/// The same, as people want it.
+/// A generic webhook channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Webhook {
-    /// Where and how. The address may hold `{{ job }}` and the like.
-    pub web: Web,
-    /// `POST`.
+    /// The endpoint. Its URL may contain template variables such as `{{ job }}`.
+    pub endpoint: HttpEndpoint,
+    /// The HTTP method. Defaults to `POST`.
     pub method: String,
-    /// Headers beside those that go without saying.
+    /// Additional request headers, with lowercase names.
     pub headers: BTreeMap<String, String>,
-    /// What messages are signed with.
+    /// The HMAC key for signing requests.
     pub secret: Option<Secret>,
 }
 
 impl Channel {
-    /// The word for its kind, as in the file.
+    /// Returns the key that selects this kind of channel in the alert file.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -144,23 +131,23 @@ impl Channel {
         }
     }
 
-    /// Returns what is secret of it.
+    /// Returns the secrets that the channel refers to.
     pub(super) fn secrets(&self) -> Vec<&Secret> {
         match self {
             Self::Telegram(telegram) => vec![&telegram.token],
             Self::Email(email) => email.login.iter().map(|(_, password)| password).chain(&email.ca).collect(),
-            Self::Webhook(hook) => secrets_of(&hook.web).chain(&hook.secret).collect(),
+            Self::Webhook(hook) => secrets_of(&hook.endpoint).chain(&hook.secret).collect(),
             Self::Alertmanager(web) | Self::Slack(web) => secrets_of(web).collect(),
             Self::Command(_) => Vec::new(),
         }
     }
 }
 
-fn secrets_of(web: &Web) -> impl Iterator<Item = &Secret> {
+fn secrets_of(web: &HttpEndpoint) -> impl Iterator<Item = &Secret> {
     web.url.secret().into_iter().chain(&web.ca)
 }
 
-/// Reads a channel: a mapping with exactly one of the words for its kind.
+/// Decodes a channel: a mapping with exactly one key, which selects the channel's kind.
 pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Channel> {
     const KINDS: &[&str] = &["telegram", "email", "webhook", "alertmanager", "slack", "command"];
     const HINT: &str = "for example `{telegram: {token_file: /etc/minijob/bot.token, chats: [123456789]}}`";
@@ -168,14 +155,14 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
         return reader.expected(node, name, "a mapping", HINT);
     }
     let table = Entries::read(reader, node, KINDS, name);
-    let mut there = KINDS.iter().filter(|kind| table.get(kind).is_some());
-    let Some(kind) = there.next() else {
-        reader.missing(node.at, format!("channel {} does not say what it is", quote(name)), HINT);
+    let mut present = KINDS.iter().filter(|kind| table.get(kind).is_some());
+    let Some(kind) = present.next() else {
+        reader.missing(node.at, format!("channel {} has no type", quote(name)), HINT);
         return None;
     };
-    if let Some(other) = there.next() {
+    if let Some(other) = present.next() {
         let message = format!("channel {} is both `{kind}` and `{other}`", quote(name));
-        reader.fault(table.key_at(other), message, "make it two channels");
+        reader.error(table.key_at(other), message, "define two separate channels");
         return None;
     }
     let node = table.get(kind)?;
@@ -185,8 +172,8 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
         "webhook" => webhook(reader, name, node).map(Channel::Webhook),
         "command" => command(reader, node).map(Channel::Command),
         kind => {
-            let table = Entries::read(reader, node, WEB, kind);
-            let web = web(reader, &table, name)?;
+            let table = Entries::read(reader, node, HTTP_KEYS, kind);
+            let web = http_endpoint(reader, &table, name)?;
             Some(if kind == "slack" { Channel::Slack(web) } else { Channel::Alertmanager(web) })
         }
     }
@@ -196,17 +183,24 @@ fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram
     const KEYS: &[&str] =
         &["token_file", "token_env", "token_var", "chats", "thread", "users", "api_url", "proxy"];
     let table = Entries::read(reader, node, KEYS, "telegram");
-    let token = secret::needed(reader, &table, name, "token");
-    let chats = table.need(reader, "chats", "`minijob alert add telegram` finds out who wrote to the bot");
+    let token = secret::required(reader, &table, name, "token");
+    let chats = table.require(
+        reader,
+        "chats",
+        "run `minijob alert add telegram` to find the IDs of chats that have messaged the bot",
+    );
     let chats: Vec<String> = chats
         .map(|node| {
-            texts(reader, node, "chats").into_iter().filter_map(|chat| chat_id(reader, chat)).collect()
+            list_items(reader, node, "chats").into_iter().filter_map(|chat| chat_id(reader, chat)).collect()
         })
         .unwrap_or_default();
-    let number = |reader: &mut Reader<'_>, node: &Node, key: &str| reader.whole(node, key, 1..=i64::MAX);
+    let number = |reader: &mut Reader<'_>, node: &Node, key: &str| reader.integer(node, key, 1..=i64::MAX);
     let thread = table.get("thread").and_then(|node| number(reader, node, "thread"));
     let users = table.get("users").map(|node| {
-        texts(reader, node, "users").into_iter().filter_map(|user| number(reader, user, "users")).collect()
+        list_items(reader, node, "users")
+            .into_iter()
+            .filter_map(|user| number(reader, user, "users"))
+            .collect()
     });
     let api_url = table.get("api_url").and_then(|node| url(reader, node, "api_url"));
     let proxy = table.get("proxy").and_then(|node| proxy(reader, node));
@@ -215,7 +209,7 @@ fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram
         chats,
         thread,
         users: users.unwrap_or_default(),
-        api_url: api_url.unwrap_or_else(|| TELEGRAM.to_owned()).trim_end_matches('/').to_owned(),
+        api_url: api_url.unwrap_or_else(|| TELEGRAM_API_URL.to_owned()).trim_end_matches('/').to_owned(),
         proxy,
     })
 }
@@ -226,7 +220,7 @@ fn chat_id(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
     if is_public || text.parse::<i64>().is_ok_and(|id| id != 0) {
         return Some(text.to_owned());
     }
-    reader.expected(node, "chats", "the number of a chat, or the `@name` of a channel", "")
+    reader.expected(node, "chats", "a chat ID or the `@name` of a channel", "")
 }
 
 fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
@@ -245,7 +239,7 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
     const TLS: [(&str, Encryption); 3] =
         [("starttls", Encryption::StartTls), ("always", Encryption::Tls), ("never", Encryption::None)];
     let table = Entries::read(reader, node, KEYS, "email");
-    let smtp = table.need(reader, "smtp", "for example `smtp: smtp.example.com:587`");
+    let smtp = table.require(reader, "smtp", "for example `smtp: smtp.example.com:587`");
     let smtp = smtp.and_then(|node| Some((node, reader.text(node, "smtp")?)));
     let (host, port) = match smtp.map(|(node, text)| (node, text, text.rsplit_once(':'))) {
         Some((node, _, Some((host, port)))) => match port.parse() {
@@ -257,18 +251,19 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
         Some((_, host, None)) => (host.to_owned(), SUBMISSION),
         None => (String::new(), SUBMISSION),
     };
-    let usual = if port == SMTPS { Encryption::Tls } else { Encryption::StartTls };
-    let encryption = table.get("tls").and_then(|node| reader.word(node, "tls", &TLS)).unwrap_or(usual);
+    let default_encryption = if port == SMTPS { Encryption::Tls } else { Encryption::StartTls };
+    let encryption =
+        table.get("tls").and_then(|node| reader.keyword(node, "tls", &TLS)).unwrap_or(default_encryption);
     let user = table.get("user").and_then(|node| reader.text(node, "user")).map(str::to_owned);
     let login = match user {
-        Some(user) => Some((user, secret::needed(reader, &table, name, "password")?)),
+        Some(user) => Some((user, secret::required(reader, &table, name, "password")?)),
         None => None,
     };
     let ca = secret::optional(reader, &table, name, "ca");
-    let from = table.need(reader, "from", "for example `from: minijob@example.com`");
+    let from = table.require(reader, "from", "for example `from: minijob@example.com`");
     let from = from.and_then(|node| mailbox(reader, node, "from"));
-    let to = table.need(reader, "to", "for example `to: [ops@example.com]`");
-    let to = to.map(|node| texts(reader, node, "to"));
+    let to = table.require(reader, "to", "for example `to: [ops@example.com]`");
+    let to = to.map(|node| list_items(reader, node, "to"));
     let to: Vec<String> =
         to.unwrap_or_default().into_iter().filter_map(|node| mailbox(reader, node, "to")).collect();
     Some(Email { host, port, encryption, login, ca, from: from?, to })
@@ -276,36 +271,32 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
 
 fn mailbox(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     let text = reader.text(node, key)?;
-    let is_one = text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty());
-    if is_one && !text.contains(['\n', '\r']) {
+    let is_valid = text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty());
+    if is_valid && !text.contains(['\n', '\r']) {
         return Some(text.to_owned());
     }
-    reader.expected(
-        node,
-        key,
-        "an address of mail",
-        "for example `ops@example.com` or `Ops <ops@example.com>`",
-    )
+    reader.expected(node, key, "an email address", "for example `ops@example.com` or `Ops <ops@example.com>`")
 }
 
-const WEB: &[&str] = &["url", "url_file", "url_env", "url_var", "timeout", "ca_file", "ca_env", "proxy"];
+const HTTP_KEYS: &[&str] =
+    &["url", "url_file", "url_env", "url_var", "timeout", "ca_file", "ca_env", "proxy"];
 
 fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> {
-    let own = ["method", "headers", "secret_file", "secret_env", "secret_var"];
-    let keys: Vec<&'static str> = WEB.iter().copied().chain(own).collect();
+    let webhook_keys = ["method", "headers", "secret_file", "secret_env", "secret_var"];
+    let keys: Vec<&'static str> = HTTP_KEYS.iter().copied().chain(webhook_keys).collect();
     let table = Entries::read(reader, node, &keys, "webhook");
-    let web = web(reader, &table, name);
-    if let Some(Web { url: Address::Plain(url), .. }) = &web
-        && let Err(why) = NotificationTemplate::new(url)
+    let web = http_endpoint(reader, &table, name);
+    if let Some(HttpEndpoint { url: Address::Plain(url), .. }) = &web
+        && let Err(error) = NotificationTemplate::new(url)
     {
-        reader.fault(
+        reader.error(
             table.key_at("url"),
-            format!("the address is wrong: {why}"),
+            format!("invalid URL template: {error}"),
             "for example `http://10.0.0.9/{{ job }}`",
         );
     }
     const METHODS: [(&str, &str); 3] = [("POST", "POST"), ("PUT", "PUT"), ("GET", "GET")];
-    let method = table.get("method").and_then(|node| reader.word(node, "method", &METHODS));
+    let method = table.get("method").and_then(|node| reader.keyword(node, "method", &METHODS));
     let secret = secret::optional(reader, &table, name, "secret");
     let mut headers = BTreeMap::new();
     for (key, value) in
@@ -316,30 +307,34 @@ fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> 
             continue;
         };
         if !crate::validate::rules::is_http_token(key_text) || !crate::validate::rules::is_http_value(text) {
-            reader.fault(key.at, format!("{} is no header of HTTP", quote(key_text)), "");
+            reader.error(key.at, format!("invalid HTTP header {}", quote(key_text)), "");
         }
         headers.insert(key_text.to_ascii_lowercase(), text.to_owned());
     }
-    Some(Webhook { web: web?, method: method.unwrap_or("POST").to_owned(), headers, secret })
+    Some(Webhook { endpoint: web?, method: method.unwrap_or("POST").to_owned(), headers, secret })
 }
 
-fn web(reader: &mut Reader<'_>, table: &Entries<'_>, name: &str) -> Option<Web> {
+fn http_endpoint(reader: &mut Reader<'_>, table: &Entries<'_>, name: &str) -> Option<HttpEndpoint> {
     let url = address(reader, table, name);
-    let timeout = table.get("timeout").and_then(|node| reader.duration(node, "timeout", TIMEOUT_LEAST));
+    let timeout = table.get("timeout").and_then(|node| reader.duration(node, "timeout", MIN_TIMEOUT));
     let ca = secret::optional(reader, table, name, "ca");
     let proxy = table.get("proxy").and_then(|node| proxy(reader, node));
-    Some(Web { url: url?, timeout: timeout.unwrap_or(TIMEOUT), ca, proxy })
+    Some(HttpEndpoint { url: url?, timeout: timeout.unwrap_or(DEFAULT_TIMEOUT), ca, proxy })
 }
 
-/// Reads `url`, or where it is found.
+/// Decodes `url`, or a reference to the secret that holds it.
 pub(super) fn address(reader: &mut Reader<'_>, table: &Entries<'_>, owner: &str) -> Option<Address> {
     if let Some(node) = table.get("url") {
         return url(reader, node, "url").map(Address::Plain);
     }
-    let before = reader.count();
+    let before = reader.error_count();
     let secret = secret::optional(reader, table, owner, "url").map(Address::Secret);
-    if secret.is_none() && reader.count() == before {
-        table.lacks(reader, "url", "write `url: https://..`, or `url_file` for one that is secret");
+    if secret.is_none() && reader.error_count() == before {
+        table.report_missing(
+            reader,
+            "url",
+            "write `url: https://..`, or use `url_file` if the URL is secret",
+        );
     }
     secret
 }
@@ -350,8 +345,8 @@ fn url(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     if rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/')) {
         return Some(text.to_owned());
     }
-    let hint = "it begins with `https://` or `http://`";
-    reader.expected(node, key, "an address such as `https://example.com/path`", hint)
+    let hint = "the URL must start with `https://` or `http://`";
+    reader.expected(node, key, "a URL such as `https://example.com/path`", hint)
 }
 
 fn proxy(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
@@ -360,22 +355,17 @@ fn proxy(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
     if SCHEMES.iter().any(|scheme| text.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty())) {
         return Some(text.to_owned());
     }
-    reader.expected(node, "proxy", "an address such as `socks5h://10.0.0.9:1080`", "")
+    reader.expected(node, "proxy", "a URL such as `socks5h://10.0.0.9:1080`", "")
 }
 
 fn command(reader: &mut Reader<'_>, node: &Node) -> Option<Vec<String>> {
     const HINT: &str = "write `command: [/usr/local/bin/notify, --loud]`";
-    let words = texts(reader, node, "command").into_iter();
+    let words = list_items(reader, node, "command").into_iter();
     let words: Vec<String> =
         words.filter_map(|word| reader.text(word, "command").map(str::to_owned)).collect();
-    let is_line = words.len() == 1 && words.iter().any(|word| word.contains(' '));
-    if !is_line && words.first().is_some_and(|program| program.starts_with('/')) {
+    let is_unsplit = words.len() == 1 && words.iter().any(|word| word.contains(' '));
+    if !is_unsplit && words.first().is_some_and(|program| program.starts_with('/')) {
         return Some(words);
     }
-    reader.expected(
-        node,
-        "command",
-        "a program with its whole path, and each of its arguments for itself",
-        HINT,
-    )
+    reader.expected(node, "command", "a list of an absolute program path and its arguments", HINT)
 }

@@ -1,88 +1,90 @@
-//! Another channel in the text of a file.
+//! Adds and removes channels in the text of an alert file.
 
 use serde_json::{Map, Value as Json, json};
 
 use crate::yaml::{self, Diagnostics, Node, Value};
 
-/// Returns the text with another channel, or with this one in the place of one of that name. Where there are rules and none is for it, it gets one: everything that
-/// lasts. The order stays, comments do not.
+/// Returns `text` with the channel added or replaced. If the file has rules and none of them uses the
+/// channel, a catch-all rule is added for it. Key order is preserved, but comments are lost.
 ///
 /// # Errors
-/// When the text cannot be read.
+/// Fails if `text` is not valid YAML.
 pub fn with_channel(text: &str, name: &str, channel: Json) -> Result<String, Diagnostics> {
-    let mut file = tree(text)?;
+    let mut file = parse_to_json(text)?;
     let channels = file.entry("channels").or_insert_with(|| json!({}));
     if !channels.is_object() {
         *channels = json!({});
     }
     channels[name] = channel;
-    let is_for_it =
+    let uses_channel =
         |rule: &Json| rule.get("channels").is_none_or(|channels| names(channels).any(|known| known == name));
     if let Some(Json::Array(rules)) = file.get_mut("rules")
         && !rules.is_empty()
-        && !rules.iter().any(is_for_it)
+        && !rules.iter().any(uses_channel)
     {
         rules.push(json!({ "channels": [name] }));
     }
-    Ok(written(&Json::Object(file)))
+    Ok(to_yaml(&Json::Object(file)))
 }
 
-/// Returns the text without a channel, also where rules name it; a rule that was for it alone goes with it. None: there is no such channel.
+/// Returns `text` without the channel, or `None` if the channel does not exist. The channel is also removed
+/// from the rules and the escalation, which are dropped if they have no other channel.
 ///
 /// # Errors
-/// When the text cannot be read.
+/// Fails if `text` is not valid YAML.
 pub fn without_channel(text: &str, name: &str) -> Result<Option<String>, Diagnostics> {
-    let mut file = tree(text)?;
+    let mut file = parse_to_json(text)?;
     let channels = file.get_mut("channels").and_then(Json::as_object_mut);
     if channels.and_then(|channels| channels.remove(name)).is_none() {
         return Ok(None);
     }
-    let leave = |owner: &mut Json, key: &str| {
+    let remove_from = |owner: &mut Json, key: &str| {
         let Some(named) = owner.get(key) else { return true };
-        let left: Vec<Json> = names(named).filter(|known| *known != name).map(Json::from).collect();
-        let is_left = !left.is_empty();
-        owner[key] = Json::Array(left);
-        is_left
+        let remaining: Vec<Json> = names(named).filter(|known| *known != name).map(Json::from).collect();
+        let has_remaining = !remaining.is_empty();
+        owner[key] = Json::Array(remaining);
+        has_remaining
     };
     if let Some(Json::Array(rules)) = file.get_mut("rules") {
-        rules.retain_mut(|rule| leave(rule, "channels"));
+        rules.retain_mut(|rule| remove_from(rule, "channels"));
         if rules.is_empty() {
             file.remove("rules");
         }
     }
-    if file.get_mut("escalate").is_some_and(|escalate| !leave(escalate, "to")) {
+    if file.get_mut("escalate").is_some_and(|escalate| !remove_from(escalate, "to")) {
         file.remove("escalate");
     }
-    Ok(Some(written(&Json::Object(file))))
+    Ok(Some(to_yaml(&Json::Object(file))))
 }
 
-fn tree(text: &str) -> Result<Map<String, Json>, Diagnostics> {
-    yaml::read("alerts.yml", text, |_, root| match root.map(json_of) {
+fn parse_to_json(text: &str) -> Result<Map<String, Json>, Diagnostics> {
+    yaml::read("alerts.yml", text, |_, root| match root.map(to_json) {
         Some(Json::Object(file)) => file,
         _ => Map::new(),
     })
 }
 
-/// The names in a list, or the one that stands for itself.
+/// Iterates over a list of names, or over a single name.
 fn names(value: &Json) -> impl Iterator<Item = &str> {
     let list = value.as_array().into_iter().flatten().filter_map(Json::as_str);
     value.as_str().into_iter().chain(list)
 }
 
-/// Writes a file of which the parts are known.
+/// Serializes an alert file from JSON to YAML.
 #[must_use]
-pub fn written(file: &Json) -> String {
+pub fn to_yaml(file: &Json) -> String {
     let mut out = String::new();
     write(&mut out, file, 0);
     out
 }
 
-/// Everything is a text but what is written as a number or a truth.
-fn json_of(node: &Node) -> Json {
+/// Converts a YAML node to JSON. Unquoted integers and booleans keep their type, and all other scalars become
+/// strings.
+fn to_json(node: &Node) -> Json {
     match &node.value {
         Value::Null => Json::Null,
         Value::Text { text, quoted: false } => {
-            // `007` and `+7` are texts to whoever wrote them.
+            // Keep `007` and `+7` as strings, because a conversion would change their spelling.
             let digits = text.trim_start_matches('-');
             let is_as_written = digits == "0" || !digits.starts_with(['0', '+']);
             let plain = text.parse::<i64>().map(Json::from).ok().filter(|_| is_as_written);
@@ -93,9 +95,9 @@ fn json_of(node: &Node) -> Json {
             })
         }
         Value::Text { text, .. } => Json::from(text.as_str()),
-        Value::List(items) => items.iter().map(|item| json_of(item)).collect(),
+        Value::List(items) => items.iter().map(|item| to_json(item)).collect(),
         Value::Map(pairs) => {
-            Json::Object(pairs.iter().map(|(key, value)| (key_text(key), json_of(value))).collect())
+            Json::Object(pairs.iter().map(|(key, value)| (key_text(key), to_json(value))).collect())
         }
     }
 }
@@ -107,9 +109,9 @@ fn key_text(node: &Node) -> String {
     }
 }
 
-/// The first two levels as blocks, what is deeper as JSON, which is YAML.
+/// Writes the first two levels in block style and deeper levels as JSON, which is valid YAML.
 fn write(out: &mut String, value: &Json, depth: usize) {
-    let lead = "  ".repeat(depth);
+    let indent = "  ".repeat(depth);
     match value {
         Json::Object(map) if depth < 2 && !map.is_empty() => {
             for (key, value) in map {
@@ -123,7 +125,7 @@ fn write(out: &mut String, value: &Json, depth: usize) {
                 } else {
                     Json::from(key.as_str()).to_string()
                 };
-                out.push_str(&format!("{lead}{shown}:"));
+                out.push_str(&format!("{indent}{shown}:"));
                 if is_block {
                     out.push('\n');
                     write(out, value, depth + 1);
@@ -132,7 +134,7 @@ fn write(out: &mut String, value: &Json, depth: usize) {
                 }
             }
         }
-        Json::Array(items) => items.iter().for_each(|item| out.push_str(&format!("{lead}- {item}\n"))),
-        other => out.push_str(&format!("{lead}{other}\n")),
+        Json::Array(items) => items.iter().for_each(|item| out.push_str(&format!("{indent}- {item}\n"))),
+        other => out.push_str(&format!("{indent}{other}\n")),
     }
 }

@@ -1,4 +1,4 @@
-//! When nobody is woken.
+//! Quiet hours: a daily period during which low-severity notifications are held back.
 
 use std::time::Duration;
 
@@ -14,23 +14,24 @@ use crate::yaml::{Node, Reader, quote};
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A time of every day in which only what matters much is told; the rest waits, and is told at its end if it lasts.
+/// A daily period during which only severe alerts are sent. Other alerts are sent at the end of the period if
+/// they are still firing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuietHours {
     from: Time,
     to: Time,
     zone: TimeZone,
-    /// What is told all the same: what matters at least so much.
+    /// Alerts of at least this severity are sent during quiet hours too.
     pub except: Severity,
 }
 
 impl QuietHours {
-    /// Returns when the quiet time ends in which `now` is; none: it is none.
+    /// Returns the end of the quiet period that contains `now`, or `None` outside quiet hours.
     #[must_use]
     pub fn until(&self, now: Timestamp) -> Option<Timestamp> {
         let at = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-        let here = at.to_zoned(self.zone.clone());
-        let time = here.time();
+        let local = at.to_zoned(self.zone.clone());
+        let time = local.time();
         let over_midnight = self.from > self.to;
         let is_quiet = match over_midnight {
             true => time >= self.from || time < self.to,
@@ -39,9 +40,10 @@ impl QuietHours {
         if !is_quiet {
             return None;
         }
-        let day = if over_midnight && time >= self.from { here.date().tomorrow().ok()? } else { here.date() };
+        let day =
+            if over_midnight && time >= self.from { local.date().tomorrow().ok()? } else { local.date() };
         let end = day.to_datetime(self.to).to_zoned(self.zone.clone()).ok()?;
-        // An hour that comes twice ends twice.
+        // When daylight saving time ends, an hour repeats and the computed end can be in the past.
         u64::try_from(end.timestamp().as_millisecond()).ok().map(|end| Timestamp(end).max(now.plus(MINUTE)))
     }
 }
@@ -50,39 +52,39 @@ impl QuietHours {
 pub(super) fn quiet_hours(reader: &mut Reader<'_>, node: &Node) -> Option<QuietHours> {
     const EXCEPT: [(&str, Severity); 2] = [("critical", Severity::Critical), ("warning", Severity::Warning)];
     let table = Entries::read(reader, node, &["from", "to", "timezone", "except"], "quiet_hours");
-    let from = table.need(reader, "from", "for example `from: 23h`");
+    let from = table.require(reader, "from", "for example `from: 23h`");
     let from = from.and_then(|node| time_of_day(reader, node, "from"));
     let to =
-        table.need(reader, "to", "for example `to: 7h`").and_then(|node| time_of_day(reader, node, "to"));
+        table.require(reader, "to", "for example `to: 7h`").and_then(|node| time_of_day(reader, node, "to"));
     let zone = match table.get("timezone") {
         None => Some(TimeZone::UTC),
         Some(node) => {
             let name = reader.text(node, "timezone")?;
             let zone = TimeZone::get(name).ok();
             if zone.is_none() {
-                let message = format!("{} is no time zone that this machine knows", quote(name));
-                reader.fault(
+                let message = format!("unknown time zone {}", quote(name));
+                reader.error(
                     node.at,
                     message,
-                    "for example `Europe/Berlin`; Debian has them in the package tzdata",
+                    "for example `Europe/Berlin`; on Debian, time zones are in the `tzdata` package",
                 );
             }
             zone
         }
     };
-    let except = table.get("except").and_then(|node| reader.word(node, "except", &EXCEPT));
+    let except = table.get("except").and_then(|node| reader.keyword(node, "except", &EXCEPT));
     Some(QuietHours { from: from?, to: to?, zone: zone?, except: except.unwrap_or(Severity::Critical) })
 }
 
 /// Reads `23h`, `7h 30m` or `23:00`.
 fn time_of_day(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Time> {
     let text = reader.text(node, key)?;
-    let of_clock = || text.contains(':').then(|| text.parse::<Time>().ok()).flatten();
+    let clock_time = || text.contains(':').then(|| text.parse::<Time>().ok()).flatten();
     let since_midnight = || {
         let past = parse_duration(text).ok().filter(|past| *past < DAY)?;
         let minutes = past.as_secs() / 60;
         Time::new(i8::try_from(minutes / 60).ok()?, i8::try_from(minutes % 60).ok()?, 0, 0).ok()
     };
-    let time = of_clock().or_else(since_midnight);
-    time.or_else(|| reader.expected(node, key, "a time of the day such as `23h` or `22:30`", ""))
+    let time = clock_time().or_else(since_midnight);
+    time.or_else(|| reader.expected(node, key, "a time of day such as `23h` or `22:30`", ""))
 }

@@ -1,27 +1,26 @@
-//! What is not written into the file, because many may read that.
+//! References to secrets. Secret values are kept out of the alert file, because many users can read it.
 
 use super::entries::Entries;
 use crate::yaml::Reader;
 
-/// A text that is kept secret.
+/// A reference to a secret value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {
-    /// What it is kept under: the channel and the key, `oncall.token`.
+    /// The storage key, made of the channel name and the setting: `oncall.token`.
     pub name: String,
-    /// Where it is read when the file is applied.
-    pub from: SecretFrom,
+    pub from: SecretSource,
 }
 
-/// Where it is read.
+/// The source that a secret is read from when the alert file is applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SecretFrom {
-    /// A file, relative to the one that names it. A line end behind the text is none of it.
+pub enum SecretSource {
+    /// A file path, relative to the alert file. A trailing newline is not part of the secret.
     File(String),
-    /// A variable of the environment.
+    /// The name of an environment variable.
     Variable(String),
 }
 
-/// Reads `token_file` or `token_env`; none of both is no fault.
+/// Decodes `KEY_file` or `KEY_env`. Returns `None` without an error if neither is set.
 pub(super) fn optional(
     reader: &mut Reader<'_>,
     table: &Entries<'_>,
@@ -30,30 +29,40 @@ pub(super) fn optional(
 ) -> Option<Secret> {
     let (file, variable, cluster) = (format!("{key}_file"), format!("{key}_env"), format!("{key}_var"));
     if table.get(&cluster).is_some() {
-        let hint =
-            format!("write `{file}: /a/path` or `{variable}: NAME`; both are read where the file is applied");
-        reader.fault(table.key_at(&cluster), "there are no variables of the cluster yet", hint);
+        let hint = format!(
+            "write `{file}: /a/path` or `{variable}: NAME`; the secret is read on the host that applies the file"
+        );
+        reader.error(table.key_at(&cluster), "cluster variables are not supported yet", hint);
         return None;
     }
     let from = match (table.get(&file), table.get(&variable)) {
         (Some(_), Some(_)) => {
-            reader.fault(table.key_at(&variable), format!("both `{file}` and `{variable}`"), "one of both");
+            reader.error(
+                table.key_at(&variable),
+                format!("`{file}` and `{variable}` are mutually exclusive"),
+                "remove one of them",
+            );
             return None;
         }
-        (Some(node), None) => SecretFrom::File(reader.text(node, &file)?.to_owned()),
-        (None, Some(node)) => SecretFrom::Variable(reader.text(node, &variable)?.to_owned()),
+        (Some(node), None) => SecretSource::File(reader.text(node, &file)?.to_owned()),
+        (None, Some(node)) => SecretSource::Variable(reader.text(node, &variable)?.to_owned()),
         (None, None) => return None,
     };
     Some(Secret { name: format!("{owner}.{key}"), from })
 }
 
-/// The same for one that must be there.
-pub(super) fn needed(reader: &mut Reader<'_>, table: &Entries<'_>, owner: &str, key: &str) -> Option<Secret> {
-    let before = reader.count();
+/// Decodes `KEY_file` or `KEY_env`, and reports an error if neither is set.
+pub(super) fn required(
+    reader: &mut Reader<'_>,
+    table: &Entries<'_>,
+    owner: &str,
+    key: &str,
+) -> Option<Secret> {
+    let before = reader.error_count();
     let secret = optional(reader, table, owner, key);
-    if secret.is_none() && reader.count() == before {
-        let hint = "a secret does not stand in this file: name the file or the variable that holds it";
-        table.lacks(reader, &format!("{key}_file"), hint);
+    if secret.is_none() && reader.error_count() == before {
+        let hint = "secrets cannot be written in this file: name the file or environment variable that contains the secret";
+        table.report_missing(reader, &format!("{key}_file"), hint);
     }
     secret
 }

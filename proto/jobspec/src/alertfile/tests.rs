@@ -12,7 +12,7 @@ channels:
   chat:   {slack: {url_file: slack.url}}
   script: {command: [/usr/local/bin/notify]}
 rules:
-  - {on: [node_lost, quorum_in_danger], channels: [oncall, mail], severity: critical}
+  - {on: [node_lost, quorum_at_risk], channels: [oncall, mail], severity: critical}
   - {on: [task_failed, crash_loop], namespace: default, channels: [oncall], for: 10s, remind: [1h, 1d]}
   - {on: [started, stopped], job: dummy, channels: [hook]}
 quiet_hours: {from: 23h, to: 7h, timezone: UTC, except: critical}
@@ -25,18 +25,18 @@ templates:
 fn alert(kind: AlertKind, job: &str) -> Alert {
     let json = format!(
         "{{\"id\":1,\"subject\":\"job default/{job}\",\"kind\":\"{}\",\"severity\":\"info\",\"since\":\"2026-01-01T00:00:00Z\",\"summary\":\"\",\"namespace\":\"default\",\"job\":\"{job}\"}}",
-        kind.word()
+        kind.as_str()
     );
     serde_json::from_str(&json).expect("an alert")
 }
 
-fn faults(text: &str) -> String {
-    read("a.yml", text).expect_err("it is wrong").to_string()
+fn errors(text: &str) -> String {
+    read("a.yml", text).expect_err("invalid file").to_string()
 }
 
 #[test]
-fn all_of_a_file_is_read() {
-    let file = read("alerts.yml", FILE).expect("it is right");
+fn full_file_is_parsed() {
+    let file = read("alerts.yml", FILE).expect("valid");
     assert_eq!(file.channels.len(), 6);
     let secrets: Vec<&str> = file.secrets().iter().map(|secret| secret.name.as_str()).collect();
     assert_eq!(secrets, ["chat.url", "hook.secret", "mail.password", "oncall.token"]);
@@ -46,24 +46,30 @@ fn all_of_a_file_is_read() {
 }
 
 #[test]
-fn every_rule_that_fits_holds() {
-    let file = read("alerts.yml", FILE).expect("it is right");
-    let selected = file.select(&alert(AlertKind::CrashLoop, "web")).expect("somebody is told");
+fn all_matching_rules_apply() {
+    let file = read("alerts.yml", FILE).expect("valid");
+    let selected = file.select(&alert(AlertKind::CrashLoop, "web")).expect("a rule matches");
     assert_eq!(selected.channels, BTreeSet::from(["oncall".to_owned()]));
     assert_eq!((selected.severity, selected.wait), (Severity::Critical, Duration::from_secs(10)));
-    assert_eq!(file.select(&alert(AlertKind::Started, "dummy")).expect("told").channels.len(), 1);
+    assert_eq!(file.select(&alert(AlertKind::Started, "dummy")).expect("a rule matches").channels.len(), 1);
     assert_eq!(file.select(&alert(AlertKind::Started, "web")), None);
-    assert_eq!(file.select(&alert(AlertKind::Unplaceable, "web")), None, "no rule names it");
+    assert_eq!(file.select(&alert(AlertKind::Unplaceable, "web")), None, "no rule matches");
     let plain = Alerting { rules: Vec::new(), ..file };
-    let selected = plain.select(&alert(AlertKind::Unplaceable, "web")).expect("everything is told");
+    let selected = plain
+        .select(&alert(AlertKind::Unplaceable, "web"))
+        .expect("without rules, the alert goes to all channels");
     assert_eq!((selected.channels.len(), selected.wait), (6, Duration::from_secs(60)));
-    assert_eq!(plain.select(&alert(AlertKind::Started, "web")), None, "but what lasts alone");
+    assert_eq!(
+        plain.select(&alert(AlertKind::Started, "web")),
+        None,
+        "start notifications need an explicit rule"
+    );
 }
 
 #[test]
-fn quiet_hours_go_over_midnight() {
-    let file = read("alerts.yml", FILE).expect("it is right");
-    let quiet = file.quiet_hours.expect("there are some");
+fn quiet_hours_span_midnight() {
+    let file = read("alerts.yml", FILE).expect("valid");
+    let quiet = file.quiet_hours.expect("quiet hours are set");
     let until = |at: &str| quiet.until(at.parse().expect("a time")).map(|end: Timestamp| end.to_string());
     assert_eq!(until("2026-03-01T22:59:59Z"), None);
     assert_eq!(until("2026-03-01T23:00:00Z").as_deref(), Some("2026-03-02T07:00:00.000Z"));
@@ -72,43 +78,43 @@ fn quiet_hours_go_over_midnight() {
 }
 
 #[test]
-fn what_is_wrong_is_told_with_what_would_be_right() {
-    let secret = faults("channels: {a: {telegram: {token: x, chats: [1]}}}");
+fn errors_include_hints() {
+    let secret = errors("channels: {a: {telegram: {token: x, chats: [1]}}}");
     assert!(secret.contains("unknown key `token`") && secret.contains("token_file"), "{secret}");
     let unknown =
-        faults("channels: {mail: {command: [/bin/x]}}\nrules: [{on: [node_losst], channels: [mial]}]");
+        errors("channels: {mail: {command: [/bin/x]}}\nrules: [{on: [node_losst], channels: [mial]}]");
     assert!(
         unknown.contains("did you mean `node_lost`?") && unknown.contains("did you mean `mail`?"),
         "{unknown}"
     );
-    let both = faults("channels: {a: {command: [/bin/x], slack: {url: http://x}}}");
+    let both = errors("channels: {a: {command: [/bin/x], slack: {url: http://x}}}");
     assert!(both.contains("is both `slack` and `command`"), "{both}");
-    assert!(faults("channels: {a: {slack: {url: x}}}").contains("an address such as"));
-    assert!(faults("templates: {telegram: \"{{ lable }}\"}").contains("there is no `lable`"));
-    assert!(faults("quiet_hours: {from: 25h, to: 7h, timezone: Mars/Base}").contains("a time of the day"));
+    assert!(errors("channels: {a: {slack: {url: x}}}").contains("a URL such as"));
+    assert!(errors("templates: {telegram: \"{{ lable }}\"}").contains("unknown variable `lable`"));
+    assert!(errors("quiet_hours: {from: 25h, to: 7h, timezone: Mars/Base}").contains("a time of day"));
 }
 
 #[test]
-fn another_channel_leaves_the_rest_as_it_is() {
+fn adding_channel_preserves_other_settings() {
     let web = serde_json::json!({"slack": {"url": "https://example.com/x"}});
-    let text = with_channel(FILE, "new", web.clone()).expect("it is right");
+    let text = with_channel(FILE, "new", web.clone()).expect("valid");
     let (before, after) = (read("a", FILE).expect("right"), read("a", &text).expect("still right"));
     assert_eq!(after.channels.len(), before.channels.len() + 1);
-    assert_eq!(after.rules.len(), before.rules.len() + 1, "no rule was for it");
+    assert_eq!(after.rules.len(), before.rules.len() + 1, "a rule is added for the new channel");
     assert_eq!(
         (after.rules[..before.rules.len()].to_vec(), after.quiet_hours, after.templates),
         (before.rules, before.quiet_hours, before.templates)
     );
-    let first = with_channel("", "new", web).expect("it is right");
+    let first = with_channel("", "new", web).expect("valid");
     assert_eq!(first, "channels:\n  new: {\"slack\":{\"url\":\"https://example.com/x\"}}\n");
 }
 
 #[test]
-fn a_channel_goes_with_what_was_for_it_alone() {
-    let text = without_channel(FILE, "oncall").expect("it is right").expect("it was there");
+fn removing_channel_drops_rules_that_only_used_it() {
+    let text = without_channel(FILE, "oncall").expect("valid").expect("the channel exists");
     let file = read("a", &text).expect("still right");
     assert_eq!((file.channels.len(), file.rules.len()), (5, 2), "{text}");
-    assert_eq!(without_channel(FILE, "none").expect("it is right"), None);
-    let text = without_channel(&text, "mail").expect("it is right").expect("it was there");
+    assert_eq!(without_channel(FILE, "none").expect("valid"), None);
+    let text = without_channel(&text, "mail").expect("valid").expect("the channel exists");
     assert_eq!(read("a", &text).expect("still right").escalate, None);
 }

@@ -4,15 +4,15 @@
 //! on a node without a rack; `has(meta.rack)` tests for presence. The list macros (`all`, `exists`, `map`) are disabled because
 //! no attribute is a list and their cost is unbounded.
 
-mod check; // whether an expression can be answered at all
-mod facts; // what a node is
-mod reads; // what an expression asks for
-mod version; // texts of versions in the order of their numbers
+mod attributes;
+mod check;
+mod references;
+mod version;
 
+pub use attributes::{NodeAttributes, Path};
 use cel::parser::Parser;
 use cel::{Context, IdedExpr, Value};
-pub use facts::{Facts, Path};
-use reads::Reads;
+use references::References;
 
 /// Maximum length of an expression. Parsing takes more than linear time.
 const EXPRESSION_BYTES: usize = 1024;
@@ -26,71 +26,77 @@ const MAX_DEPTH: usize = 24;
 pub struct Expr {
     text: String,
     tree: IdedExpr,
-    reads: Reads,
+    references: References,
 }
 
-/// Why a text is no expression over a node.
+/// The reason why an expression is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Wrong {
-    /// What is wrong, in one line.
+pub struct ExprError {
+    /// A one-line description of the error.
     pub message: String,
-    /// What would be right, or empty.
+    /// How to fix the error, or empty.
     pub hint: String,
-    /// Where in the text, in characters from 0.
+    /// Offset in the expression, in characters from 0.
     pub at: usize,
 }
 
-impl Wrong {
+impl ExprError {
     fn new(at: usize, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { message: message.into(), hint: hint.into(), at }
     }
 }
 
 impl Expr {
-    /// Reads an expression and checks that it can be answered: its names and functions are known, and it is true or false.
+    /// Parses and type-checks an expression.
     ///
     /// # Errors
-    /// [`Wrong`]: it is longer than `EXPRESSION_BYTES`, is nested too deeply, is no CEL, names what no node has, calls what there is not, or is
-    /// something else than true or false.
-    pub fn parse(text: &str) -> Result<Self, Wrong> {
+    /// Returns [`ExprError`] if the expression is longer than `EXPRESSION_BYTES`, is nested too deeply, is
+    /// not valid CEL, uses an unknown name or function, or is not boolean.
+    pub fn parse(text: &str) -> Result<Self, ExprError> {
         if text.len() > EXPRESSION_BYTES {
-            let message = format!("an expression of {} bytes, at most {}", text.len(), EXPRESSION_BYTES);
-            return Err(Wrong::new(0, message, "several expressions must hold all together: write several"));
+            let message =
+                format!("the expression is too long: {} bytes (limit {})", text.len(), EXPRESSION_BYTES);
+            return Err(ExprError::new(
+                0,
+                message,
+                "split it into several expressions; a node must match all of them",
+            ));
         }
         let parser = Parser::new().max_recursion_depth(MAX_NESTING);
         let tree = parser.parse(text).map_err(|errors| check::syntax(text, &errors))?;
         check::depth(&tree)?;
-        let reads = Reads::of(&tree)?;
-        let expr = Self { text: text.to_owned(), tree, reads };
+        let references = References::collect(&tree)?;
+        let expr = Self { text: text.to_owned(), tree, references };
         check::types(&expr)?;
         Ok(expr)
     }
 
-    /// Returns it as it was written.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Returns whether it holds on a node. What cannot be answered there, such as the number of a text that is none, does not hold.
+    /// Returns whether a node matches. An evaluation error, such as `int()` of a non-numeric string, counts
+    /// as no match.
     #[must_use]
-    pub fn holds(&self, facts: &Facts) -> bool {
-        matches!(self.context(facts).resolve(&self.tree), Ok(Value::Bool(true)))
+    pub fn matches(&self, attrs: &NodeAttributes) -> bool {
+        matches!(self.context(attrs).resolve(&self.tree), Ok(Value::Bool(true)))
     }
 
-    /// Returns whether nodes of the same attributes may answer differently: it asks for a name, an id or an address.
+    /// Returns whether the expression uses an attribute that is unique to a node: its name, ID, address or
+    /// host name.
     #[must_use]
-    pub fn is_of_one_node(&self) -> bool {
-        self.reads.keys.iter().any(|path| path.is_of_one_node())
+    pub fn is_node_specific(&self) -> bool {
+        self.references.keys.iter().any(|path| path.is_node_specific())
     }
 
-    fn context(&self, facts: &Facts) -> Context<'static, 'static> {
+    fn context(&self, attrs: &NodeAttributes) -> Context<'static, 'static> {
         let mut context = Context::default();
-        for (root, values) in facts.values(&self.reads) {
+        for (root, values) in attrs.values(&self.references) {
             context.add_variable_from_value(root, values);
         }
-        // The name is free: the library has no function of it.
+        // Registration fails only if CEL already has a function with this name.
         let added = context.add_function("version", version::sortable);
         debug_assert!(added.is_ok(), "`version` is not a function of CEL");
         context

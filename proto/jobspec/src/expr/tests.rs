@@ -9,10 +9,10 @@ use proto::model::{NodeIdentity, Resources};
 use super::*;
 use crate::testing::thread_cpu_time;
 
-fn node(attributes: &[(&str, &str)]) -> Facts {
+fn node(attributes: &[(&str, &str)]) -> NodeAttributes {
     let attributes: BTreeMap<String, String> =
         attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    Facts::of(&NodeIdentity {
+    NodeAttributes::new(&NodeIdentity {
         id: NodeId(7),
         name: "n1".into(),
         machine_id: "m".into(),
@@ -26,17 +26,17 @@ fn node(attributes: &[(&str, &str)]) -> Facts {
     })
 }
 
-fn in_rack() -> Facts {
+fn in_rack() -> NodeAttributes {
     node(&[("meta.rack", "r1"), ("meta.disks", "ssd,hdd"), ("os", "linux"), ("kernel", "6.1.0-13-amd64")])
 }
 
-fn holds(text: &str, facts: &Facts) -> bool {
-    Expr::parse(text).unwrap_or_else(|wrong| panic!("{text}: {wrong:?}")).holds(facts)
+fn is_match(text: &str, attrs: &NodeAttributes) -> bool {
+    Expr::parse(text).unwrap_or_else(|error| panic!("{text}: {error:?}")).matches(attrs)
 }
 
 #[test]
-fn expressions_of_the_language_hold_where_they_should() {
-    let facts = in_rack();
+fn expressions_match_expected_nodes() {
+    let attrs = in_rack();
     for text in [
         "node.os == \"linux\"",
         "attr.os == 'linux' && node.name == 'n1'",
@@ -51,44 +51,44 @@ fn expressions_of_the_language_hold_where_they_should() {
         "has(meta.rack) ? meta.rack == \"r1\" : false",
         "true",
     ] {
-        assert!(holds(text, &facts), "{text}");
+        assert!(is_match(text, &attrs), "{text}");
     }
     for text in ["meta.rack == \"r2\"", "int(meta.rack) > 1", "version(meta.rack) > version('1')"] {
-        assert!(!holds(text, &facts), "{text}");
+        assert!(!is_match(text, &attrs), "{text}");
     }
 }
 
 #[test]
-fn what_a_node_does_not_have_is_an_empty_text_unless_it_is_asked_for() {
+fn missing_attribute_is_empty_unless_tested_with_has() {
     let bare = node(&[]);
-    assert!(holds("meta.rack != \"r1\"", &bare));
-    assert!(!holds("meta.disks.contains(\"ssd\")", &bare));
-    assert!(!holds("has(meta.rack)", &bare));
-    assert!(holds("has(meta.rack)", &in_rack()));
-    assert!(!holds("has(meta.rack) && meta.rack != \"r1\"", &bare));
+    assert!(is_match("meta.rack != \"r1\"", &bare));
+    assert!(!is_match("meta.disks.contains(\"ssd\")", &bare));
+    assert!(!is_match("has(meta.rack)", &bare));
+    assert!(is_match("has(meta.rack)", &in_rack()));
+    assert!(!is_match("has(meta.rack) && meta.rack != \"r1\"", &bare));
 }
 
 #[test]
-fn what_no_node_could_answer_is_wrong_when_it_is_read() {
-    for (text, said) in [
+fn invalid_expressions_are_rejected_when_parsed() {
+    for (text, expected) in [
         ("", "the expression is empty"),
-        ("meta.rack", "the expression is a text, expected true or false"),
-        ("1 + 1", "the expression is a value, expected true or false"),
-        ("meta.rack = \"r1\"", "the expression cannot be read from `= \"r1\"` on"),
-        ("meta.rack ==", "the expression ends too early"),
-        ("meta.in == \"r1\"", "the expression cannot be read from `in == \"r1\"` on"),
-        ("rack == \"r1\"", "`rack` is not known"),
-        ("mta.rack == \"r1\"", "`mta` is not known"),
-        ("node == \"n1\"", "`node` alone says nothing"),
-        ("node.rack == \"r1\"", "a node has no `node.rack`"),
-        ("meta.disks > 4", "`>` cannot be asked of string and int"),
-        ("meta.a == 'x' && meta.b > 4", "`>` cannot be asked of string and int"),
-        ("meta.disks.matches(\"x\")", "there is no function `matches`"),
+        ("meta.rack", "the expression is a string, expected true or false"),
+        ("1 + 1", "the expression must evaluate to true or false"),
+        ("meta.rack = \"r1\"", "syntax error at `= \"r1\"`"),
+        ("meta.rack ==", "unexpected end of expression"),
+        ("meta.in == \"r1\"", "syntax error at `in == \"r1\"`"),
+        ("rack == \"r1\"", "unknown name `rack`"),
+        ("mta.rack == \"r1\"", "unknown name `mta`"),
+        ("node == \"n1\"", "`node` needs a key"),
+        ("node.rack == \"r1\"", "unknown attribute `node.rack`"),
+        ("meta.disks > 4", "`>` cannot be applied to string and int"),
+        ("meta.a == 'x' && meta.b > 4", "`>` cannot be applied to string and int"),
+        ("meta.disks.matches(\"x\")", "unknown function `matches`"),
         ("[1].all(x, x > 0)", "`all`, `exists`, `map` and `filter` are not supported"),
-        ("meta.a.b == 'x'", "`.b` of what has no parts"),
+        ("meta.a.b == 'x'", "cannot select `.b`: attributes have no fields"),
     ] {
-        let wrong = Expr::parse(text).expect_err(text);
-        assert_eq!(wrong.message, said, "{text}: {wrong:?}");
+        let error = Expr::parse(text).expect_err(text);
+        assert_eq!(error.message, expected, "{text}: {error:?}");
     }
     assert_eq!(Expr::parse("mta.rack == 'r'").expect_err("a typo").hint, "did you mean `meta`?");
     assert_eq!(Expr::parse("node.nmae == 'r'").expect_err("a typo").hint, "did you mean `name`?");
@@ -96,7 +96,7 @@ fn what_no_node_could_answer_is_wrong_when_it_is_read() {
 }
 
 #[test]
-fn a_failure_domain_is_a_fact_that_nodes_share() {
+fn failure_domain_is_part_of_node_class() {
     let identity = NodeIdentity {
         id: NodeId(7),
         name: "n1".into(),
@@ -109,44 +109,47 @@ fn a_failure_domain_is_a_fact_that_nodes_share() {
         failure_domain: Some("sm1".into()),
         leaving: None,
     };
-    let facts = Facts::of_kind(&identity);
-    assert!(holds("node.failure_domain == 'sm1' && has(node.failure_domain)", &facts));
-    assert!(holds("node.failure_domain == ''", &node(&[])) && !holds("has(node.failure_domain)", &node(&[])));
+    let attrs = NodeAttributes::for_class(&identity);
+    assert!(is_match("node.failure_domain == 'sm1' && has(node.failure_domain)", &attrs));
+    assert!(
+        is_match("node.failure_domain == ''", &node(&[]))
+            && !is_match("has(node.failure_domain)", &node(&[]))
+    );
     for path in ["failure_domain", "node.failure_domain"] {
         let path: Path = path.parse().expect("a path");
-        assert_eq!((facts.value(&path).as_deref(), node(&[]).value(&path)), (Some("sm1"), None));
-        assert!(!path.is_of_one_node());
+        assert_eq!((attrs.value(&path).as_deref(), node(&[]).value(&path)), (Some("sm1"), None));
+        assert!(!path.is_node_specific());
     }
 }
 
 #[test]
-fn what_asks_for_one_node_is_known() {
-    for (text, one) in [
+fn node_specific_expressions_are_detected() {
+    for (text, expected) in [
         ("node.name == 'n1'", true),
         ("attr.hostname.startsWith('vm')", true),
         ("meta.name == 'n1'", false),
         ("node.os == 'linux'", false),
     ] {
-        assert_eq!(Expr::parse(text).expect("valid").is_of_one_node(), one, "{text}");
+        assert_eq!(Expr::parse(text).expect("valid").is_node_specific(), expected, "{text}");
     }
 }
 
 #[test]
-fn facts_have_paths() {
-    let facts = in_rack();
-    let value = |text: &str| facts.value(&text.parse().expect("a path"));
+fn attributes_are_looked_up_by_path() {
+    let attrs = in_rack();
+    let value = |text: &str| attrs.value(&text.parse().expect("a path"));
     assert_eq!(value("meta.rack").as_deref(), Some("r1"));
     assert_eq!(value("node").as_deref(), Some("n1"));
     assert_eq!(value("meta.zone"), None);
     assert_eq!(value("node.cpu_millis").as_deref(), Some("4000"));
-    for wrong in ["rack", "mta.rack", "meta.", "node.rack"] {
-        assert!(wrong.parse::<Path>().is_err(), "{wrong}");
+    for error in ["rack", "mta.rack", "meta.", "node.rack"] {
+        assert!(error.parse::<Path>().is_err(), "{error}");
     }
 }
 
 proptest! {
     #[test]
-    fn no_text_makes_it_panic_or_take_long(text in "(meta|node|attr|\\.rack|\\[|\\]|\\(|\\)|==|&&|!|\\?|:|'a'|\"|[0-9]|in| |\\PC){0,80}") {
+    fn arbitrary_input_is_fast_and_does_not_panic(text in "(meta|node|attr|\\.rack|\\[|\\]|\\(|\\)|==|&&|!|\\?|:|'a'|\"|[0-9]|in| |\\PC){0,80}") {
         assert_is_fast(&text);
     }
 }
@@ -164,7 +167,7 @@ fn nesting_is_limited() {
     let calls = |levels| format!("{}1{} > 0", "int(".repeat(levels), ")".repeat(levels));
     let sum = |terms| format!("{}1 > 0", "1+".repeat(terms));
     for text in [calls(8), sum(22), "true&&".repeat(150) + "true"] {
-        assert!(holds(&text, &in_rack()), "{text}");
+        assert!(is_match(&text, &in_rack()), "{text}");
     }
     for text in [calls(9), calls(200), sum(23), sum(500), format!("{{1: {}}}[1]", sum(490))] {
         assert_eq!(Expr::parse(&text).expect_err(&text).message, "the expression is nested too deeply");
@@ -176,7 +179,7 @@ fn nesting_is_limited() {
 fn assert_is_fast(text: &str) {
     fn cost(text: &str) -> Duration {
         let start = thread_cpu_time();
-        let _ = Expr::parse(text).map(|expr| expr.holds(&in_rack()));
+        let _ = Expr::parse(text).map(|expr| expr.matches(&in_rack()));
         thread_cpu_time() - start
     }
     static REFERENCE: LazyLock<Duration> = LazyLock::new(|| {
@@ -190,8 +193,8 @@ fn assert_is_fast(text: &str) {
 }
 
 #[test]
-fn a_word_of_the_language_as_a_name_is_told_how_it_is_written() {
-    let wrong = Expr::parse("meta.in == \"x\"").expect_err("`in` is a word");
-    assert_eq!(wrong.hint, "`in` is a word of expressions; as a name it is written `meta[\"in\"]`");
+fn reserved_word_as_key_gets_a_hint() {
+    let error = Expr::parse("meta.in == \"x\"").expect_err("`in` is reserved");
+    assert_eq!(error.hint, "`in` is a reserved word; write `meta[\"in\"]` to use it as a key");
     assert!(Expr::parse("meta[\"in\"] == \"x\"").is_ok());
 }

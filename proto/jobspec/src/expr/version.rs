@@ -1,13 +1,13 @@
-//! `version("5.10.0-8")`: a text that sorts as its numbers do.
+//! The `version()` function, which makes version strings comparable.
 
 use std::sync::Arc;
 
-/// Numbers that are compared: `1.2.3.4`, and what distributions add.
+/// Maximum number of numeric components that are compared.
 const PARTS: usize = 6;
 
-/// Returns the numbers that a text begins with, after a `v`, in a form of one length that sorts as they do. `5.10` is `5.10.0`, and what
-/// follows the numbers says nothing: `6.1.0-13-amd64` is `6.1.0`.
-#[allow(clippy::needless_pass_by_value, reason = "functions of expressions are given their arguments so")]
+/// Converts a version to a fixed-width string that sorts numerically. A leading `v` and any suffix are
+/// ignored, and missing components are zero: `5.10` equals `5.10.0`, and `6.1.0-13-amd64` equals `6.1.0`.
+#[allow(clippy::needless_pass_by_value, reason = "the CEL library passes arguments by value")]
 pub(super) fn sortable(text: Arc<String>) -> Result<cel::Value, cel::ExecutionError> {
     let text = text.trim();
     let digits = text.strip_prefix(['v', 'V']).unwrap_or(text);
@@ -17,7 +17,7 @@ pub(super) fn sortable(text: Arc<String>) -> Result<cel::Value, cel::ExecutionEr
     if numbers.is_empty() {
         return Err(cel::ExecutionError::function_error(
             "version",
-            format!("{text:?} begins with no number"),
+            format!("{text:?} does not start with a number"),
         ));
     }
     let part = |index: usize| format!("{:020}", numbers.get(index).copied().unwrap_or(0));
@@ -29,14 +29,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_sort_as_their_numbers_do() {
-        let of = |text: &str| match sortable(Arc::new(text.to_owned())) {
+    fn versions_sort_numerically() {
+        let key = |text: &str| match sortable(Arc::new(text.to_owned())) {
             Ok(cel::Value::String(text)) => Some(text),
             _ => None,
         };
-        assert!(of("5.9") < of("5.10") && of("5.10") == of("5.10.0") && of("v2") > of("1.99"));
-        assert_eq!(of("6.1.0-13-amd64"), of("6.1.0"));
-        assert_eq!(of("unknown"), None);
-        assert_eq!(of(""), None);
+        assert!(key("5.9") < key("5.10") && key("5.10") == key("5.10.0") && key("v2") > key("1.99"));
+        assert_eq!(key("6.1.0-13-amd64"), key("6.1.0"));
+        assert_eq!(key("unknown"), None);
+        assert_eq!(key(""), None);
     }
 }

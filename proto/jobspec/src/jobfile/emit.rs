@@ -1,4 +1,5 @@
-//! Writes readable YAML: texts are quoted only where necessary, and multi-line texts become blocks.
+//! Writes readable YAML: strings are quoted only where necessary, and multi-line strings become block
+//! scalars.
 //!
 //! The same calls can also be recorded as [`Values`], to compare two jobs key by key.
 
@@ -39,52 +40,53 @@ impl Recorder {
     }
 }
 
-/// Text that grows line by line.
+/// A line-based YAML writer.
 #[derive(Default)]
-pub(super) struct Lines {
+pub(super) struct YamlWriter {
     text: String,
-    /// Whether what goes without saying is left out.
+    /// Whether default values are omitted.
     brief: bool,
-    /// Columns that every line stands further to the left than its writer says.
-    left: usize,
+    /// Number of columns subtracted from every indentation.
+    outdent: usize,
     recorder: Option<Recorder>,
 }
 
-impl Lines {
-    /// Begins a text that leaves out what goes without saying.
+impl YamlWriter {
+    /// Creates a writer that omits default values.
     pub fn brief() -> Self {
         Self { brief: true, ..Self::default() }
     }
 
     /// Returns the values that `render` writes.
     pub fn record(render: impl FnOnce(&mut Self)) -> Values {
-        let mut lines = Self { recorder: Some(Recorder::default()), ..Self::default() };
-        render(&mut lines);
-        lines.recorder.unwrap_or_default().values
+        let mut out = Self { recorder: Some(Recorder::default()), ..Self::default() };
+        render(&mut out);
+        out.recorder.unwrap_or_default().values
     }
 
-    /// Returns whether a value is written: of a brief text only one that is not what is read without it.
-    pub const fn wants(&self, is_special: bool) -> bool {
-        !self.brief || is_special
+    /// Returns whether to write a value. The brief form only contains non-default values.
+    pub const fn should_write(&self, is_non_default: bool) -> bool {
+        !self.brief || is_non_default
     }
 
-    /// Writes what follows so many columns further to the left: the levels above it are not written.
+    /// Shifts the following lines left by `columns`, for forms that omit the enclosing levels.
     pub const fn outdent(&mut self, columns: usize) {
-        self.left = columns;
+        self.outdent = columns;
     }
 
-    /// Writes `key: text` at an indentation, in quotes or as a block where needed.
+    /// Writes `key: text`, quoted or as a block scalar if necessary.
     pub fn text(&mut self, indent: usize, key: &str, text: &str) {
         self.yaml(indent, key, &scalar_or_block(text, self.column(indent)));
     }
 
-    /// Writes `key: text # remark`, where the text is one line.
-    pub fn remarked(&mut self, indent: usize, key: &str, text: &str, remark: &str) {
-        self.yaml(indent, key, &format!("{} # {remark}", scalar(text)));
+    /// Writes `key: text # comment`. The text must be a single line.
+    pub fn text_with_comment(&mut self, indent: usize, key: &str, text: &str, comment: &str) {
+        self.yaml(indent, key, &format!("{} # {comment}", scalar(text)));
     }
 
-    /// Writes `- key: text`, the first line of an entry that is a mapping; its other keys stand two columns deeper.
-    pub fn first_text(&mut self, indent: usize, key: &str, text: &str) {
+    /// Writes `- key: text`, the first line of a mapping in a list. Indent the mapping's other keys by two
+    /// more columns.
+    pub fn item_entry(&mut self, indent: usize, key: &str, text: &str) {
         let (key, value) = (scalar(key), scalar_or_block(text, self.column(indent) + 2));
         self.yaml_item(indent, &format!("{key}: {value}"));
     }
@@ -94,22 +96,22 @@ impl Lines {
         self.yaml(indent, key, if value { "true" } else { "false" });
     }
 
-    /// Writes an entry of a list.
+    /// Writes a string as a list item.
     pub fn item(&mut self, indent: usize, text: &str) {
         self.yaml_item(indent, &scalar_or_block(text, self.column(indent)));
     }
 
-    /// Writes an item of a list that is YAML already.
+    /// Writes a list item that is already formatted as YAML.
     pub fn yaml_item(&mut self, indent: usize, yaml: &str) {
         self.line(indent, None, &format!("- {yaml}"));
     }
 
-    /// Writes `key:` for what follows deeper.
+    /// Writes `key:` to start a nested block.
     pub fn open(&mut self, indent: usize, key: &str) {
         self.line(indent, Some((key, "")), &format!("{}:", scalar(key)));
     }
 
-    /// Writes `key: value`, where the value is YAML already.
+    /// Writes `key: value`, where the value is already formatted as YAML.
     pub fn yaml(&mut self, indent: usize, key: &str, value: &str) {
         self.line(indent, Some((key, value)), &format!("{}: {value}", scalar(key)));
     }
@@ -120,7 +122,7 @@ impl Lines {
     }
 
     pub fn number<T: Display + PartialEq>(&mut self, indent: usize, key: &str, value: T, default: T) {
-        if self.wants(value != default) {
+        if self.should_write(value != default) {
             self.yaml(indent, key, &value.to_string());
         }
     }
@@ -129,7 +131,7 @@ impl Lines {
         self.number(indent, key, show_duration(value), show_duration(default));
     }
 
-    /// Writes a list of texts, even an empty one.
+    /// Writes a list of strings, even an empty one.
     pub fn list(&mut self, indent: usize, key: &str, items: &[String]) {
         if items.is_empty() {
             return self.yaml(indent, key, "[]");
@@ -138,7 +140,7 @@ impl Lines {
         items.iter().for_each(|item| self.item(indent + 2, item));
     }
 
-    /// Writes a mapping of texts.
+    /// Writes a mapping of strings.
     pub fn map(&mut self, indent: usize, key: &str, texts: &BTreeMap<String, String>) {
         self.open_map(indent, key, texts.is_empty());
         texts.iter().for_each(|(name, text)| self.text(indent + 2, name, text));
@@ -163,7 +165,7 @@ impl Lines {
     }
 
     /// Writes a comment, in the full form only.
-    pub fn remark(&mut self, indent: usize, text: &str) {
+    pub fn comment(&mut self, indent: usize, text: &str) {
         if !self.brief {
             self.write(indent, &format!("# {text}"));
         }
@@ -184,21 +186,21 @@ impl Lines {
     }
 
     const fn column(&self, indent: usize) -> usize {
-        indent.saturating_sub(self.left)
+        indent.saturating_sub(self.outdent)
     }
 
-    /// Returns what was written.
     pub fn finish(self) -> String {
         self.text
     }
 }
 
-/// Returns the word for `value` in a decoder's table of words.
-pub(super) fn word_of<T: PartialEq>(words: &[(&'static str, T)], value: &T) -> &'static str {
+/// Returns the keyword for `value` in a decoder's keyword table.
+pub(super) fn keyword_for<T: PartialEq>(words: &[(&'static str, T)], value: &T) -> &'static str {
     words.iter().find(|(_, meaning)| meaning == value).map_or("", |(word, _)| word)
 }
 
-/// Writes a text as a block of lines if it has several and a block can hold it unchanged.
+/// Formats a multi-line string as a block scalar if that preserves it exactly, and any other string on one
+/// line.
 fn scalar_or_block(text: &str, indent: usize) -> String {
     if !fits_block(text) {
         return scalar(text);
@@ -215,8 +217,8 @@ fn scalar_or_block(text: &str, indent: usize) -> String {
 }
 
 fn fits_block(text: &str) -> bool {
-    // The first line sets the indentation, so it cannot be empty or indented itself; of the line ends at the end a block keeps
-    // one or none.
+    // The first line sets the block's indentation, so it cannot be empty or indented. A block keeps at most
+    // one trailing newline.
     text.trim_end_matches('\n').contains('\n')
         && !text.ends_with("\n\n")
         && !text.starts_with([' ', '\n'])
@@ -224,12 +226,12 @@ fn fits_block(text: &str) -> bool {
         && text.lines().all(|line| !line.ends_with(' '))
 }
 
-/// Writes a text on one line.
+/// Formats a string on one line, quoted if necessary.
 fn scalar(text: &str) -> String {
     if is_plain(text) { text.to_owned() } else { quoted(text) }
 }
 
-/// Returns whether every YAML reader takes the bare text for just this text.
+/// Returns whether every YAML parser reads the unquoted text as exactly this string.
 fn is_plain(text: &str) -> bool {
     const WORDS: [&str; 9] = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
     let inner = |c: char| c.is_ascii_alphanumeric() || "/_.-+@%=;~^ :()".contains(c);
@@ -243,7 +245,8 @@ fn is_plain(text: &str) -> bool {
 }
 
 fn is_printable(c: char) -> bool {
-    // A byte order mark and Unicode's own line ends are printable by their category, and yet readers treat them specially.
+    // YAML parsers treat the byte order mark and Unicode line separators specially, although they are not
+    // control characters.
     !c.is_control() && !matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')
 }
 
@@ -278,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_quoted_only_where_they_must_be() {
+    fn strings_are_quoted_only_when_necessary() {
         for plain in ["web", "/usr/bin/env", "./run.sh", "a b", "-c".trim_start_matches('-'), "a=b:c"] {
             assert_eq!(scalar(plain), plain);
         }
@@ -293,10 +296,10 @@ mod tests {
     }
 
     #[test]
-    fn several_lines_become_a_block() {
-        let mut lines = Lines::default();
-        lines.item(2, "while true\ndo\n  date\n\ndone");
-        assert_eq!(lines.finish(), "  - |-\n    while true\n    do\n      date\n\n    done\n");
+    fn multi_line_string_becomes_block_scalar() {
+        let mut out = YamlWriter::default();
+        out.item(2, "while true\ndo\n  date\n\ndone");
+        assert_eq!(out.finish(), "  - |-\n    while true\n    do\n      date\n\n    done\n");
         assert!(
             !fits_block(" a\nb") && !fits_block("a\nb\n\n") && !fits_block("a\n") && !fits_block("a\tb\nc")
         );

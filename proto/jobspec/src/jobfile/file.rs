@@ -1,50 +1,54 @@
-//! A file: one job, several documents, or a list under `jobs`.
+//! The top level of a job file: one job, several YAML documents, or a list under `jobs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::JobKey;
 use proto::model::Job;
 
-use super::{Read, formats, job};
+use super::{ParsedFile, formats, job};
 use crate::yaml::{
-    self, Assigned, Diagnostics, Given, JOB_FILE_BYTES, Mark, Node, Reader, Source, Value, pairs, quote, tree,
+    self, Assignment, Diagnostics, Inputs, JOB_FILE_BYTES, Mark, Node, Reader, Source, Value, pairs, quote,
+    tree,
 };
 
-/// All jobs of a file are checked before any is submitted.
+/// Maximum number of jobs in a file. All of them are validated before any is submitted.
 pub(super) const JOBS_PER_FILE: usize = 100;
 
-/// Reads all jobs of a file, or finds all its faults.
-pub(super) fn read(file: &str, text: &str, given: &Given<'_>) -> Read {
+/// Parses all jobs of a file, or collects all its errors.
+pub(super) fn read(file: &str, text: &str, inputs: &Inputs<'_>) -> ParsedFile {
     if text.len() > JOB_FILE_BYTES {
         let source = Source::new(file, "");
-        let message = format!("the file has {} bytes, at most {}", text.len(), JOB_FILE_BYTES);
-        let faults = Diagnostics(vec![source.fault(Mark::START, message, String::new())]);
-        return Read { jobs: Err(faults), variables: BTreeSet::new() };
+        let message = format!("the file is too large: {} bytes (limit {})", text.len(), JOB_FILE_BYTES);
+        let errors = Diagnostics(vec![source.diagnostic(Mark::START, message, String::new())]);
+        return ParsedFile { jobs: Err(errors), variables: BTreeSet::new() };
     }
     let source = Source::new(file, text);
-    let mut reader = Reader::new(&source, given);
-    let jobs =
-        if formats::foreign_text(&mut reader, &source) { Vec::new() } else { jobs(&mut reader, &source) };
+    let mut reader = Reader::new(&source, inputs);
+    let jobs = if formats::reject_foreign_text(&mut reader, &source) {
+        Vec::new()
+    } else {
+        jobs(&mut reader, &source)
+    };
     let variables = std::mem::take(&mut reader.declared);
     let jobs = match reader.finish() {
-        Some(faults) => Err(faults),
+        Some(errors) => Err(errors),
         None => Ok(jobs),
     };
-    Read { jobs, variables }
+    ParsedFile { jobs, variables }
 }
 
-/// Reads a file of values for variables: one mapping of names to scalars.
-pub(super) fn values(file: &str, text: &str) -> Result<Vec<Assigned>, Diagnostics> {
+/// Parses a variable file: one mapping of names to scalars.
+pub(super) fn parse_var_file(file: &str, text: &str) -> Result<Vec<Assignment>, Diagnostics> {
     yaml::read(file, text, |reader, root| {
-        let hint = "a file of variables is one mapping: `NAME: VALUE`";
-        let lines = root.map_or_else(Vec::new, |root| pairs(reader, root, "the file", hint));
+        let hint = "a variable file is a mapping of `NAME: VALUE` lines";
+        let entries = root.map_or_else(Vec::new, |root| pairs(reader, root, "the file", hint));
         let mut values = Vec::new();
-        for (key, node) in lines {
+        for (key, node) in entries {
             let Some(name) = reader.text(key, "a name") else { continue };
             let Some(value) = reader.text(node, name) else { continue };
             let message = format!("no job declares the variable {}", quote(name));
-            let unknown = reader.described(key.at, message, String::new());
-            values.push(Assigned { name: name.to_owned(), value: value.to_owned(), unknown });
+            let undeclared_error = reader.diagnostic(key.at, message, String::new());
+            values.push(Assignment { name: name.to_owned(), value: value.to_owned(), undeclared_error });
         }
         values
     })
@@ -52,28 +56,28 @@ pub(super) fn values(file: &str, text: &str) -> Result<Vec<Assigned>, Diagnostic
 
 fn jobs(reader: &mut Reader<'_>, source: &Source<'_>) -> Vec<Job> {
     let documents = tree::read(source, &[]);
-    for flaw in documents.flaws {
-        reader.fault(flaw.at, flaw.message, flaw.hint);
+    for error in documents.errors {
+        reader.error(error.at, error.message, error.hint);
     }
-    let broken = documents.broken.is_some();
-    if let Some(flaw) = documents.broken {
-        reader.fault(flaw.at, flaw.message, flaw.hint);
-        reader.broken_from(documents.sure_before);
+    let broken = documents.fatal_error.is_some();
+    if let Some(error) = documents.fatal_error {
+        reader.error(error.at, error.message, error.hint);
+        reader.set_broken_from(documents.unreliable_from);
     }
     let mut nodes: Vec<&Node> = Vec::new();
     for root in &documents.roots {
         let empty = matches!(root.value, Value::Null);
-        if !empty && is_job(reader, root) && !formats::foreign(reader, root) {
-            listed(reader, root, &mut nodes);
+        if !empty && is_job(reader, root) && !formats::reject_foreign_yaml(reader, root) {
+            collect_jobs(reader, root, &mut nodes);
         }
     }
-    if nodes.is_empty() && !broken && reader.count() == 0 {
-        let hint = "a job file begins with `name: ...` and `command: ...`";
-        reader.missing(Mark::START, "the file holds no job", hint);
+    if nodes.is_empty() && !broken && reader.error_count() == 0 {
+        let hint = "a minimal job file has `name: ...` and `command: ...`";
+        reader.missing(Mark::START, "the file contains no job", hint);
     }
     if nodes.len() > JOBS_PER_FILE {
-        let message = format!("{} jobs in one file, at most {}", nodes.len(), JOBS_PER_FILE);
-        reader.fault(nodes[JOBS_PER_FILE].at, message, "split the file");
+        let message = format!("too many jobs in one file: {} (limit {})", nodes.len(), JOBS_PER_FILE);
+        reader.error(nodes[JOBS_PER_FILE].at, message, "split the file");
         nodes.clear();
     }
     nodes.retain(|node| is_job(reader, node));
@@ -84,46 +88,46 @@ fn jobs(reader: &mut Reader<'_>, source: &Source<'_>) -> Vec<Job> {
         let nameless = job.key.name.is_empty();
         if let Some(before) = seen.insert(job.key.clone(), at).filter(|_| !nameless) {
             let message = format!(
-                "a second job named {}, the first is on line {}",
+                "duplicate job {}, first defined on line {}",
                 quote(&job.key.to_string()),
                 before.line
             );
-            reader.fault(at, message, "names are unique in their namespace");
+            reader.error(at, message, "job names must be unique within a namespace");
         }
         jobs.push(job);
     }
     jobs
 }
 
-/// Notes a fault for what cannot be a job at all.
+/// Returns whether a node is a mapping, and reports an error if it is not.
 fn is_job(reader: &mut Reader<'_>, node: &Node) -> bool {
     let is_map = matches!(node.value, Value::Map(_));
     if !is_map {
-        let message = format!("expected a job, not {}", crate::yaml::shown(node));
+        let message = format!("expected a job, not {}", crate::yaml::describe_node(node));
         let hint = match node.value {
             Value::List(_) => {
-                "several jobs go under `jobs`, as in `{jobs: [{name: a, command: b}]}`, or are parted by `---`"
+                "list several jobs under `jobs`, as in `{jobs: [{name: a, command: b}]}`, or separate them with `---`"
             }
-            _ => "a job begins with `name: ...` and `command: ...`",
+            _ => "a minimal job has `name: ...` and `command: ...`",
         };
         reader.missing(node.at, message, hint);
     }
     is_map
 }
 
-/// Adds the jobs of one document: those under `jobs`, or the document itself.
-fn listed<'n>(reader: &mut Reader<'_>, root: &'n Node, nodes: &mut Vec<&'n Node>) {
+/// Appends the jobs of one document to `nodes`: the items under `jobs`, or the document itself.
+fn collect_jobs<'n>(reader: &mut Reader<'_>, root: &'n Node, nodes: &mut Vec<&'n Node>) {
     let Value::Map(pairs) = &root.value else { return nodes.push(root) };
     let is_jobs = |key: &Node| matches!(&key.value, Value::Text { text, .. } if text == "jobs");
     let Some((_, list)) = pairs.iter().find(|(key, _)| is_jobs(key)) else { return nodes.push(root) };
     for (key, _) in pairs.iter().filter(|(key, _)| !is_jobs(key)) {
-        let message = format!("{} cannot stand beside `jobs`", crate::yaml::shown(key));
-        reader.fault(key.at, message, "it goes into one of the jobs of the list");
+        let message = format!("{} is not allowed next to `jobs`", crate::yaml::describe_node(key));
+        reader.error(key.at, message, "move it into one of the listed jobs");
     }
     match &list.value {
         Value::List(items) => nodes.extend(items.iter().map(|item| &**item)),
         _ => {
-            let hint = "write each job as an entry: `- name: ...`";
+            let hint = "write each job as a list item: `- name: ...`";
             reader.expected::<()>(list, "jobs", "a list of jobs", hint);
         }
     }

@@ -7,47 +7,52 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use proto::model::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 
-use super::emit::Lines;
+use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Mode, Name, Text};
 use super::keys::{Key, Level, key};
-use super::names::{Env, Scope};
-use super::table::{Table, is_within, list, tables};
+use super::scope::{EnvScope, Scope};
+use super::table::{Table, check_len, list, tables};
 use super::{paths, variables};
 use crate::envfile;
-use crate::validate::{ENV_FILES_PER_TASK, TRAVELLING_FILE_BYTES, rules};
-use crate::yaml::{Node, Reader, Value, pairs, quote, shown};
+use crate::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, rules};
+use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
 pub(super) const VOLUME_KEYS: &[Key] = &[
-    key("host", Name, "The volume that the agent declares under this name"),
-    key("path", Text, "An absolute path of the node, where the agent allows it"),
-    key("read_only", Bool, "Whether nobody may write to it"),
-    key("docker", Text, "The volume that the node's container engine keeps under this name, for containers"),
-    key("shared", Bool, "Whether its data is on every node that has it, or need not be"),
+    key("host", Name, "The name of a host volume from the agent's configuration"),
+    key("path", Text, "An absolute path on the node; the agent must allow it"),
+    key("read_only", Bool, "Make the volume read-only for all tasks"),
+    key("docker", Text, "The name of a Docker volume, for container tasks"),
+    key(
+        "shared",
+        Bool,
+        "Whether any node that has the volume can run the group, because the data is shared or disposable",
+    ),
 ];
 
 pub(super) const MOUNT_KEYS: &[Key] = &[
     key("volume", Name, "A volume of the group"),
-    key("to", Text, "The absolute path at which the task finds it"),
-    key("read_only", Bool, "Whether this task may not write to it"),
+    key("to", Text, "The absolute path at which to mount the volume"),
+    key("read_only", Bool, "Mount the volume read-only for this task"),
 ];
 
 pub(super) const FILE_KEYS: &[Key] = &[
-    key("to", Text, "Where, relative to the task's directory, or an absolute path in a container"),
-    key("content", Text, "What is in it"),
-    key("from", Text, "The file whose content it has, relative to the job file; at most 256KiB"),
-    key("base64", Text, "What is in it, where that is no text, in Base64"),
-    key("mode", Mode, "Permission bits in octal; 0644 if it is not written"),
+    key("to", Text, "The destination, relative to the task directory, or an absolute path in a container"),
+    key("content", Text, "The file's content"),
+    key("from", Text, "A local file to embed, relative to the job file; at most 256KiB"),
+    key("base64", Text, "Binary content, encoded as Base64"),
+    key("mode", Mode, "Permission bits in octal (default: 0644)"),
 ];
 
 pub(super) const ENV_FILE_KEYS: &[Key] = &[
-    key("path", Text, "The file: relative to the job file, or absolute on the node"),
-    key("on_node", Bool, "Whether the agent reads it before each start"),
-    key("optional", Bool, "Whether it may be missing"),
+    key("path", Text, "The file's path: relative to the job file, or absolute on the node"),
+    key("on_node", Bool, "Read the file on the node before each start"),
+    key("optional", Bool, "Ignore the file if it does not exist"),
 ];
 
-/// Reads `volumes` of a group. One whose description is wrong is still known by its name.
+/// Decodes a group's `volumes`. An invalid volume keeps its name, so that its mounts cause no follow-up
+/// errors.
 pub(super) fn volumes(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Volume> {
-    let hint = "volumes have names: `volumes: {data: {host: pgdata}}`, or `{data: {path: /srv/data}}`";
+    let hint = "write `volumes: {data: {host: pgdata}}` or `volumes: {data: {path: /srv/data}}`";
     let mut volumes = BTreeMap::new();
     for (key, value) in pairs(reader, node, "volumes", hint) {
         let Some(name) = reader.text(key, "volume") else { continue };
@@ -58,12 +63,12 @@ pub(super) fn volumes(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, 
 
 fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
     // Stands in for a source that could not be decoded.
-    let nowhere = VolumeSource::Host("unknown".to_owned());
+    let placeholder = VolumeSource::Host("unknown".to_owned());
     if let Value::Text { .. } = &node.value {
         let hint = format!("write `{name}: {{path: /srv/data}}`, or `{name}: {{host: NAME}}`");
-        let message = format!("volume `{name}` is {}, expected a mapping", shown(node));
-        reader.fault(node.at, message, hint);
-        return Volume::of(nowhere);
+        let message = format!("volume `{name}` is {}, expected a mapping", describe_node(node));
+        reader.error(node.at, message, hint);
+        return Volume::new(placeholder);
     }
     let table = Table::read(reader, node, &[Level::Volume], name);
     let host = table.get("host").map(|_| table.text(reader, "host"));
@@ -74,20 +79,24 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
         (None, Some(path), None) => VolumeSource::Path(path.unwrap_or_default()),
         (None, None, Some(docker)) => VolumeSource::Docker(docker.unwrap_or_default()),
         (None, None, None) => {
-            if !table.refused("host") {
-                let hint = "write `host: NAME` for what the agent declares, `path: /srv/data`, or `docker: NAME` for containers";
-                table.lacks(reader, "path", &format!("volume `{name}` has neither `host` nor `path`"), hint);
+            if !table.was_reported("host") {
+                let hint = "write `host: NAME` for a volume from the agent's configuration, `path: /srv/data`, or `docker: NAME` for containers";
+                table.report_missing(
+                    reader,
+                    "path",
+                    &format!("volume `{name}` has neither `host` nor `path`"),
+                    hint,
+                );
             }
-            nowhere
+            placeholder
         }
         _ => {
             let written: Vec<&str> =
                 ["host", "path", "docker"].into_iter().filter(|key| table.get(key).is_some()).collect();
-            let hint = "`host` names what the agent declares, `path` is a place of the node, `docker` a volume of its container \
-                        engine: one of these";
+            let hint = "set only one of `host` (a volume from the agent's configuration), `path` (a path on the node) and `docker` (a Docker volume)";
             let message = format!("volume `{name}` has `{}`", written.join("` and `"));
-            reader.fault(table.key_at(written[1]), message, hint);
-            nowhere
+            reader.error(table.key_at(written[1]), message, hint);
+            placeholder
         }
     };
     Volume { source, read_only: table.flag(reader, "read_only"), shared: table.flag(reader, "shared") }
@@ -123,65 +132,80 @@ pub(super) fn files(reader: &mut Reader<'_>, node: &Node) -> Vec<TaskFile> {
     })
 }
 
-/// Reads what is in a file that travels with the job.
+/// Decodes the content of an embedded file from `content`, `from` or `base64`.
 pub(super) fn file_content(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Bytes> {
     let written = ["content", "from", "base64"].map(|key| table.get(key).map(|node| (key, node)));
     let mut written = written.into_iter().flatten();
     let Some((key, node)) = written.next() else {
-        table.lacks(reader, "content", "the file has neither `content` nor `from`", "write one of both");
+        table.report_missing(
+            reader,
+            "content",
+            "the file has neither `content` nor `from`",
+            "set one of them",
+        );
         return None;
     };
     if let Some((other, _)) = written.next() {
-        let message = format!("the file has `{key}` and `{other}`");
-        reader.fault(table.key_at(other), message, "one of both says what is in it");
+        let message = format!("`{key}` and `{other}` are mutually exclusive");
+        reader.error(table.key_at(other), message, "remove one of them");
         return None;
     }
     let text = reader.text(node, key)?;
     match key {
         "content" => {
-            let text = variables::literal(text);
-            if text.len() > TRAVELLING_FILE_BYTES {
-                let most = proto::units::show_size(TRAVELLING_FILE_BYTES as u64);
-                reader.fault(node.at, format!("the content is larger than {most}"), "put data into a volume");
+            let text = variables::unescape(text);
+            if text.len() > EMBEDDED_FILE_BYTES {
+                let max = proto::units::show_size(EMBEDDED_FILE_BYTES as u64);
+                reader.error(
+                    node.at,
+                    format!("the content is larger than {max}"),
+                    "use a volume for large data",
+                );
             }
             Some(Bytes::from(text))
         }
-        "from" => paths::content(reader, node, key, text, false).map(Bytes::from),
+        "from" => paths::read_file(reader, node, key, text, false).map(Bytes::from),
         _ => match BASE64.decode(text) {
             Ok(bytes) => Some(Bytes::from(bytes)),
-            Err(_) => reader.expected(node, "base64", "Base64 in one line", "`base64 -w0 FILE` prints it"),
+            Err(_) => reader.expected(
+                node,
+                "base64",
+                "Base64 on one line",
+                "encode the file with `base64 -w0 FILE`",
+            ),
         },
     }
 }
 
-/// Reads permission bits. They are octal however YAML would read the number.
+/// Decodes permission bits. They are always octal, regardless of YAML's number syntax.
 pub(super) fn mode(reader: &mut Reader<'_>, node: &Node) -> Option<u32> {
-    const WHAT: &str = "permission bits in octal from 0000 to 0777, such as `0644`";
-    let Value::Text { text, .. } = &node.value else { return reader.expected(node, "mode", WHAT, "") };
+    const EXPECTED: &str = "permission bits in octal from 0000 to 0777, such as `0644`";
+    let Value::Text { text, .. } = &node.value else { return reader.expected(node, "mode", EXPECTED, "") };
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let is_octal =
         (3..=4).contains(&digits.len()) && digits.bytes().all(|digit| matches!(digit, b'0'..=b'7'));
     match u32::from_str_radix(digits, 8) {
         Ok(mode) if is_octal && mode <= 0o777 => Some(mode),
         Ok(_) if is_octal => {
-            reader.expected(node, "mode", WHAT, "set-user-id, set-group-id and sticky bits cannot be given")
+            reader.expected(node, "mode", EXPECTED, "the setuid, setgid and sticky bits are not allowed")
         }
-        _ => reader.expected(node, "mode", WHAT, ""),
+        _ => reader.expected(node, "mode", EXPECTED, ""),
     }
 }
 
-/// Environment files: what those read now say, and those that the agent reads.
+/// A task's environment files: the variables from embedded files, and the files that the agent reads on the
+/// node.
 #[derive(Default)]
 pub(super) struct EnvFiles {
     pub variables: BTreeMap<String, String>,
     pub on_node: Vec<NodeEnvFile>,
 }
 
-/// Reads `env_files` of a task, and the files themselves that travel with the job.
+/// Decodes a task's `env_files` and reads the ones that are embedded in the job.
 pub(super) fn env_files(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>) -> EnvFiles {
     let hint = "write `env_files: [app.env]`";
     let mut files = EnvFiles::default();
-    if !is_within(reader, node, "env_files", ENV_FILES_PER_TASK, "") {
+    if !check_len(reader, node, "env_files", ENV_FILES_PER_TASK, "") {
         return files;
     }
     let mut embedded: Option<String> = None;
@@ -205,81 +229,80 @@ pub(super) fn env_files(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>)
             return None;
         }
         if let Some(earlier) = &embedded {
-            let message =
-                format!("a file that is read on the node stands after {}, which travels", quote(earlier));
-            let hint =
-                "a later file wins, and what travels is already part of the job: put those `on_node` first";
-            reader.fault(path.at, message, hint);
+            let message = format!("an `on_node` file cannot come after the embedded file {}", quote(earlier));
+            let hint = "list `on_node` files first; embedded files always override them";
+            reader.error(path.at, message, hint);
             return None;
         }
-        let known = Env { own: None, files: None, on_node: std::mem::replace(&mut after_node_file, true) };
+        let known =
+            EnvScope { task: None, files: None, on_node: std::mem::replace(&mut after_node_file, true) };
         Some(NodeEnvFile { path: paths::interpolated(reader, path, "path", scope, &known)?, optional })
     });
     files
 }
 
 fn env_file(reader: &mut Reader<'_>, node: &Node, path: &str, optional: bool, files: &mut EnvFiles) {
-    let Some(bytes) = paths::content(reader, node, "env_files", path, optional) else { return };
+    let Some(bytes) = paths::read_file(reader, node, "env_files", path, optional) else { return };
     let Ok(text) = String::from_utf8(bytes) else {
-        return reader.fault(node.at, format!("{} is not UTF-8", quote(path)), "");
+        return reader.error(node.at, format!("{} is not UTF-8", quote(path)), "");
     };
     match envfile::parse(&text) {
         Ok(variables) => {
-            if let Some((name, _)) = variables.iter().find(|(name, _)| rules::is_fact(name)) {
-                let message = format!("{}: {} is set by minijob itself", quote(path), quote(name));
-                reader.fault(node.at, message, "");
+            if let Some((name, _)) = variables.iter().find(|(name, _)| rules::is_reserved_env(name)) {
+                let message = format!("{}: the variable {} is reserved by minijob", quote(path), quote(name));
+                reader.error(node.at, message, "");
             }
             files.variables.extend(variables);
         }
-        Err(bad) => {
-            let hint = "each line is `NAME=VALUE`, a comment (`# ...`) or empty";
-            reader.fault(node.at, format!("{}, {bad}", quote(path)), hint);
+        Err(error) => {
+            let hint = "each line must be `NAME=VALUE`, a comment (`# ...`) or empty";
+            reader.error(node.at, format!("{}, {error}", quote(path)), hint);
         }
     }
 }
 
-pub(super) fn render_volumes(lines: &mut Lines, volumes: &BTreeMap<String, Volume>) {
-    lines.open_map(4, "volumes", volumes.is_empty());
+pub(super) fn render_volumes(out: &mut YamlWriter, volumes: &BTreeMap<String, Volume>) {
+    out.open_map(4, "volumes", volumes.is_empty());
     for (name, volume) in volumes {
-        lines.open(6, name);
+        out.open(6, name);
         match &volume.source {
-            VolumeSource::Host(host) => lines.text(8, "host", host),
-            VolumeSource::Path(path) => lines.text(8, "path", path),
-            VolumeSource::Docker(name) => lines.text(8, "docker", name),
+            VolumeSource::Host(host) => out.text(8, "host", host),
+            VolumeSource::Path(path) => out.text(8, "path", path),
+            VolumeSource::Docker(name) => out.text(8, "docker", name),
         }
-        lines.flag(8, "read_only", volume.read_only);
-        lines.flag(8, "shared", volume.shared);
+        out.flag(8, "read_only", volume.read_only);
+        out.flag(8, "shared", volume.shared);
     }
 }
 
-pub(super) fn render_env_files(lines: &mut Lines, files: &[NodeEnvFile]) {
-    lines.open_list(8, "env_files", files.is_empty());
+pub(super) fn render_env_files(out: &mut YamlWriter, files: &[NodeEnvFile]) {
+    out.open_list(8, "env_files", files.is_empty());
     for file in files {
-        lines.first_text(10, "path", &file.path);
-        lines.bool(12, "on_node", true);
-        lines.flag(12, "optional", file.optional);
+        out.item_entry(10, "path", &file.path);
+        out.bool(12, "on_node", true);
+        out.flag(12, "optional", file.optional);
     }
 }
 
-pub(super) fn render_files(lines: &mut Lines, files: &[TaskFile]) {
-    lines.open_list(8, "files", files.is_empty());
+pub(super) fn render_files(out: &mut YamlWriter, files: &[TaskFile]) {
+    out.open_list(8, "files", files.is_empty());
     for file in files {
-        lines.first_text(10, "to", &file.to);
-        if lines.wants(file.mode != TaskFile::DEFAULT_MODE) {
-            lines.yaml(12, "mode", &format!("0{:03o}", file.mode));
+        out.item_entry(10, "to", &file.to);
+        if out.should_write(file.mode != TaskFile::DEFAULT_MODE) {
+            out.yaml(12, "mode", &format!("0{:03o}", file.mode));
         }
         match std::str::from_utf8(&file.content) {
-            Ok(text) if !text.contains('\0') => lines.text(12, "content", &variables::escaped(text)),
-            _ => lines.text(12, "base64", &BASE64.encode(&file.content)),
+            Ok(text) if !text.contains('\0') => out.text(12, "content", &variables::escape(text)),
+            _ => out.text(12, "base64", &BASE64.encode(&file.content)),
         }
     }
 }
 
-pub(super) fn render_mounts(lines: &mut Lines, mounts: &[Mount]) {
-    lines.open_list(8, "mounts", mounts.is_empty());
+pub(super) fn render_mounts(out: &mut YamlWriter, mounts: &[Mount]) {
+    out.open_list(8, "mounts", mounts.is_empty());
     for mount in mounts {
-        lines.first_text(10, "volume", &mount.volume);
-        lines.text(12, "to", &mount.to);
-        lines.flag(12, "read_only", mount.read_only);
+        out.item_entry(10, "volume", &mount.volume);
+        out.text(12, "to", &mount.to);
+        out.flag(12, "read_only", mount.read_only);
     }
 }

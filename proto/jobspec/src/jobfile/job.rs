@@ -7,37 +7,37 @@ use proto::model::{
     AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType, Placement,
 };
 
-use super::emit::Lines;
-use super::keys::Shape::{Bool, Either, List, Map, Name, Section, Text, Words};
-use super::keys::{Key, Level, key, later_unless, later_within, whole};
+use super::emit::YamlWriter;
+use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text};
+use super::keys::{Key, Level, integer, key, unsupported_except, unsupported_section};
 use super::locate::Locator;
 use super::table::Table;
 use super::{group, placement, task, variables};
 use crate::validate;
-use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, Invalid, JOB_STORED_BYTES, PRIORITY};
+use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError};
 use crate::yaml::{Mark, Node, Reader, Value, pairs};
 
 pub(super) const JOB_KEYS: &[Key] = &[
-    key("name", Name, "The job's name, unique in its namespace"),
-    key("namespace", Name, "Isolation unit of names; `default` if it is not written"),
+    key("name", Name, "The job name, unique within its namespace"),
+    key("namespace", Name, "The job's namespace (default: `default`)"),
     key(
         "type",
         group::TYPES,
-        "`service` runs for ever: exit 0 is restarted, too. `batch` runs until it exits with 0. `system` and `sysbatch` are the same, \
-         once on every node",
+        "`service` runs indefinitely and is restarted even after exit code 0. `batch` runs until it exits with code 0. \
+         `system` and `sysbatch` are their equivalents that run once on every node",
     ),
-    key("priority", whole(PRIORITY), "Who is placed first; 50 if it is not written"),
-    key("meta", Map(&Text), "Texts for people, and for tasks as `${meta.NAME}` and `MINIJOB_META_<NAME>`"),
+    key("priority", integer(PRIORITY), "Jobs with a higher priority are placed first (default: 50)"),
+    key("meta", Map(&Text), "Metadata, available to tasks as `${meta.NAME}` and `MINIJOB_META_<NAME>`"),
+    key("alerts", Section(Level::Alerts), "Overrides the cluster's alert routing for this job"),
     key(
-        "alerts",
-        Section(Level::Alerts),
-        "Who is told when something is wrong with it, where that is not as for all jobs",
+        "groups",
+        Map(&Section(Level::Group)),
+        "Groups by name; each group is placed as a unit, `count` times",
     ),
-    key("groups", Map(&Section(Level::Group)), "Groups by name: each is placed as a whole, `count` times"),
     key(
         "variables",
         Map(&Section(Level::Variable)),
-        "Values that stand for `${var.NAME}`, given with `--var NAME=VALUE` or `--var-file FILE`",
+        "Variables for `${var.NAME}`, set with `--var NAME=VALUE` or `--var-file FILE`",
     ),
     placement::CONSTRAINTS,
     placement::AFFINITIES,
@@ -46,17 +46,21 @@ pub(super) const JOB_KEYS: &[Key] = &[
     key(
         "distinct",
         Text,
-        "A fact of which no two allocations of a group have the same value: `node`, `meta.rack`",
+        "A node attribute whose value must differ between the allocations of a group: `node`, `meta.rack`",
     ),
-    later_unless("schedule", "none", "this version runs a job once, when it is submitted"),
-    later_unless("parameters", "none", "there is no `minijob dispatch` yet"),
-    later_within("update", Level::Update, group::ROLLOUT),
+    unsupported_except("schedule", "none", "this version only runs a job when it is submitted"),
+    unsupported_except("parameters", "none", "there is no `minijob dispatch` yet"),
+    unsupported_section("update", Level::Update, group::ROLLOUT),
 ];
 
 pub(super) const ALERTS_KEYS: &[Key] = &[
-    key("channels", Either(&List(&Name), &Name), "By these channels alone; the others hear nothing of it"),
-    key("on", Either(&List(&Words(AlertKind::NAMES)), &Words(AlertKind::NAMES)), "Only of these"),
-    key("mute", Bool, "Nobody is told"),
+    key("channels", Either(&List(&Name), &Name), "Send this job's alerts only to these channels"),
+    key(
+        "on",
+        Either(&List(&Keywords(AlertKind::NAMES)), &Keywords(AlertKind::NAMES)),
+        "Send only these kinds of alert",
+    ),
+    key("mute", Bool, "Send no notifications for this job"),
 ];
 
 /// The three ways to write a job.
@@ -70,11 +74,12 @@ pub(super) enum Form {
     Full,
 }
 
-/// Reads a job, and returns it with the place of its name; both make sense only if no fault was noted.
+/// Decodes and validates a job. Also returns the position of its name. The result is only meaningful if no
+/// error was reported.
 pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
-    let before = reader.count();
+    let before = reader.error_count();
     reader.file_bytes = 0;
-    let filled = variables::fill(reader, node);
+    let filled = variables::substitute(reader, node);
     let node = filled.as_ref().unwrap_or(node);
     let form = form(node);
     let levels: &[Level] = match form {
@@ -107,7 +112,7 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
     let job = Job {
         key: JobKey::new(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()), name),
         kind,
-        priority: table.whole(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
+        priority: table.integer(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
         meta,
         groups,
         alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
@@ -115,12 +120,13 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
     };
     let at = table.get("name").map_or(table.at, |node| node.at);
     match validate::validate(&job) {
-        Err(Invalid::Violations(found)) => violations.extend(found),
-        Err(Invalid::TooLarge(size)) if reader.count() == before => {
-            let message = format!("the job takes {size} bytes as it is stored, at most {JOB_STORED_BYTES}");
-            reader.fault(at, message, "split it into several jobs, or shorten `args`, `env` and `files`");
+        Err(ValidationError::Violations(found)) => violations.extend(found),
+        Err(ValidationError::TooLarge(size)) if reader.error_count() == before => {
+            let message =
+                format!("the job is too large: {size} bytes when encoded (limit {JOB_STORED_BYTES})");
+            reader.error(at, message, "split it into several jobs, or shorten `args`, `env` and `files`");
         }
-        Err(Invalid::TooLarge(_)) | Ok(()) => {}
+        Err(ValidationError::TooLarge(_)) | Ok(()) => {}
     }
     Locator { root: node, form, inherited_constraints: shared.constraints.len() }.report(reader, violations);
     (job, at)
@@ -140,17 +146,17 @@ fn form(node: &Node) -> Form {
 
 fn name(reader: &mut Reader<'_>, table: &Table<'_>) -> String {
     match table.get("name") {
-        // What is no text is told by its key, what is no name by what it would name.
+        // Report a non-scalar value as an error in `name`, and a malformed one as an invalid job name.
         Some(node) => reader.text(node, "name").and_then(|_| reader.name(node, "job")).unwrap_or_default(),
         None => {
-            table.lacks(reader, "name", "the job has no `name`", "for example `name: hello`");
+            table.report_missing(reader, "name", "the job has no `name`", "for example `name: hello`");
             String::new()
         }
     }
 }
 
 fn kind(reader: &mut Reader<'_>, node: &Node) -> Option<JobType> {
-    reader.word(node, "type", &JobType::ALL.map(|kind| (kind.word(), kind)))
+    reader.keyword(node, "type", &JobType::ALL.map(|kind| (kind.as_str(), kind)))
 }
 
 fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
@@ -167,7 +173,7 @@ fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
     let on = items(reader, "on");
     JobAlerts {
         channels: channels.into_iter().filter_map(|node| reader.name(node, "channel")).collect(),
-        on: on.into_iter().filter_map(|node| reader.word(node, "on", AlertKind::WORDS)).collect(),
+        on: on.into_iter().filter_map(|node| reader.keyword(node, "on", AlertKind::WORDS)).collect(),
         mute: table.flag(reader, "mute"),
     }
 }
@@ -202,71 +208,71 @@ fn groups(
     groups
 }
 
-pub(super) fn render_full(lines: &mut Lines, job: &Job) {
-    render_head(lines, job);
-    render_groups(lines, job);
+pub(super) fn render_full(out: &mut YamlWriter, job: &Job) {
+    render_head(out, job);
+    render_groups(out, job);
 }
 
 pub(super) fn render_brief(job: &Job) -> String {
-    let mut lines = Lines::brief();
-    render_head(&mut lines, job);
+    let mut out = YamlWriter::brief();
+    render_head(&mut out, job);
     let only = job.groups.get(&job.key.name).filter(|group| job.groups.len() == 1 && group.kind == job.kind);
     let Some(group) = only else {
-        render_groups(&mut lines, job);
-        return lines.finish();
+        render_groups(&mut out, job);
+        return out.finish();
     };
-    lines.outdent(4);
+    out.outdent(4);
     let only = group.tasks.get(&job.key.name).filter(|_| group.tasks.len() == 1);
     match only.filter(|task| task.restart.is_none()) {
         Some(task) => {
-            group::render_count(&mut lines, group);
-            lines.outdent(8);
-            task::render_task(&mut lines, task);
-            lines.outdent(4);
-            group::render_shared_keys(&mut lines, group);
+            group::render_count(&mut out, group);
+            out.outdent(8);
+            task::render_task(&mut out, task);
+            out.outdent(4);
+            group::render_shared_keys(&mut out, group);
         }
-        None => group::render_group(&mut lines, group),
+        None => group::render_group(&mut out, group),
     }
-    lines.finish()
+    out.finish()
 }
 
-fn render_head(lines: &mut Lines, job: &Job) {
-    lines.text(0, "name", &job.key.name);
-    if lines.wants(job.key.namespace != DEFAULT_NAMESPACE) {
-        lines.text(0, "namespace", &job.key.namespace);
+fn render_head(out: &mut YamlWriter, job: &Job) {
+    out.text(0, "name", &job.key.name);
+    if out.should_write(job.key.namespace != DEFAULT_NAMESPACE) {
+        out.text(0, "namespace", &job.key.namespace);
     }
-    if lines.wants(job.kind != JobType::Service) {
-        lines.yaml(0, "type", job.kind.word());
+    if out.should_write(job.kind != JobType::Service) {
+        out.yaml(0, "type", job.kind.as_str());
     }
-    lines.number(0, "priority", job.priority, DEFAULT_PRIORITY);
-    lines.map(0, "meta", &job.meta);
+    out.number(0, "priority", job.priority, DEFAULT_PRIORITY);
+    out.map(0, "meta", &job.meta);
     if job.alerts != JobAlerts::default() {
-        render_alerts(lines, &job.alerts);
+        render_alerts(out, &job.alerts);
     }
 }
 
-fn render_alerts(lines: &mut Lines, alerts: &JobAlerts) {
-    lines.open(0, "alerts");
-    let kinds: Vec<&str> = alerts.on.iter().map(|kind| kind.word()).collect();
+fn render_alerts(out: &mut YamlWriter, alerts: &JobAlerts) {
+    out.open(0, "alerts");
+    let kinds: Vec<&str> = alerts.on.iter().map(|kind| kind.as_str()).collect();
     let channels: Vec<&str> = alerts.channels.iter().map(String::as_str).collect();
     for (key, items) in [("channels", channels), ("on", kinds)] {
         if !items.is_empty() {
-            lines.open(2, key);
-            items.iter().for_each(|item| lines.item(4, item));
+            out.open(2, key);
+            items.iter().for_each(|item| out.item(4, item));
         }
     }
     if alerts.mute {
-        lines.bool(2, "mute", true);
+        out.bool(2, "mute", true);
     }
 }
 
-fn render_groups(lines: &mut Lines, job: &Job) {
-    lines.open(0, "groups");
+fn render_groups(out: &mut YamlWriter, job: &Job) {
+    out.open(0, "groups");
     for (name, group) in &job.groups {
-        lines.open(2, name);
-        if lines.wants(group.kind != job.kind) {
-            lines.yaml(4, "type", group.kind.word());
+        out.open(2, name);
+        if out.should_write(group.kind != job.kind) {
+            out.yaml(4, "type", group.kind.as_str());
         }
-        group::render_group(lines, group);
+        group::render_group(out, group);
     }
 }

@@ -19,7 +19,7 @@ macro_rules! levels {
                 match self { $(Self::$level => super::$module::$keys,)* }
             }
 
-            /// Its name in messages. The last word is its name in the schema.
+            /// The level's name in messages. The last word is its name in the schema.
             pub const fn owner(self) -> &'static str {
                 match self { $(Self::$level => $owner,)* }
             }
@@ -33,7 +33,7 @@ levels! {
     Task: "a task", task::TASK_KEYS;
     Restart: "`restart`", restart::RESTART_KEYS;
     Reschedule: "`reschedule`", restart::RESCHEDULE_KEYS;
-    Resources: "`resources`", confine::RESOURCES_KEYS;
+    Resources: "`resources`", isolation::RESOURCES_KEYS;
     Logs: "`logs`", task::LOGS_KEYS;
     Port: "a port", ports::PORT_KEYS;
     Dependency: "a dependency", depends::DEPENDENCY_KEYS;
@@ -49,8 +49,8 @@ levels! {
     Service: "a service", services::SERVICE_KEYS;
     Check: "a check", services::CHECK_KEYS;
     CheckRestart: "`check_restart`", services::CHECK_RESTART_KEYS;
-    Rlimit: "an rlimit", confine::RLIMIT_KEYS;
-    Isolate: "`isolate`", confine::ISOLATE_KEYS;
+    Rlimit: "an rlimit", isolation::RLIMIT_KEYS;
+    Isolate: "`isolate`", isolation::ISOLATE_KEYS;
     Update: "`update`", group::UPDATE_KEYS;
     Migrate: "`migrate`", group::MIGRATE_KEYS;
     Disconnect: "`disconnect`", group::DISCONNECT_KEYS;
@@ -63,15 +63,15 @@ levels! {
     Alerts: "`alerts`", job::ALERTS_KEYS;
 }
 
-/// The shape of a value.
+/// The type of a value in a job file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
     /// `[a-z0-9]([a-z0-9-]*[a-z0-9])?`.
     Name,
-    /// Any scalar, taken as it is written.
+    /// Any scalar, read as a string.
     Text,
-    /// A whole number within these two.
-    Whole(i64, i64),
+    /// An integer in this inclusive range.
+    Integer(i64, i64),
     /// `5s`.
     Time,
     /// `256MiB`.
@@ -82,59 +82,68 @@ pub(super) enum Shape {
     Percent,
     /// `true` or `false`.
     Bool,
-    /// One of these words.
-    Words(&'static [&'static str]),
-    /// Three octal digits, one `0` before them or none.
+    /// One of these keywords.
+    Keywords(&'static [&'static str]),
+    /// Three octal digits with an optional leading `0`.
     Mode,
-    /// Several of a shape.
     List(&'static Shape),
-    /// Names to a shape.
+    /// A mapping from arbitrary names to values of this shape.
     Map(&'static Shape),
     /// A mapping with the keys of a level.
     Section(Level),
-    /// The first or the second.
     Either(&'static Shape, &'static Shape),
-    /// Nothing that this version acts on.
-    Later,
+    /// The value of a key that this version does not support.
+    Unsupported,
 }
 
-pub(super) const NONE: Shape = Shape::Words(&["none"]);
+pub(super) const NONE: Shape = Shape::Keywords(&["none"]);
 
-pub(super) const fn whole(range: RangeInclusive<i64>) -> Shape {
-    Shape::Whole(*range.start(), *range.end())
+pub(super) const fn integer(range: RangeInclusive<i64>) -> Shape {
+    Shape::Integer(*range.start(), *range.end())
 }
 
-/// A key, and whether it is acted on.
+/// The definition of a job file key.
 pub(super) struct Key {
     pub name: &'static str,
-    /// What may stand there.
     pub shape: Shape,
-    /// What it means, in one sentence.
-    pub says: &'static str,
-    /// Why it is refused; none if it is acted on.
-    pub later: Option<&'static str>,
-    /// The value that says the same as leaving it out, so that a file which spells it out is accepted; empty if there is none.
+    /// A one-sentence description, shown in the JSON schema.
+    pub description: &'static str,
+    /// If the key is not supported yet, the hint to show with the error.
+    pub unsupported: Option<&'static str>,
+    /// The one value that an unsupported key accepts, because it equals the built-in behavior. Empty if there
+    /// is none.
     pub default: &'static str,
 }
 
-pub(super) const fn key(name: &'static str, shape: Shape, says: &'static str) -> Key {
-    Key { name, shape, says, later: None, default: "" }
+pub(super) const fn key(name: &'static str, shape: Shape, description: &'static str) -> Key {
+    Key { name, shape, description, unsupported: None, default: "" }
 }
 
-pub(super) const fn later(name: &'static str, why: &'static str) -> Key {
-    later_unless(name, "", why)
+pub(super) const fn unsupported(name: &'static str, reason: &'static str) -> Key {
+    unsupported_except(name, "", reason)
 }
 
-pub(super) const fn later_unless(name: &'static str, default: &'static str, why: &'static str) -> Key {
-    Key { name, shape: Shape::Later, says: why, later: Some(why), default }
+pub(super) const fn unsupported_except(
+    name: &'static str,
+    default: &'static str,
+    reason: &'static str,
+) -> Key {
+    Key { name, shape: Shape::Unsupported, description: reason, unsupported: Some(reason), default }
 }
 
-/// A mapping that is refused key by key, so that one which spells out its defaults is accepted.
-pub(super) const fn later_within(name: &'static str, level: Level, why: &'static str) -> Key {
-    Key { name, shape: Shape::Section(level), says: why, later: Some(why), default: "none" }
+/// Defines an unsupported section. Its keys are checked one by one, so a section that only spells out
+/// defaults is accepted.
+pub(super) const fn unsupported_section(name: &'static str, level: Level, reason: &'static str) -> Key {
+    Key {
+        name,
+        shape: Shape::Section(level),
+        description: reason,
+        unsupported: Some(reason),
+        default: "none",
+    }
 }
 
-/// What people write who come from elsewhere, and our word for it.
+/// Key names from other tools, mapped to the minijob key to suggest.
 const SYNONYMS: &[(&str, &str)] = &[
     ("environment", "env"),
     ("replicas", "count"),
@@ -164,9 +173,9 @@ const SYNONYMS: &[(&str, &str)] = &[
 ];
 
 impl Level {
-    /// Those whose keys are missed elsewhere, in the order in which one is looked for. The keys of the others (`to`, `path`,
-    /// `soft`) say nothing outside of their place.
-    pub const MISSED: [Self; 10] = [
+    /// The levels to search, in order, for a key that was written at the wrong level. The other levels have
+    /// generic keys (`to`, `path`, `soft`) that would give misleading hints.
+    pub const SEARCH_ORDER: [Self; 10] = [
         Self::Job,
         Self::Group,
         Self::Task,
@@ -180,19 +189,19 @@ impl Level {
     ];
 }
 
-/// Finds a key in some levels.
+/// Finds a key's definition in `levels`.
 pub(super) fn find(levels: &[Level], name: &str) -> Option<&'static Key> {
     levels.iter().find_map(|level| level.keys().iter().find(|key| key.name == name))
 }
 
-/// Finds the level outside `levels` that a key belongs to.
-pub(super) fn elsewhere(levels: &[Level], name: &str) -> Option<Level> {
-    let others = Level::MISSED.into_iter().filter(|level| !levels.contains(level));
+/// Finds the level outside `levels` that has a key of this name.
+pub(super) fn find_other_level(levels: &[Level], name: &str) -> Option<Level> {
+    let others = Level::SEARCH_ORDER.into_iter().filter(|level| !levels.contains(level));
     others.into_iter().find(|level| level.keys().iter().any(|key| key.name == name))
 }
 
-/// Finds the key of some levels that somebody meant who wrote another word for it, or mistyped it.
-pub(super) fn similar(levels: &[Level], name: &str) -> Option<&'static str> {
+/// Suggests a key from `levels` for a synonym or a typo.
+pub(super) fn suggest(levels: &[Level], name: &str) -> Option<&'static str> {
     let own = || levels.iter().flat_map(|level| level.keys()).map(|key| key.name);
     let foreign = || SYNONYMS.iter().filter(|(_, ours)| own().any(|key| key == *ours));
     let synonym = |name: &str| foreign().find(|(foreign, _)| *foreign == name).map(|(_, ours)| *ours);
@@ -217,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn every_synonym_stands_for_a_key_that_exists() {
+    fn every_synonym_maps_to_an_existing_key() {
         for (foreign, ours) in SYNONYMS {
-            assert!(find(&Level::MISSED, ours).is_some(), "{ours}");
-            assert!(find(&Level::MISSED, foreign).is_none(), "{foreign} is a key of ours");
+            assert!(find(&Level::SEARCH_ORDER, ours).is_some(), "{ours}");
+            assert!(find(&Level::SEARCH_ORDER, foreign).is_none(), "{foreign} is already a key");
         }
     }
 }

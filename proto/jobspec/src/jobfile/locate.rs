@@ -12,8 +12,8 @@ pub(super) struct Locator<'n> {
     pub inherited_constraints: usize,
 }
 
-/// The node that a path leads to, or its closest ancestor that the file has.
-struct Found<'n> {
+/// The node at a path, or its closest ancestor that exists in the file.
+struct Located<'n> {
     node: &'n Node,
     is_exact: bool,
 }
@@ -22,14 +22,14 @@ impl<'n> Locator<'n> {
     /// Reports the violations, except those within a value that could not be decoded. The decoder has replaced such a value
     /// with a default, so a violation there would only be a follow-up error.
     pub fn report(&self, reader: &mut Reader<'_>, violations: Vec<Violation>) {
-        if reader.full() {
+        if reader.is_full() {
             return;
         }
         let located = violations
             .into_iter()
             .map(|violation| (self.find(reader, &violation.path, &violation), violation));
         let located: Vec<_> = located.filter(|(found, _)| !reader.has_error_in(found.node)).collect();
-        for (Found { node, is_exact }, violation) in located {
+        for (Located { node, is_exact }, violation) in located {
             let key = violation.path.iter().rev().find_map(|step| match step {
                 Step::Key(key) => Some(key),
                 Step::Index(_) => None,
@@ -37,18 +37,18 @@ impl<'n> Locator<'n> {
             if let Some(other) = &violation.duplicates {
                 let other = self.find(reader, other, &violation).node;
                 let message = format!("{}, first on line {}", violation.message, node.at.min(other.at).line);
-                reader.fault(node.at.max(other.at), message, violation.hint);
+                reader.error(node.at.max(other.at), message, violation.hint);
             } else if violation.absent || !is_exact {
                 reader.missing(node.at, violation.message, violation.hint);
-            } else if let (Some(what), Some(key)) = (&violation.expected, key) {
-                reader.expected::<()>(node, key, what, &violation.hint);
+            } else if let (Some(expected), Some(key)) = (&violation.expected, key) {
+                reader.expected::<()>(node, key, expected, &violation.hint);
             } else {
-                reader.fault(node.at, violation.message, violation.hint);
+                reader.error(node.at, violation.message, violation.hint);
             }
         }
     }
 
-    fn find(&self, reader: &Reader<'_>, path: &[Step], violation: &Violation) -> Found<'n> {
+    fn find(&self, reader: &Reader<'_>, path: &[Step], violation: &Violation) -> Located<'n> {
         let is = |step: &Step, name: &str| matches!(step, Step::Key(key) if key == name);
         // The shorter forms leave out the levels of the only group and the only task.
         let mut steps = path;
@@ -81,10 +81,10 @@ impl<'n> Locator<'n> {
                 // A single item may be written without a list.
                 (Step::Index(_), _) => Some(node),
             };
-            let Some(next) = next else { return Found { node, is_exact: false } };
+            let Some(next) = next else { return Located { node, is_exact: false } };
             node = next;
         }
-        Found { node, is_exact: !steps.is_empty() }
+        Located { node, is_exact: !steps.is_empty() }
     }
 }
 

@@ -4,7 +4,6 @@
 //! tables drive the JSON schema and the hints for unknown keys. A decoder reports an error and continues with a default, so one
 //! pass finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
 
-mod confine;
 mod container;
 mod depends;
 mod emit;
@@ -12,15 +11,16 @@ mod file;
 mod files;
 mod formats;
 mod group;
+mod isolation;
 mod job;
 mod keys;
 mod locate;
-mod names;
 mod paths;
 mod placement;
 mod ports;
 mod restart;
 mod schema;
+mod scope;
 mod services;
 mod signal;
 mod table;
@@ -35,84 +35,85 @@ mod variables;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use emit::Lines;
 pub use emit::Values;
+use emit::YamlWriter;
 use proto::model::Job;
 
-use crate::yaml::{Assigned, Diagnostics, Given};
+use crate::yaml::{Assignment, Diagnostics, Inputs};
 
-/// What a file was read as.
+/// The result of parsing a job file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Read {
-    /// Its jobs: at least one, in the order of the file, with all defaults filled in. Or all that is wrong with it, at most
-    /// [`crate::yaml::ERRORS_PER_FILE`] faults; after a syntax error only what stands before it has been looked at.
+pub struct ParsedFile {
+    /// At least one job, in file order and with defaults applied, or at most [`crate::yaml::ERRORS_PER_FILE`]
+    /// errors. Content after a syntax error is not checked.
     pub jobs: Result<Vec<Job>, Diagnostics>,
-    /// The variables that its jobs declare, also where something is wrong.
+    /// The variables that the jobs declare. Set even if the file has errors.
     pub variables: BTreeSet<String>,
 }
 
-/// Reads a file of at most [`crate::yaml::JOB_FILE_BYTES`]. `file` is the name shown in errors.
+/// Parses a job file of at most [`crate::yaml::JOB_FILE_BYTES`]. `file` is the name shown in errors.
 ///
-/// A relative `workdir`, a relative `command` that holds a `/`, and the files that it refers to are relative to `given.base`.
+/// A relative `workdir`, a relative `command` that contains a `/`, and referenced files are resolved against
+/// `inputs.base`.
 #[must_use]
-pub fn read(file: &str, text: &str, given: &Given<'_>) -> Read {
-    file::read(file, text, given)
+pub fn read(file: &str, text: &str, inputs: &Inputs<'_>) -> ParsedFile {
+    file::read(file, text, inputs)
 }
 
-/// Reads the jobs of a file whose place is not known, with nothing given: relative paths in it are faults.
+/// Parses a job file without a base directory, variables or referenced files. Relative paths are errors.
 ///
 /// # Errors
-/// [`Diagnostics`]: all that is wrong with the file, see [`Read::jobs`].
+/// Returns [`Diagnostics`] with all errors in the file. See [`ParsedFile::jobs`].
 pub fn parse(file: &str, text: &str) -> Result<Vec<Job>, Diagnostics> {
     parse_in(file, text, None)
 }
 
-/// Reads the jobs of a file in the absolute directory `base`, with nothing else given.
+/// Parses a job file in the absolute directory `base`, without variables or referenced files.
 ///
 /// # Errors
-/// [`Diagnostics`]: all that is wrong with the file, see [`Read::jobs`].
+/// Returns [`Diagnostics`] with all errors in the file. See [`ParsedFile::jobs`].
 pub fn parse_in(file: &str, text: &str, base: Option<&Path>) -> Result<Vec<Job>, Diagnostics> {
-    read(file, text, &Given { base, ..Given::default() }).jobs
+    read(file, text, &Inputs { base, ..Inputs::default() }).jobs
 }
 
-/// Reads a file of values for variables, one mapping `NAME: VALUE`, in the order of the file.
+/// Parses a variable file, which is one `NAME: VALUE` mapping. Returns the assignments in file order.
 ///
 /// # Errors
-/// [`Diagnostics`]: all that is wrong with the file.
-pub fn values(file: &str, text: &str) -> Result<Vec<Assigned>, Diagnostics> {
-    file::values(file, text)
+/// Returns [`Diagnostics`] with all errors in the file.
+pub fn parse_var_file(file: &str, text: &str) -> Result<Vec<Assignment>, Diagnostics> {
+    file::parse_var_file(file, text)
 }
 
-/// Writes a job in the full form with every default filled in. [`parse`] reads it back as an equal job, so that explaining it
-/// again gives the same text; where it came from (`origin`) is left out. What the file left to the agent (`user`, `workdir`) is a
-/// comment.
+/// Renders a job in the full form, with all defaults spelled out. [`parse`] reads the result back as an equal
+/// job, except for `origin`. Defaults that the agent chooses (`user`, `workdir`) are rendered as comments.
 #[must_use]
 pub fn explain(job: &Job) -> String {
-    let mut lines = Lines::default();
-    job::render_full(&mut lines, job);
-    lines.finish()
+    let mut out = YamlWriter::default();
+    job::render_full(&mut out, job);
+    out.finish()
 }
 
 /// Returns every key of the full form of a job with its value.
 #[must_use]
 pub fn key_values(job: &Job) -> Values {
-    Lines::record(|lines| job::render_full(lines, job))
+    YamlWriter::record(|out| job::render_full(out, job))
 }
 
-/// Writes a job as briefly as a job file can say it: in the short form where it has one task that bears its name, without what goes
-/// without saying. [`parse`] reads it back as an equal job; where it came from (`origin`) is left out.
+/// Renders a job in the shortest form, omitting defaults. [`parse`] reads the result back as an equal job,
+/// except for `origin`.
 #[must_use]
 pub fn brief(job: &Job) -> String {
     let text = job::render_brief(job);
-    let job_of_file = Job { origin: None, ..job.clone() };
-    // Whatever a later version leaves out too much of is written in full.
+    let without_origin = Job { origin: None, ..job.clone() };
+    // Fall back to the full form if the brief form does not round-trip.
     match parse("", &text) {
-        Ok(read) if read == [job_of_file] => text,
+        Ok(read) if read == [without_origin] => text,
         _ => explain(job),
     }
 }
 
-/// Returns the JSON Schema (draft 2020-12) of a job file, for editors. It is made of the tables that the reader has its keys from.
+/// Returns the JSON Schema (draft 2020-12) of a job file, for editors. It is generated from the parser's key
+/// tables.
 #[must_use]
 pub fn schema() -> serde_json::Value {
     schema::schema()

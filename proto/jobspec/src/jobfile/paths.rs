@@ -1,30 +1,29 @@
-//! Paths: of the machine that reads the job file, of nodes, and within a task.
+//! Decodes paths, and reads the local files that a job file references.
 
 use std::path::{Path, PathBuf};
 
 use proto::units;
 
-use super::names::{Env, Scope};
+use super::scope::{EnvScope, Scope};
 use crate::interpolate;
-use crate::validate::{JOB_STORED_BYTES, TRAVELLING_FILE_BYTES};
+use crate::validate::{EMBEDDED_FILE_BYTES, JOB_STORED_BYTES};
 use crate::yaml::{Node, Reader, quote};
 
-/// Returns a path as absolute: relative ones are relative to the file.
-pub(super) fn from_file(reader: &mut Reader<'_>, node: &Node, key: &str, text: &str) -> String {
+/// Resolves a path against the job file's directory.
+pub(super) fn resolve(reader: &mut Reader<'_>, node: &Node, key: &str, text: &str) -> String {
     if text.starts_with('/') {
         return text.to_owned();
     }
     let message = format!("`{key}` is {}, a relative path", quote(text));
-    let Some(base) = reader.given.base else {
-        let hint =
-            "a relative path is relative to the job file, and this one has no place: write an absolute path";
-        reader.fault(node.at, message, hint);
+    let Some(base) = reader.inputs.base else {
+        let hint = "this job file has no directory to resolve it against: write an absolute path";
+        reader.error(node.at, message, hint);
         return text.to_owned();
     };
     let joined: PathBuf = base.join(text).components().collect();
     let Some(path) = joined.to_str() else {
         let hint = "the path of the job file is not valid UTF-8: write an absolute path";
-        reader.fault(node.at, message, hint);
+        reader.error(node.at, message, hint);
         return text.to_owned();
     };
     path.to_owned()
@@ -36,7 +35,7 @@ pub(super) fn interpolated(
     node: &Node,
     key: &str,
     scope: &Scope<'_>,
-    known: &Env<'_>,
+    known: &EnvScope<'_>,
 ) -> Option<String> {
     let text = reader.text(node, key)?;
     scope.check(reader, node, text, known);
@@ -47,15 +46,16 @@ pub(super) fn interpolated(
 pub(super) fn literal(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     let text = reader.text(node, key)?;
     if !interpolate::is_plain(text) {
-        let message = format!("`{key}` is taken as it is written, without `${{...}}`");
+        let message = format!("`{key}` does not support `${{...}}` interpolation");
         let hint = "`${...}` works in `args`, `env`, `workdir`, `logs.file` and `env_files`";
-        reader.fault_within(node, "${", message, hint);
+        reader.error_within(node, "${", message, hint);
     }
     Some(text.to_owned())
 }
 
-/// Reads a file that the job file refers to; nothing if it is not there, which is a fault unless it is optional.
-pub(super) fn content(
+/// Reads a file that the job file references. Returns `None` after reporting an error, or if an optional file
+/// does not exist.
+pub(super) fn read_file(
     reader: &mut Reader<'_>,
     node: &Node,
     key: &str,
@@ -63,47 +63,51 @@ pub(super) fn content(
     optional: bool,
 ) -> Option<Vec<u8>> {
     if text.is_empty() {
-        return reader.expected(node, key, "a file", "its path, relative to the job file");
+        return reader.expected(node, key, "a file path", "write the path relative to the job file");
     }
-    let before = reader.count();
-    let path = from_file(reader, node, key, text);
-    if reader.count() > before {
+    let before = reader.error_count();
+    let path = resolve(reader, node, key, text);
+    if reader.error_count() > before {
         return None;
     }
-    let Some(files) = reader.given.files else {
-        let hint = "`minijob run FILE` reads it; else write what is in it into the job file";
-        reader.fault(node.at, format!("{} cannot be read here", quote(text)), hint);
+    let Some(files) = reader.inputs.files else {
+        let hint = "submit the job with `minijob run FILE`, or put the content into the job file";
+        reader.error(
+            node.at,
+            format!("cannot read {}: local files are not available here", quote(text)),
+            hint,
+        );
         return None;
     };
-    // A job whose files are too many is refused for its size; reading all of them first would take any amount of memory.
+    // The job is already too large. Stop reading files to bound memory use.
     if reader.file_bytes > JOB_STORED_BYTES {
         return None;
     }
-    let most = TRAVELLING_FILE_BYTES;
-    let content = match files.read(Path::new(&path), most) {
-        Err(why) => {
-            reader.fault(node.at, format!("{}: {why}", quote(text)), "");
+    let max = EMBEDDED_FILE_BYTES;
+    let content = match files.read(Path::new(&path), max) {
+        Err(reason) => {
+            reader.error(node.at, format!("{}: {reason}", quote(text)), "");
             return None;
         }
         Ok(None) if optional => return None,
         Ok(None) => {
-            let hint = format!("it is looked for at {}", quote(&path));
-            reader.fault(node.at, format!("there is no file {}", quote(text)), hint);
+            let hint = format!("the path resolves to {}", quote(&path));
+            reader.error(node.at, format!("file {} not found", quote(text)), hint);
             return None;
         }
         Ok(Some(content)) => content,
     };
-    if content.len() > most {
-        let most = units::show_size(most as u64);
-        let hint = "put data into a volume";
-        reader.fault(node.at, format!("{} is larger than {most}", quote(text)), hint);
+    if content.len() > max {
+        let max = units::show_size(max as u64);
+        let hint = "use a volume for large data";
+        reader.error(node.at, format!("{} is larger than {max}", quote(text)), hint);
         return None;
     }
     reader.file_bytes += content.len();
     if reader.file_bytes > JOB_STORED_BYTES {
-        let most = units::show_size(JOB_STORED_BYTES as u64);
-        let message = format!("with {} the files of this job have more than {most} together", quote(text));
-        reader.fault(node.at, message, "put data into a volume, or split the job");
+        let max = units::show_size(JOB_STORED_BYTES as u64);
+        let message = format!("{} brings the total size of the job's files above {max}", quote(text));
+        reader.error(node.at, message, "use a volume for large data, or split the job");
     }
     Some(content)
 }

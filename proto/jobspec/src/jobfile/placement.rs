@@ -4,45 +4,45 @@ use std::collections::BTreeMap;
 
 use proto::model::{Affinity, DEFAULT_WEIGHT, JobType, Placement, Spread};
 
-use super::emit::Lines;
+use super::emit::YamlWriter;
 use super::keys::Shape::{Either, List, Map, Percent, Section, Text};
-use super::keys::{Key, Level, key, whole};
-use super::table::{Table, is_within, one_or_many};
+use super::keys::{Key, Level, integer, key};
+use super::table::{Table, check_len, one_or_many};
 use crate::validate::{AFFINITY_WEIGHT, PLACEMENT_ENTRIES, SPREAD_WEIGHT};
 use crate::yaml::{Node, Reader, Value, pairs};
 
 pub(super) const CONSTRAINTS: Key = key(
     "constraints",
     Either(&List(&Text), &Text),
-    "Expressions that must hold on a node: `meta.rack != \"r1\"`",
+    "Expressions that a node must match: `meta.rack != \"r1\"`",
 );
 
 pub(super) const AFFINITIES: Key = key(
     "affinities",
     Either(&List(&Either(&Text, &Section(Level::Affinity))), &Text),
-    "Expressions that make a node better, or with a weight below 0 worse",
+    "Expressions for nodes to prefer, or to avoid if the weight is negative",
 );
 
 pub(super) const SPREAD_OVER: Key = key(
     "spread",
     Either(&List(&Either(&Text, &Section(Level::Spread))), &Text),
-    "Facts over whose values the allocations are spread: `meta.rack`",
+    "Node attributes to spread the allocations over: `meta.rack`",
 );
 
-pub(super) const NODE: Key = key("node", Text, "The only node that takes it, by its name or id");
+pub(super) const NODE: Key = key("node", Text, "Run only on the node with this name or ID");
 pub(super) const AFFINITY_KEYS: &[Key] = &[
     key("if", Text, "The expression"),
     key(
         "weight",
-        whole(AFFINITY_WEIGHT),
-        "How much it counts; 50 if it is not written, below 0 for nodes that are liked less",
+        integer(AFFINITY_WEIGHT),
+        "Strength of the preference; negative values avoid matching nodes (default: 50)",
     ),
 ];
 
 pub(super) const SPREAD_KEYS: &[Key] = &[
-    key("over", Text, "The fact: `meta.rack`"),
-    key("weight", whole(SPREAD_WEIGHT), "How much it counts; 50 if it is not written"),
-    key("targets", Map(&Percent), "The share of each value; all the same if it is not written"),
+    key("over", Text, "The node attribute: `meta.rack`"),
+    key("weight", integer(SPREAD_WEIGHT), "Weight of this spread in node scoring (default: 50)"),
+    key("targets", Map(&Percent), "Target percentage for each attribute value (default: an even spread)"),
 ];
 
 /// Decodes the placement keys of a job or a group.
@@ -59,9 +59,9 @@ pub(super) fn placement(reader: &mut Reader<'_>, table: &Table<'_>) -> Placement
     }
 }
 
-/// Adds what a job says for all of its groups to what one of them says for itself: both constraints hold, and what a group says of
-/// its node, its spread and its affinities comes first. Where a group runs once per node there is nothing to choose: only what
-/// rules nodes out counts.
+/// Merges the job's placement into a group's. Constraints and affinities are combined, and the group's
+/// `node`, `spread` and `distinct` override the job's. System groups run on every eligible node, so they
+/// inherit only `constraints` and `node`.
 pub(super) fn inherited(job: &Placement, group: Placement, kind: JobType) -> Placement {
     if kind.is_per_node() {
         return Placement {
@@ -85,8 +85,9 @@ fn entries<T>(
     key: &str,
     decode: fn(&mut Reader<'_>, &Node) -> Option<T>,
 ) -> Vec<T> {
-    let node =
-        table.get(key).filter(|node| is_within(reader, node, key, PLACEMENT_ENTRIES, "join some with `&&`"));
+    let node = table
+        .get(key)
+        .filter(|node| check_len(reader, node, key, PLACEMENT_ENTRIES, "combine expressions with `&&`"));
     node.map(|node| one_or_many(reader, node, decode)).unwrap_or_default()
 }
 
@@ -96,7 +97,7 @@ fn affinity(reader: &mut Reader<'_>, node: &Node) -> Option<Affinity> {
         return Some(Affinity { when: reader.text(node, "affinities")?.to_owned(), weight: default });
     }
     let table = Table::read(reader, node, &[Level::Affinity], "an affinity");
-    let weight = table.whole(reader, "weight", AFFINITY_WEIGHT).unwrap_or(default);
+    let weight = table.integer(reader, "weight", AFFINITY_WEIGHT).unwrap_or(default);
     table.require(
         reader,
         "if",
@@ -112,7 +113,7 @@ fn spread(reader: &mut Reader<'_>, node: &Node) -> Option<Spread> {
         return Some(Spread { over, weight: DEFAULT_WEIGHT, targets: BTreeMap::new() });
     }
     let table = Table::read(reader, node, &[Level::Spread], "a spread");
-    let weight = table.whole(reader, "weight", SPREAD_WEIGHT).unwrap_or(DEFAULT_WEIGHT);
+    let weight = table.integer(reader, "weight", SPREAD_WEIGHT).unwrap_or(DEFAULT_WEIGHT);
     let targets = table.get("targets").map(|node| targets(reader, node)).unwrap_or_default();
     table.require(reader, "over", "a spread has no `over`", "for example `{over: meta.rack}`");
     Some(Spread { over: table.text(reader, "over")?, weight, targets })
@@ -128,38 +129,38 @@ fn targets(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, u8> {
     targets
 }
 
-pub(super) fn render_placement(lines: &mut Lines, placement: &Placement) {
-    render_entries(lines, "constraints", &placement.constraints, |lines, text| lines.item(6, text));
-    render_entries(lines, "affinities", &placement.affinities, render_affinity);
-    render_entries(lines, "spread", &placement.spread, render_spread);
-    render_optional(lines, "distinct", placement.distinct.as_deref(), "nothing");
-    render_optional(lines, "node", placement.node.as_deref(), "any");
+pub(super) fn render_placement(out: &mut YamlWriter, placement: &Placement) {
+    render_entries(out, "constraints", &placement.constraints, |out, text| out.item(6, text));
+    render_entries(out, "affinities", &placement.affinities, render_affinity);
+    render_entries(out, "spread", &placement.spread, render_spread);
+    render_optional(out, "distinct", placement.distinct.as_deref(), "not set");
+    render_optional(out, "node", placement.node.as_deref(), "any");
 }
 
-fn render_optional(lines: &mut Lines, key: &str, value: Option<&str>, otherwise: &str) {
+fn render_optional(out: &mut YamlWriter, key: &str, value: Option<&str>, otherwise: &str) {
     match value {
-        Some(value) => lines.text(4, key, value),
-        None => lines.remark(4, &format!("{key}: {otherwise}")),
+        Some(value) => out.text(4, key, value),
+        None => out.comment(4, &format!("{key}: {otherwise}")),
     }
 }
 
-fn render_entries<T>(lines: &mut Lines, key: &str, entries: &[T], write: impl Fn(&mut Lines, &T)) {
-    lines.open_list(4, key, entries.is_empty());
-    entries.iter().for_each(|entry| write(lines, entry));
+fn render_entries<T>(out: &mut YamlWriter, key: &str, entries: &[T], write: impl Fn(&mut YamlWriter, &T)) {
+    out.open_list(4, key, entries.is_empty());
+    entries.iter().for_each(|entry| write(out, entry));
 }
 
-fn render_affinity(lines: &mut Lines, affinity: &Affinity) {
-    lines.first_text(6, "if", &affinity.when);
-    lines.number(8, "weight", affinity.weight, DEFAULT_WEIGHT as i8);
+fn render_affinity(out: &mut YamlWriter, affinity: &Affinity) {
+    out.item_entry(6, "if", &affinity.when);
+    out.number(8, "weight", affinity.weight, DEFAULT_WEIGHT as i8);
 }
 
-fn render_spread(lines: &mut Lines, spread: &Spread) {
-    lines.first_text(6, "over", &spread.over);
-    lines.number(8, "weight", spread.weight, DEFAULT_WEIGHT);
+fn render_spread(out: &mut YamlWriter, spread: &Spread) {
+    out.item_entry(6, "over", &spread.over);
+    out.number(8, "weight", spread.weight, DEFAULT_WEIGHT);
     if !spread.targets.is_empty() {
-        lines.open(8, "targets");
+        out.open(8, "targets");
         for (value, percent) in &spread.targets {
-            lines.yaml(10, value, &format!("{percent}%"));
+            out.yaml(10, value, &format!("{percent}%"));
         }
     }
 }

@@ -5,38 +5,34 @@ use std::net::IpAddr;
 
 use proto::model::{Port, Protocol};
 
-use super::keys::Shape::{Text, Words};
-use super::keys::{Key, Level, key, whole};
+use super::keys::Shape::{Keywords, Text};
+use super::keys::{Key, Level, integer, key};
 use super::table::Table;
 use crate::validate::{PORT_NUMBER, PORTS_PER_GROUP};
-use crate::yaml::{Node, Reader, Value, pairs, shown};
+use crate::yaml::{Node, Reader, Value, describe_node, pairs};
 
 pub(super) const PORT_KEYS: &[Key] = &[
-    key("static", whole(PORT_NUMBER), "This port of the node, or the group does not fit"),
     key(
-        "to",
-        whole(PORT_NUMBER),
-        "The port that a container listens on; the same number if it is not written",
+        "static",
+        integer(PORT_NUMBER),
+        "A fixed port number; the group is only placed on nodes where it is free",
     ),
+    key("to", integer(PORT_NUMBER), "The port inside the container (default: the same as on the node)"),
     key(
         "protocol",
-        Words(&["tcp", "udp", "both"]),
-        "What is passed on to a container; `tcp` if it is not written",
+        Keywords(&["tcp", "udp", "both"]),
+        "The protocol to forward to the container (default: `tcp`)",
     ),
-    key(
-        "address",
-        Text,
-        "The address of the node at which a container's port is open; `all` if it is not written",
-    ),
+    key("address", Text, "The node address on which to publish the container's port (default: `all`)"),
 ];
 
-/// Reads `ports`. A port whose description is wrong is still known by its name, so that what uses it is not wrong as well.
+/// Decodes `ports`. An invalid port keeps its name, so that references to it cause no follow-up errors.
 pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Port> {
-    let hint = "ports have names: `ports: {http: {static: 8080}}`, or `{http: {}}` for one that is free";
+    let hint = "write `ports: {http: {static: 8080}}`, or `ports: {http: {}}` for a dynamic port";
     let entries = pairs(reader, node, "ports", hint);
     if entries.len() > PORTS_PER_GROUP {
-        let message = format!("{} ports, at most {} in a group", entries.len(), PORTS_PER_GROUP);
-        reader.fault(node.at, message, "");
+        let message = format!("too many ports in a group: {} (limit {})", entries.len(), PORTS_PER_GROUP);
+        reader.error(node.at, message, "");
         return BTreeMap::new();
     }
     let mut ports = BTreeMap::new();
@@ -50,20 +46,20 @@ pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Po
 fn port(reader: &mut Reader<'_>, node: &Node, name: &str) -> Port {
     if let Value::Text { text, .. } = &node.value {
         let number = if text.parse::<u16>().is_ok() { text } else { "8080" };
-        let hint = format!("write `{name}: {{static: {number}}}`, or `{name}: {{}}` for one that is free");
-        reader.fault(node.at, format!("port `{name}` is {}, expected a mapping", shown(node)), hint);
+        let hint = format!("write `{name}: {{static: {number}}}`, or `{name}: {{}}` for a dynamic port");
+        reader.error(node.at, format!("port `{name}` is {}, expected a mapping", describe_node(node)), hint);
         return Port::DYNAMIC;
     }
     let table = Table::read(reader, node, &[Level::Port], name);
     Port {
-        number: table.whole(reader, "static", PORT_NUMBER),
-        to: table.whole(reader, "to", PORT_NUMBER),
-        protocol: table.word(reader, "protocol", &Protocol::WORDS).unwrap_or_default(),
+        number: table.integer(reader, "static", PORT_NUMBER),
+        to: table.integer(reader, "to", PORT_NUMBER),
+        protocol: table.keyword(reader, "protocol", &Protocol::WORDS).unwrap_or_default(),
         address: table.get("address").and_then(|node| address(reader, node)),
     }
 }
 
-/// Reads the address at which a port is passed on; none: all that the node has.
+/// Decodes the address on which a port is published. `None` means all addresses of the node.
 fn address(reader: &mut Reader<'_>, node: &Node) -> Option<IpAddr> {
     let text = reader.text(node, "address")?;
     match text.parse() {
@@ -77,7 +73,7 @@ fn address(reader: &mut Reader<'_>, node: &Node) -> Option<IpAddr> {
 
 pub(super) fn render_port(port: &Port) -> String {
     let protocol =
-        (port.protocol != Protocol::default()).then(|| format!("protocol: {}", port.protocol.word()));
+        (port.protocol != Protocol::default()).then(|| format!("protocol: {}", port.protocol.as_str()));
     let parts = [
         port.number.map(|number| format!("static: {number}")),
         port.to.map(|to| format!("to: {to}")),

@@ -1,12 +1,11 @@
-//! The JSON Schema of a job file, made of the same tables that the reader has its keys from.
+//! The JSON Schema of a job file, generated from the parser's key tables.
 
-use proto::names::NAME_CHARS;
+use proto::names::MAX_NAME_LEN;
 use serde_json::{Map, Value, json};
 
 use super::keys::{Key, Level, Shape};
 use crate::jobfile::file::JOBS_PER_FILE;
 
-/// Returns the schema.
 pub(super) fn schema() -> Value {
     let mut definitions = Map::new();
     for level in Level::ALL.iter().copied().filter(|level| *level != Level::Job) {
@@ -15,11 +14,11 @@ pub(super) fn schema() -> Value {
     definitions.insert("short".into(), table(&[Level::Job, Level::Group, Level::Task], &["tasks", "groups"]));
     definitions.insert("tasks".into(), table(&[Level::Job, Level::Group], &["groups"]));
     definitions.insert("full".into(), table(&[Level::Job], &[]));
-    definitions.insert("one".into(), one());
+    definitions.insert("one".into(), job_schema());
     let jobs = json!({
         "type": "object",
         "properties": {"jobs": {
-            "description": "Several jobs: all are checked before any is submitted",
+            "description": "Several jobs; all are validated before any is submitted",
             "type": "array", "minItems": 1, "maxItems": JOBS_PER_FILE, "items": {"$ref": "#/$defs/one"},
         }},
         "additionalProperties": false,
@@ -35,8 +34,8 @@ pub(super) fn schema() -> Value {
     })
 }
 
-/// One job, in the form that its keys say.
-fn one() -> Value {
+/// Returns the schema of one job. The keys that are present select its form.
+fn job_schema() -> Value {
     json!({
         "if": {"required": ["groups"]},
         "then": {"$ref": "#/$defs/full", "required": ["name"]},
@@ -48,13 +47,13 @@ fn one() -> Value {
     })
 }
 
-/// The last word of how a level is called.
+/// Returns a level's name under `$defs`: the last word of its name in messages.
 fn title(level: Level) -> String {
     let word = level.owner().rsplit(' ').next().unwrap_or_default();
     word.trim_matches('`').to_owned()
 }
 
-/// A mapping that holds the keys of some levels.
+/// Returns the schema of a mapping with the keys of `levels`, except those in `without`.
 fn table(levels: &[Level], without: &[&str]) -> Value {
     let keys = levels.iter().flat_map(|level| level.keys()).filter(|key| !without.contains(&key.name));
     let mut properties = Map::new();
@@ -65,35 +64,36 @@ fn table(levels: &[Level], without: &[&str]) -> Value {
 }
 
 fn property(key: &Key) -> Value {
-    let mut value = match (key.later, key.shape) {
-        // Nothing is lost by leaving out what is not acted on: these say that it is left out.
-        (Some(_), Shape::Later) => refused(key.default),
-        (None, Shape::Later) => json!({}),
-        (_, shape) => or_null(shaped(shape)),
+    let mut value = match (key.unsupported, key.shape) {
+        // An unsupported key accepts only values that are equivalent to omitting it.
+        (Some(_), Shape::Unsupported) => unsupported_schema(key.default),
+        (None, Shape::Unsupported) => json!({}),
+        (_, shape) => or_null(shape_schema(shape)),
     };
-    let says = match key.later {
-        Some(why) => format!("Not supported yet: {why}"),
-        None => key.says.to_owned(),
+    let description = match key.unsupported {
+        Some(reason) => format!("Not supported yet: {reason}"),
+        None => key.description.to_owned(),
     };
     if let Value::Object(value) = &mut value {
-        value.insert("description".into(), says.into());
+        value.insert("description".into(), description.into());
     }
     value
 }
 
-fn refused(default: &str) -> Value {
+fn unsupported_schema(default: &str) -> Value {
     let mut allowed = vec![json!(null), json!([]), json!({})];
     if !default.is_empty() {
         allowed.push(json!(default));
     }
-    // The scalar that YAML reads the word as.
+    // YAML parses a default such as `true` or `1` as a boolean or a number.
     if let Ok(scalar @ (Value::Bool(_) | Value::Number(_))) = serde_json::from_str(default) {
         allowed.push(scalar);
     }
     json!({ "enum": allowed })
 }
 
-/// What is left empty says the same as leaving it out. A reference is to a mapping, which may be empty already.
+/// Also allows null, which is equivalent to omitting the key. A `$ref` points to a mapping that already
+/// allows null.
 fn or_null(mut value: Value) -> Value {
     if let Some(choices) = value.get_mut("anyOf").and_then(Value::as_array_mut) {
         choices.push(json!({"type": "null"}));
@@ -105,37 +105,37 @@ fn or_null(mut value: Value) -> Value {
     value
 }
 
-fn shaped(shape: Shape) -> Value {
+fn shape_schema(shape: Shape) -> Value {
     match shape {
-        Shape::Name => filled(json!({
-            "type": ["string", "integer"], "pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "maxLength": NAME_CHARS,
+        Shape::Name => or_variable(json!({
+            "type": ["string", "integer"], "pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "maxLength": MAX_NAME_LEN,
         })),
         Shape::Text => json!({"type": ["string", "number", "boolean"]}),
-        Shape::Whole(least, most) => filled(json!({"type": "integer", "minimum": least, "maximum": most})),
+        Shape::Integer(min, max) => or_variable(json!({"type": "integer", "minimum": min, "maximum": max})),
         Shape::Time => pattern("^[0-9.]+(ms|s|m|h|d)$", "5s"),
         Shape::Size => pattern("^[0-9.]+([kKMGT]i?)?B$", "256MiB"),
-        Shape::Cpu => filled(json!({
+        Shape::Cpu => or_variable(json!({
             "anyOf": [{"type": "number"}, {"type": "string", "pattern": "^[0-9.]+m?$"}], "examples": ["500m"],
         })),
         Shape::Percent => pattern("^[0-9]{1,3}%$", "10%"),
-        Shape::Bool => filled(json!({"type": "boolean"})),
-        Shape::Words(words) => filled(json!({ "enum": words })),
-        Shape::Mode => filled(json!({
+        Shape::Bool => or_variable(json!({"type": "boolean"})),
+        Shape::Keywords(words) => or_variable(json!({ "enum": words })),
+        Shape::Mode => or_variable(json!({
             "anyOf": [{"type": "integer"}, {"type": "string", "pattern": "^(0o)?[0-7]{3,4}$"}], "examples": ["0644"],
         })),
-        Shape::List(of) => json!({"type": "array", "items": shaped(*of)}),
-        Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shaped(*of))}),
+        Shape::List(of) => json!({"type": "array", "items": shape_schema(*of)}),
+        Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shape_schema(*of))}),
         Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
-        Shape::Either(one, other) => json!({"anyOf": [shaped(*one), shaped(*other)]}),
-        Shape::Later => json!({}),
+        Shape::Either(one, other) => json!({"anyOf": [shape_schema(*one), shape_schema(*other)]}),
+        Shape::Unsupported => json!({}),
     }
 }
 
 fn pattern(pattern: &str, example: &str) -> Value {
-    filled(json!({"type": "string", "pattern": pattern, "examples": [example]}))
+    or_variable(json!({"type": "string", "pattern": pattern, "examples": [example]}))
 }
 
-/// A variable can stand for any scalar.
-fn filled(value: Value) -> Value {
+/// Also allows a `${var.NAME}` reference, which can replace any scalar.
+fn or_variable(value: Value) -> Value {
     json!({"anyOf": [value, {"type": "string", "pattern": "\\$\\{var\\."}]})
 }

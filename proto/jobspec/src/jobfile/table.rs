@@ -1,4 +1,4 @@
-//! A mapping whose keys have been checked against the levels it may hold.
+//! A YAML mapping whose keys have been checked against the key tables.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,58 +7,63 @@ use std::time::Duration;
 use super::keys::{self, Key, Level, Shape};
 use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
-/// The entries of a mapping that are acted on.
+/// The supported entries of a mapping.
 pub(super) struct Table<'n> {
-    /// Where the mapping begins.
+    /// The position of the mapping.
     pub at: Mark,
     entries: BTreeMap<&'n str, (&'n Node, &'n Node)>,
-    /// Known keys that were refused.
-    refused: Vec<&'static str>,
-    /// Known keys that unknown ones resemble.
-    meant: Vec<&'static str>,
+    /// Unsupported keys that were present and reported.
+    unsupported: Vec<&'static str>,
+    /// Keys that were suggested as corrections for unknown keys.
+    suggested: Vec<&'static str>,
     is_map: bool,
 }
 
 impl<'n> Table<'n> {
-    /// Checks a mapping's keys: unknown ones, those of other levels, those not acted on yet and those written twice are
-    /// faults. An empty value is an empty mapping; anything else is a fault and one, too.
-    pub fn read(reader: &mut Reader<'_>, node: &'n Node, levels: &[Level], what: &str) -> Self {
+    /// Decodes a mapping and reports unknown, misplaced, unsupported and duplicate keys. Null counts as an
+    /// empty mapping. Any other value is reported and also treated as empty. `label` names the mapping in
+    /// error messages.
+    pub fn read(reader: &mut Reader<'_>, node: &'n Node, levels: &[Level], label: &str) -> Self {
         let is_map = matches!(node.value, Value::Map(_) | Value::Null);
-        let mut table =
-            Self { at: node.at, entries: BTreeMap::new(), refused: Vec::new(), meant: Vec::new(), is_map };
-        for (key, value) in pairs(reader, node, what, "") {
+        let mut table = Self {
+            at: node.at,
+            entries: BTreeMap::new(),
+            unsupported: Vec::new(),
+            suggested: Vec::new(),
+            is_map,
+        };
+        for (key, value) in pairs(reader, node, label, "") {
             let name = match &key.value {
                 Value::Text { text, .. } => text.as_str(),
                 _ => "",
             };
             match keys::find(levels, name) {
-                Some(Key { later: Some(_), shape: Shape::Section(level), .. })
+                Some(Key { unsupported: Some(_), shape: Shape::Section(level), .. })
                     if matches!(value.value, Value::Map(_)) =>
                 {
                     Self::read(reader, value, &[*level], name);
                 }
-                Some(known @ Key { later: Some(why), .. }) => {
-                    if !says_nothing(value, known.default) {
-                        table.refused.push(known.name);
-                        reader.fault(key.at, format!("`{name}` is not supported yet"), *why);
+                Some(known @ Key { unsupported: Some(reason), .. }) => {
+                    if !is_default(value, known.default) {
+                        table.unsupported.push(known.name);
+                        reader.error(key.at, format!("`{name}` is not supported yet"), *reason);
                     }
                 }
                 Some(_) => {
                     table.entries.insert(name, (key, value));
                 }
-                None => table.meant.extend(unknown(reader, key, name, levels)),
+                None => table.suggested.extend(report_unknown_key(reader, key, name, levels)),
             }
         }
         table
     }
 
-    /// Returns the value of a key.
     pub fn get(&self, name: &str) -> Option<&'n Node> {
         self.entries.get(name).map(|(_, value)| *value)
     }
 
-    /// Returns the value of a key, unless it is empty or `none`.
-    pub fn written(&self, name: &str) -> Option<&'n Node> {
+    /// Returns the value of a key, unless it is null or `none`.
+    pub fn get_set(&self, name: &str) -> Option<&'n Node> {
         self.get(name).filter(|node| match &node.value {
             Value::Null => false,
             Value::Text { text, .. } => text != "none",
@@ -79,20 +84,20 @@ impl<'n> Table<'n> {
         reader.duration(self.get(name)?, name, Duration::ZERO)
     }
 
-    pub fn whole<T: TryFrom<i64>>(
+    pub fn integer<T: TryFrom<i64>>(
         &self,
         reader: &mut Reader<'_>,
         name: &str,
         range: RangeInclusive<i64>,
     ) -> Option<T> {
-        reader.whole(self.get(name)?, name, range)?.try_into().ok()
+        reader.integer(self.get(name)?, name, range)?.try_into().ok()
     }
 
-    pub fn word<T: Copy>(&self, reader: &mut Reader<'_>, name: &str, words: &[(&str, T)]) -> Option<T> {
-        reader.word(self.get(name)?, name, words)
+    pub fn keyword<T: Copy>(&self, reader: &mut Reader<'_>, name: &str, words: &[(&str, T)]) -> Option<T> {
+        reader.keyword(self.get(name)?, name, words)
     }
 
-    /// Decodes a mapping of texts.
+    /// Decodes a mapping of strings.
     pub fn text_map(&self, reader: &mut Reader<'_>, key: &str, hint: &str) -> BTreeMap<String, String> {
         let entries =
             self.get(key).map(|node| pairs(reader, node, key, hint)).unwrap_or_default().into_iter();
@@ -104,32 +109,33 @@ impl<'n> Table<'n> {
     pub fn require(&self, reader: &mut Reader<'_>, key: &str, message: &str, hint: &str) -> Option<&'n Node> {
         let node = self.get(key);
         if node.is_none() {
-            self.lacks(reader, key, message, hint);
+            self.report_missing(reader, key, message, hint);
         }
         node
     }
 
-    /// Returns where a key stands.
+    /// Returns the position of a key, or of the mapping if the key is absent.
     pub fn key_at(&self, name: &str) -> Mark {
         self.entries.get(name).map_or(self.at, |(key, _)| key.at)
     }
 
-    /// Notes that a key is not there, unless what stands there is no mapping at all, or the key is [refused](Self::refused).
-    pub fn lacks(&self, reader: &mut Reader<'_>, key: &str, message: &str, hint: &str) {
-        if self.is_map && !self.refused(key) {
+    /// Reports a missing key, unless the value was not a mapping or the key was [already
+    /// reported](Self::was_reported).
+    pub fn report_missing(&self, reader: &mut Reader<'_>, key: &str, message: &str, hint: &str) {
+        if self.is_map && !self.was_reported(key) {
             reader.missing(self.at, message, hint);
         }
     }
 
-    /// Returns whether a key was written that is known and was refused, or that was said to be this one mistyped, so that
-    /// what it would have said is not missing.
-    pub fn refused(&self, name: &str) -> bool {
-        self.refused.contains(&name) || self.meant.contains(&name)
+    /// Returns whether a key was already reported as unsupported or misspelled, so that it should not also be
+    /// reported as missing.
+    pub fn was_reported(&self, name: &str) -> bool {
+        self.unsupported.contains(&name) || self.suggested.contains(&name)
     }
 }
 
-/// Returns whether a value says the same as leaving its key out.
-fn says_nothing(value: &Node, default: &str) -> bool {
+/// Returns whether a value is equivalent to omitting its key.
+fn is_default(value: &Node, default: &str) -> bool {
     match &value.value {
         Value::Null => true,
         Value::Text { text, .. } => !default.is_empty() && text == default,
@@ -138,63 +144,67 @@ fn says_nothing(value: &Node, default: &str) -> bool {
     }
 }
 
-/// Notes what is wrong with a key, and returns the one of these levels that was probably meant.
-fn unknown(reader: &mut Reader<'_>, key: &Node, name: &str, levels: &[Level]) -> Option<&'static str> {
-    if reader.full() {
+/// Reports an unknown or misplaced key. Returns the suggested correction, if any.
+fn report_unknown_key(
+    reader: &mut Reader<'_>,
+    key: &Node,
+    name: &str,
+    levels: &[Level],
+) -> Option<&'static str> {
+    if reader.is_full() {
         return None;
     }
-    if let Some(level) = keys::elsewhere(levels, name) {
+    if let Some(level) = keys::find_other_level(levels, name) {
         let message = format!("`{name}` belongs to {}", level.owner());
-        reader.fault(key.at, message, home(name, level, levels));
+        reader.error(key.at, message, misplaced_key_hint(name, level, levels));
         return None;
     }
-    let meant = keys::similar(levels, name);
-    let hint = meant.map_or_else(|| elsewhere_or_all(levels, name), did_you_mean);
-    reader.fault(key.at, format!("unknown key {}", quote(name)), hint);
-    meant
+    let suggestion = keys::suggest(levels, name);
+    let hint = suggestion.map_or_else(|| fallback_hint(levels, name), did_you_mean);
+    reader.error(key.at, format!("unknown key {}", quote(name)), hint);
+    suggestion
 }
 
-/// Returns the hint for a key that resembles none of its level.
-fn elsewhere_or_all(levels: &[Level], name: &str) -> String {
-    let others = Level::MISSED.iter().flat_map(|level| level.keys()).filter(|key| key.later.is_none());
+/// Returns the hint for a key that resembles no key of its own level.
+fn fallback_hint(levels: &[Level], name: &str) -> String {
+    let others =
+        Level::SEARCH_ORDER.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
     let near = nearest(name, others.map(|key| key.name));
-    if let Some((word, level)) = near.and_then(|word| Some((word, keys::elsewhere(levels, word)?))) {
+    if let Some((word, level)) = near.and_then(|word| Some((word, keys::find_other_level(levels, word)?))) {
         return format!("did you mean `{word}`, which belongs to {}?", level.owner());
     }
-    let acted = levels.iter().flat_map(|level| level.keys()).filter(|key| key.later.is_none());
-    let names: Vec<&str> = acted.map(|key| key.name).collect();
-    format!("keys that can stand here: {}", names.join(", "))
+    let supported = levels.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
+    let names: Vec<&str> = supported.map(|key| key.name).collect();
+    format!("valid keys: {}", names.join(", "))
 }
 
-/// Says where a key of another level goes.
-fn home(name: &str, level: Level, here: &[Level]) -> String {
+/// Returns a hint that shows where to move a key of another level.
+fn misplaced_key_hint(name: &str, level: Level, here: &[Level]) -> String {
     match level {
         Level::Task if here.contains(&Level::Job) && here.contains(&Level::Group) => {
-            format!("this file has `tasks`, so it goes into one of them: `tasks: {{NAME: {{{name}: ...}}}}`")
+            format!("this file has `tasks`, so move it into a task: `tasks: {{NAME: {{{name}: ...}}}}`")
         }
         Level::Task if here.contains(&Level::Job) => format!(
-            "this file has `groups`, so it goes into a task: `groups: {{NAME: {{tasks: {{NAME: {{{name}: ...}}}}}}}}`"
+            "this file has `groups`, so move it into a task: `groups: {{NAME: {{tasks: {{NAME: {{{name}: ...}}}}}}}}`"
         ),
         Level::Task if here.contains(&Level::Group) => {
-            format!("it goes into one of its tasks: `tasks: {{NAME: {{{name}: ...}}}}`")
+            format!("move it into one of the group's tasks: `tasks: {{NAME: {{{name}: ...}}}}`")
         }
         Level::Group if here.contains(&Level::Job) => {
-            format!(
-                "this file has `groups`, so it goes into one of them: `groups: {{NAME: {{{name}: ...}}}}`"
-            )
+            format!("this file has `groups`, so move it into a group: `groups: {{NAME: {{{name}: ...}}}}`")
         }
-        Level::Group if here.contains(&Level::Task) => "it goes beside `tasks`, one level up".to_owned(),
+        Level::Group if here.contains(&Level::Task) => "move it up one level, next to `tasks`".to_owned(),
         Level::Job if name == "name" => {
             "groups and tasks are named by their keys: `tasks: {NAME: {...}}`".to_owned()
         }
-        Level::Job => "it goes to the top of the file, beside `name`".to_owned(),
+        Level::Job => "move it to the top level of the job, next to `name`".to_owned(),
         Level::Restart => format!("write `restart: {{{name}: ...}}`"),
         Level::Reschedule => format!("write `reschedule: {{{name}: ...}}`"),
         Level::Resources => format!("write `resources: {{{name}: ...}}`"),
         Level::Logs => format!("write `logs: {{{name}: ...}}`"),
         Level::Port => format!("write `ports: {{NAME: {{{name}: ...}}}}`"),
         Level::Service => format!("write `services: [{{{name}: ...}}]`"),
-        Level::Docker => format!("write `docker: {{{name}: ...}}`, for a container"),
+        Level::Docker => format!("write `docker: {{{name}: ...}}` in a container task"),
         _ => String::new(),
     }
 }
@@ -233,16 +243,17 @@ pub(super) fn one_or_many<T>(
     }
 }
 
-/// Decodes a list of texts.
-pub(super) fn texts(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &str) -> Vec<String> {
+/// Decodes a list of strings.
+pub(super) fn strings(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &str) -> Vec<String> {
     list(reader, node, key, hint, |reader, item| reader.text(item, key).map(str::to_owned))
 }
 
-/// Refuses a long list before it is decoded. Only for lists whose decoding is costly; validation limits the others.
-pub(super) fn is_within(reader: &mut Reader<'_>, node: &Node, key: &str, max: usize, hint: &str) -> bool {
+/// Rejects a list with more than `max` items before it is decoded. Only for lists that are costly to decode;
+/// validation limits the others.
+pub(super) fn check_len(reader: &mut Reader<'_>, node: &Node, key: &str, max: usize, hint: &str) -> bool {
     let Value::List(items) = &node.value else { return true };
     if items.len() > max {
-        reader.fault(node.at, format!("{} entries of `{key}`, at most {max}", items.len()), hint);
+        reader.error(node.at, format!("too many entries in `{key}`: {} (limit {max})", items.len()), hint);
     }
     items.len() <= max
 }

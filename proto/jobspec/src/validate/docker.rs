@@ -10,26 +10,26 @@ use super::task::check_rlimits;
 use super::{ARGS_PER_TASK, CONTAINER_ENTRIES, PATH_CHARS, RETRIES, rules};
 use crate::yaml::{did_you_mean, nearest, quote};
 
-/// The word for all capabilities.
+/// The keyword for all capabilities in `cap_add` and `cap_drop`.
 pub const ALL_CAPABILITIES: &str = "all";
-/// The least of a `/dev/shm` in bytes: a page.
-pub const SHM_LEAST: u64 = 4096;
+/// Minimum size of `/dev/shm` in bytes: one page.
+pub const MIN_SHM_BYTES: u64 = 4096;
 
-/// Checks a text of a setting of [`Container::lists`] or [`Container::texts`], by the name of its key.
+/// Checks one value of a setting from [`Container::lists`] or [`Container::strings`], selected by `key`.
 ///
 /// # Errors
-/// What would be right, as in "expected ...".
-pub fn text(key: &str, text: &str) -> Result<(), &'static str> {
+/// Returns a description of the valid values, to follow the word "expected".
+pub fn check_value(key: &str, text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() > PATH_CHARS || text.contains(char::is_control) {
-        return Err("a text of one line");
+        return Err("a single-line string");
     }
-    let (fits, right) = match key {
+    let (is_valid, expected) = match key {
         "ports" => (proto::names::is_name(text), "the name of a port of the group"),
         "aliases" | "hostname" | "dns_search" => {
             (is_host(text), "a name of letters, digits, `-`, `_` and `.`")
         }
         "extra_hosts" => (is_host_entry(text), "`NAME:ADDRESS`, such as `db:10.0.0.7`"),
-        "dns" => (text.parse::<IpAddr>().is_ok(), "the address of a name server"),
+        "dns" => (text.parse::<IpAddr>().is_ok(), "the IP address of a DNS server"),
         "cap_add" | "cap_drop" => (
             text == ALL_CAPABILITIES || CAPABILITIES.contains(&text),
             "a capability such as `net_admin`, or `all`",
@@ -42,9 +42,9 @@ pub fn text(key: &str, text: &str) -> Result<(), &'static str> {
         "cpuset" => {
             (text.chars().all(|c| c.is_ascii_digit() || c == ',' || c == '-'), "CPUs such as `0-3,7`")
         }
-        _ => (!text.contains(char::is_whitespace), "a text without spaces"),
+        _ => (!text.contains(char::is_whitespace), "a string without spaces"),
     };
-    if fits { Ok(()) } else { Err(right) }
+    if is_valid { Ok(()) } else { Err(expected) }
 }
 
 /// Checks a container that is not part of a job yet. The paths are relative to its task.
@@ -58,12 +58,12 @@ pub fn violations(container: &Container) -> Vec<Violation> {
 /// Checks the container of the task at `at`.
 pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, group: Option<&Group>) {
     let image = container.reference();
-    if let Err(why) = ImageName::parse(&image) {
+    if let Err(reason) = ImageName::parse(&image) {
         let hint = "for example `nginx:1.25` or `registry.local:5000/shop:1.4`";
-        report.add(at.key("image"), format!("`image` is {}, which is {why}", quote(&image))).hint(hint);
+        report.add(at.key("image"), format!("`image` is {}, which is {reason}", quote(&image))).hint(hint);
     }
     let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
-    report.list(at.key("entrypoint"), entrypoint, ARGS_PER_TASK, |report, at, word| report.text(at, word));
+    report.list(at.key("entrypoint"), entrypoint, ARGS_PER_TASK, |report, at, word| report.no_nul(at, word));
 
     let at = at.key("docker");
     for (key, list) in container.lists() {
@@ -71,15 +71,18 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
             check_text(report, at, key, value, group)
         });
     }
-    for (key, value) in container.texts() {
+    for (key, value) in container.strings() {
         value.iter().for_each(|value| check_text(report, at.key(key), key, value, group));
     }
-    container.shm_bytes.into_iter().for_each(|bytes| report.min_size(at.key("shm_size"), bytes, SHM_LEAST));
+    container
+        .shm_bytes
+        .into_iter()
+        .for_each(|bytes| report.min_size(at.key("shm_size"), bytes, MIN_SHM_BYTES));
     check_rlimits(report, at.key("ulimits"), &container.ulimits);
     report.entries(at.key("labels"), container.labels.len(), CONTAINER_ENTRIES);
     report.entries(at.key("sysctls"), container.sysctls.len(), CONTAINER_ENTRIES);
     for name in container.sysctls.keys().filter(|name| !is_sysctl(name)) {
-        let message = format!("{} is no parameter of the kernel", quote(name));
+        let message = format!("{} is not a valid sysctl name", quote(name));
         report.add(at.key("sysctls").key(name), message).hint("for example `net.core.somaxconn`").at_key();
     }
     if let Some(logging) = &container.logging {
@@ -87,25 +90,27 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
     }
     if let Some(check) = &container.healthcheck {
         let at = at.key("healthcheck");
-        if report.entries(at.key("test"), check.test.len(), ARGS_PER_TASK) && !is_test(&check.test) {
-            let message = "`test` begins with none of `CMD`, `CMD-SHELL` and `NONE`, or lacks what follows";
-            let hint = "write `[CMD, PROGRAM, ARGS..]`, or one line for the shell of the image";
+        if report.entries(at.key("test"), check.test.len(), ARGS_PER_TASK)
+            && !is_healthcheck_test(&check.test)
+        {
+            let message = "`test` must be `[NONE]`, `[CMD, PROGRAM, ARGS..]` or `[CMD-SHELL, COMMAND]`";
+            let hint = "or write a single string, which runs in the image's shell";
             report.add(at.key("test"), message).hint(hint);
         }
         for (key, time) in [("interval", check.interval), ("timeout", check.timeout)] {
             if let Some(time) = time {
-                // Docker takes zero to mean its default.
+                // Docker treats zero as "use the default".
                 report.min_duration(at.key(key), time, Duration::from_millis(1));
             }
         }
-        check.retries.into_iter().for_each(|retries| report.whole(at.key("retries"), retries, RETRIES));
+        check.retries.into_iter().for_each(|retries| report.integer(at.key("retries"), retries, RETRIES));
     }
 }
 
 fn check_text(report: &mut Report, at: Path<'_>, key: &str, value: &str, group: Option<&Group>) {
-    if let Err(what) = text(key, value) {
+    if let Err(expected) = check_value(key, value) {
         let near = key.starts_with("cap_").then(|| nearest(value, CAPABILITIES.into_iter())).flatten();
-        report.expected(at, value, what).hint(near.map(did_you_mean).unwrap_or_default());
+        report.expected(at, value, expected).hint(near.map(did_you_mean).unwrap_or_default());
     } else if let Some(group) = group.filter(|group| key == "ports" && !group.ports.contains_key(value)) {
         let known = || group.ports.keys().map(String::as_str);
         let hint = match nearest(value, known()) {
@@ -117,9 +122,10 @@ fn check_text(report: &mut Report, at: Path<'_>, key: &str, value: &str, group: 
     }
 }
 
-/// Returns whether a test is what engines know: nothing, `NONE`, `CMD` with a command or `CMD-SHELL` with one line.
+/// Returns whether Docker accepts a health check `test`: empty, `NONE`, `CMD` with a command, or `CMD-SHELL`
+/// with one string.
 #[must_use]
-pub fn is_test(test: &[String]) -> bool {
+pub fn is_healthcheck_test(test: &[String]) -> bool {
     match test.split_first() {
         None => true,
         Some((kind, rest)) => match kind.as_str() {
@@ -131,16 +137,16 @@ pub fn is_test(test: &[String]) -> bool {
     }
 }
 
-/// Returns whether an engine can keep a volume under this name.
+/// Returns whether `name` is a valid Docker volume name.
 #[must_use]
-pub fn is_volume(name: &str) -> bool {
+pub fn is_volume_name(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     (2..=255).contains(&name.len())
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(inner)
 }
 
-/// Returns whether a text can be the name of a parameter of the kernel.
+/// Returns whether `name` has the syntax of a sysctl name.
 #[must_use]
 pub fn is_sysctl(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
@@ -148,13 +154,13 @@ pub fn is_sysctl(name: &str) -> bool {
 }
 
 fn is_host(text: &str) -> bool {
-    const MOST: usize = 253;
+    const MAX_LEN: usize = 253;
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    text.len() <= MOST && text.split('.').all(|part| !part.is_empty() && part.chars().all(inner))
+    text.len() <= MAX_LEN && text.split('.').all(|part| !part.is_empty() && part.chars().all(inner))
 }
 
 fn is_host_entry(text: &str) -> bool {
-    // What the engine puts its own address for.
+    // Docker replaces this keyword with the host's address.
     const GATEWAY: &str = "host-gateway";
     let is_address = |address: &str| {
         let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
@@ -185,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_setting_knows_what_it_may_be() {
+    fn setting_values_are_validated() {
         for (key, good, bad) in [
             ("aliases", "my_db.local", "a b"),
             ("extra_hosts", "db:10.0.0.7", "db"),
@@ -201,17 +207,20 @@ mod tests {
             ("cpuset", "0-3,7", "all"),
             ("platform", "linux/arm64", "a b"),
         ] {
-            assert_eq!(text(key, good), Ok(()), "{key}: {good}");
+            assert_eq!(check_value(key, good), Ok(()), "{key}: {good}");
             assert!(
-                text(key, bad).is_err() && text(key, "").is_err() && text(key, "a\nb").is_err(),
+                check_value(key, bad).is_err()
+                    && check_value(key, "").is_err()
+                    && check_value(key, "a\nb").is_err(),
                 "{key}: {bad}"
             );
         }
     }
 
     #[test]
-    fn a_test_is_what_engines_know() {
-        let test = |words: &[&str]| is_test(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
+    fn healthcheck_test_follows_docker_format() {
+        let test =
+            |words: &[&str]| is_healthcheck_test(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
         assert!(test(&[]) && test(&["NONE"]) && test(&["CMD", "true"]) && test(&["CMD-SHELL", "exit 0"]));
         assert!(
             !test(&["curl"]) && !test(&["CMD"]) && !test(&["CMD-SHELL", "a", "b"]) && !test(&["NONE", "a"])

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::policy::LEAST_DELAY;
+use proto::model::policy::MIN_DELAY;
 use proto::model::{Group, Interval, Lifecycle, Migrate, OnExhausted, Restart, Task, VolumeSource, after};
 use proto::units::show_duration;
 
@@ -14,7 +14,7 @@ use super::{
 };
 
 pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
-    report.whole(at.key("count"), group.count, COUNT);
+    report.integer(at.key("count"), group.count, COUNT);
     check_per_node(report, at, group);
     check_fence(report, at, group);
     check_restart(report, at.key("restart"), &group.restart);
@@ -22,11 +22,11 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
     check_retries(report, at.key("reschedule"), reschedule.attempts, reschedule.delay, reschedule.max_delay);
     check_migrate(report, at.key("migrate"), &group.migrate);
     if let Some(max_run) = group.max_run {
-        if group.kind.has_an_end() {
-            report.min_duration(at.key("max_run"), max_run, rules::MAX_RUN_LEAST);
+        if group.kind.is_batch() {
+            report.min_duration(at.key("max_run"), max_run, rules::MIN_MAX_RUN);
         } else {
-            let hint = "a service runs for ever; for work that ends write `type: batch`";
-            report.add(at.key("max_run"), "`max_run` is for batch jobs").hint(hint).at_key();
+            let hint = "services run indefinitely; write `type: batch` for tasks that finish";
+            report.add(at.key("max_run"), "`max_run` only applies to batch jobs").hint(hint).at_key();
         }
     }
     // The checks below look up ports, volumes and tasks, so their numbers must be bounded.
@@ -47,7 +47,7 @@ fn check_tasks(report: &mut Report, at: Path<'_>, group: &Group) {
     if group.tasks.is_empty() {
         report.add(at, "`tasks` is empty").hint(TASKS_HINT).absent();
     } else if !group.tasks.values().any(|task| task.lifecycle == Lifecycle::Main) {
-        let hint = "what runs before, beside or after needs a task without `lifecycle` that it belongs to";
+        let hint = "add a task without `lifecycle`; hooks and sidecars need a main task";
         report.add(at, "the group has no main task").hint(hint).or_key("lifecycle").absent();
     }
     let mut bounded = true;
@@ -59,7 +59,7 @@ fn check_tasks(report: &mut Report, at: Path<'_>, group: &Group) {
         bounded &= report.entries(at.key("after"), task.after.len(), TASKS_PER_GROUP);
     }
     if bounded {
-        for (name, message, hint) in after::faults(&group.tasks) {
+        for (name, message, hint) in after::validate(&group.tasks) {
             report.add(at.key(&name).key("after"), message).hint(hint).at_key().absent();
         }
     }
@@ -71,7 +71,7 @@ fn check_per_node(report: &mut Report, at: Path<'_>, group: &Group) {
         return;
     }
     if group.count != 1 {
-        let hint = "leave `count` out; `constraints` say on which nodes it runs";
+        let hint = "remove `count`; use `constraints` to select the nodes";
         report.add(at.key("count"), format!("a `{kind}` group runs once on every node")).hint(hint).at_key();
     }
     for (key, is_set) in [
@@ -80,8 +80,8 @@ fn check_per_node(report: &mut Report, at: Path<'_>, group: &Group) {
         ("distinct", placement.distinct.is_some()),
     ] {
         if is_set {
-            let message = format!("`{key}` chooses among nodes, but a `{kind}` group runs on all of them");
-            report.add(at.key(key), message).hint("`constraints` leave nodes out").at_key();
+            let message = format!("`{key}` does not apply to a `{kind}` group, which runs on every node");
+            report.add(at.key(key), message).hint("use `constraints` to exclude nodes").at_key();
         }
     }
 }
@@ -89,36 +89,38 @@ fn check_per_node(report: &mut Report, at: Path<'_>, group: &Group) {
 fn check_fence(report: &mut Report, at: Path<'_>, group: &Group) {
     if let Some(after) = group.stop_after {
         let disconnect = at.key("disconnect");
-        report.min_duration(disconnect.key("stop_after"), after, rules::STOP_AFTER_LEAST);
-        if after > rules::STOP_AFTER_MOST {
-            let (after, max) = (show_duration(after), show_duration(rules::STOP_AFTER_MOST));
-            let hint = "a replacement waits as long, because until then the first may run";
+        report.min_duration(disconnect.key("stop_after"), after, rules::MIN_STOP_AFTER);
+        if after > rules::MAX_STOP_AFTER {
+            let (after, max) = (show_duration(after), show_duration(rules::MAX_STOP_AFTER));
+            let hint = "a lost allocation is not replaced before `stop_after` has passed";
             report
-                .add(disconnect.key("stop_after"), format!("`stop_after` is {after}, at most {max}"))
+                .add(
+                    disconnect.key("stop_after"),
+                    format!("`stop_after` is {after}, but must be at most {max}"),
+                )
                 .hint(hint);
         }
     }
     if group.singleton && group.kind.is_per_node() {
-        let message = format!("a `{}` group runs once on every node, so it is no `singleton`", group.kind);
-        let hint = "write `disconnect: {stop_after: 10s}` for work that must not go on where servers are out of reach";
+        let message =
+            format!("a `{}` group runs once on every node, so it cannot be a `singleton`", group.kind);
+        let hint = "write `disconnect: {stop_after: 10s}` to stop allocations on nodes that cannot reach the servers";
         report.add(at.key("singleton"), message).hint(hint).at_key();
     } else if group.singleton && group.count > 1 {
-        let message = format!("`singleton` is for one allocation, and `count` is {}", group.count);
-        let hint =
-            "`count: 1`, or `disconnect: {stop_after: 10s}` in its place: none of them runs twice then";
+        let message = format!("`singleton` allows only one allocation, but `count` is {}", group.count);
+        let hint = "write `count: 1`, or replace `singleton` with `disconnect: {stop_after: 10s}` so that no allocation runs twice";
         report.add(at.key("singleton"), message).hint(hint).at_key();
     }
 }
 
 fn check_restart(report: &mut Report, at: Path<'_>, restart: &Restart) {
     check_retries(report, at, restart.attempts, restart.delay, restart.max_delay);
-    report.whole(at.key("jitter"), restart.jitter_percent, 0..=100);
+    report.integer(at.key("jitter"), restart.jitter_percent, 0..=100);
     if let Interval::Window(window) = restart.interval {
-        report.min_duration(at.key("interval"), window, rules::INTERVAL_LEAST);
+        report.min_duration(at.key("interval"), window, rules::MIN_RESTART_INTERVAL);
     } else if restart.attempts.is_some() && restart.on_exhausted == OnExhausted::Stay {
-        let message =
-            "`on_exhausted: stay` waits for the end of a window, and `interval: forever` never ends";
-        let hint = "write `on_exhausted: fail`, or an `interval` that ends";
+        let message = "`on_exhausted: stay` waits for the next interval, but `interval: forever` never ends";
+        let hint = "write `on_exhausted: fail`, or a finite `interval`";
         report.add(at.key("on_exhausted"), message).hint(hint).at_key();
     }
 }
@@ -130,20 +132,20 @@ fn check_retries(
     delay: Duration,
     max_delay: Duration,
 ) {
-    report.whole(at.key("attempts"), attempts.map_or(-1, i64::from), ATTEMPTS);
-    report.min_duration(at.key("delay"), delay, LEAST_DELAY);
-    if report.min_duration(at.key("max_delay"), max_delay, LEAST_DELAY) && max_delay < delay {
+    report.integer(at.key("attempts"), attempts.map_or(-1, i64::from), ATTEMPTS);
+    report.min_duration(at.key("delay"), delay, MIN_DELAY);
+    if report.min_duration(at.key("max_delay"), max_delay, MIN_DELAY) && max_delay < delay {
         let (delay, max_delay) = (show_duration(delay), show_duration(max_delay));
-        let message = format!("`max_delay` is {max_delay}, less than `delay`, which is {delay}");
-        report.add(at.key("max_delay"), message).hint(format!("at least `{delay}`")).at_key();
+        let message = format!("`max_delay` ({max_delay}) must not be less than `delay` ({delay})");
+        report.add(at.key("max_delay"), message).hint(format!("set it to at least `{delay}`")).at_key();
     }
 }
 
 fn check_migrate(report: &mut Report, at: Path<'_>, migrate: &Migrate) {
-    report.whole(at.key("max_parallel"), migrate.max_parallel, MAX_PARALLEL);
+    report.integer(at.key("max_parallel"), migrate.max_parallel, MAX_PARALLEL);
     if migrate.healthy_deadline <= migrate.min_healthy_time {
         let message = format!(
-            "`healthy_deadline` is {}, not more than `min_healthy_time`, which is {}: nothing is healthy in time",
+            "`healthy_deadline` ({}) must be longer than `min_healthy_time` ({})",
             show_duration(migrate.healthy_deadline),
             show_duration(migrate.min_healthy_time)
         );
@@ -157,13 +159,13 @@ fn check_ports(report: &mut Report, at: Path<'_>, group: &Group) {
     for (name, port) in &group.ports {
         let here = at.key(name);
         report.key_name(here, name, "port");
-        port.to.into_iter().for_each(|to| report.whole(here.key("to"), to, PORT_NUMBER));
+        port.to.into_iter().for_each(|to| report.integer(here.key("to"), to, PORT_NUMBER));
         let Some(number) = port.number else { continue };
-        report.whole(here.key("static"), number, PORT_NUMBER);
+        report.integer(here.key("static"), number, PORT_NUMBER);
         if let Some(other) = owners.insert(number, name) {
             let violation =
                 report.add(here.key("static"), format!("port {number} is used twice in this group"));
-            violation.hint("one name is enough for TCP and UDP: `protocol: both`");
+            violation.hint("to use one port for TCP and UDP, write `protocol: both`");
             violation.duplicates = Some(at.key(other).key("static").steps());
         }
     }
@@ -177,23 +179,24 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
     let has_own_network = containers().any(|container| container.network.publishes());
     for (name, port) in &group.ports {
         if containers().filter(|container| container.ports.contains(name)).count() > 1 {
-            let hint = "one container listens on a port; another one gets a port of its own";
-            report.add(at, format!("two tasks have port `{name}` among their `docker.ports`")).hint(hint);
+            let hint = "only one container can listen on a port; define another port for the second one";
+            report.add(at, format!("more than one task lists port `{name}` in `docker.ports`")).hint(hint);
             continue;
         }
         match group.listener(name).and_then(|task| group.tasks.get(task)?.container()) {
             Some(container) if container.network.publishes() => {}
             None if only_containers && has_own_network => {
-                let message = format!("port `{name}`: which of the containers listens on it?");
-                report.add(at, message).hint(format!("say it in that task: `docker: {{ports: [{name}]}}`"));
+                let message = format!("cannot determine which container listens on port `{name}`");
+                report
+                    .add(at, message)
+                    .hint(format!("add `docker: {{ports: [{name}]}}` to the task that listens on it"));
             }
             _ if port.to.is_some() || port.address.is_some() => {
                 let key = if port.to.is_some() { "to" } else { "address" };
                 let message = format!(
-                    "port `{name}` has `{key}`, and no container on a network of its own listens on it"
+                    "port `{name}` sets `{key}`, but no container on a private network listens on it"
                 );
-                let hint = "a process, and a container with `network: host`, listens on the port of the node itself: \
-                            `{}` or `{static: N}`";
+                let hint = "processes and containers with `network: host` listen directly on the node's port: write `{}` or `{static: N}`";
                 report.add(at, message).hint(hint);
             }
             _ => {}
@@ -207,14 +210,14 @@ fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
         report.key_name(at, name, "volume");
         match &volume.source {
             VolumeSource::Host(host) => {
-                report.name(at.key("host"), host, "volume of the agent");
+                report.name(at.key("host"), host, "host volume");
             }
             VolumeSource::Path(path) => {
                 report.path(at.key("path"), path, rules::absolute);
             }
-            VolumeSource::Docker(name) if !docker::is_volume(name) => {
-                let what = "the name of a volume of the container engine";
-                report.expected(at.key("docker"), name, what).hint("for example `shop_data`");
+            VolumeSource::Docker(name) if !docker::is_volume_name(name) => {
+                let expected = "a Docker volume name";
+                report.expected(at.key("docker"), name, expected).hint("for example `shop_data`");
             }
             VolumeSource::Docker(_) => {}
         }

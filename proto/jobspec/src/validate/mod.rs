@@ -1,7 +1,8 @@
-//! The one validation of a job, used by the job file reader and by the server.
+//! Job validation, shared by the job file parser and the server.
 //!
-//! [`validate`] returns paths and messages. The reader maps each path to a line and a column. The reader checks only what the
-//! model cannot show: syntax, the type of each value, conflicting keys, referenced files and `${...}` names.
+//! [`validate`] returns paths and messages. The parser maps each path to a line and a column. The parser
+//! itself checks only what the model cannot represent: syntax, the type of each value, conflicting keys,
+//! referenced files and `${...}` names.
 
 pub mod docker;
 mod group;
@@ -18,7 +19,7 @@ use std::ops::RangeInclusive;
 
 use proto::error::{Error, Kind};
 use proto::model::{Job, Placement};
-use proto::names::NAME_CHARS;
+use proto::names::MAX_NAME_LEN;
 use proto::wire::job::stored_size;
 use report::{Path, Report};
 pub use report::{Step, Violation};
@@ -29,41 +30,41 @@ use crate::yaml::{ERRORS_PER_FILE, quote};
 pub const JOB_STORED_BYTES: usize = 192 << 10;
 /// Maximum `count`, so that a typo cannot fill the cluster.
 pub const ALLOCATIONS_PER_GROUP: u32 = 10_000;
-/// Bounds the size of one scheduling decision.
+/// Maximum number of groups in a job. Bounds the size of one scheduling decision.
 pub const GROUPS_PER_JOB: usize = 100;
-/// All tasks of a group are processes on one node.
+/// Maximum number of tasks in a group, all of which run on one node.
 pub const TASKS_PER_GROUP: usize = 100;
-/// Each port takes an entry in the node's port table for every allocation.
+/// Maximum number of ports in a group. Each takes an entry in the node's port table for every allocation.
 pub const PORTS_PER_GROUP: usize = 100;
-/// The kernel's argument space is finite, and every start copies the environment.
+/// Maximum number of environment variables. The kernel limits their total size, and every start copies them.
 pub const ENV_PER_TASK: usize = 1000;
 /// Maximum number of words in a command.
 pub const ARGS_PER_TASK: usize = 1000;
 /// Maximum number of entries in `meta`.
 pub const META_ENTRIES: usize = 100;
 /// Maximum size of a file that is embedded in a job. Larger data belongs in a volume.
-pub const TRAVELLING_FILE_BYTES: usize = 256 << 10;
-/// Each file is written before every start.
+pub const EMBEDDED_FILE_BYTES: usize = 256 << 10;
+/// Maximum number of `files` in a task. Each is written before every start.
 pub const FILES_PER_TASK: usize = 100;
-/// Each template is rendered before every start.
+/// Maximum number of `templates` in a task. Each is rendered before every start.
 pub const TEMPLATES_PER_TASK: usize = 20;
-/// Each environment file is read before every start, or together with the job file.
+/// Maximum number of `env_files` in a task. Each is read before every start, or when the job file is parsed.
 pub const ENV_FILES_PER_TASK: usize = 100;
 /// Maximum number of volumes in a group.
 pub const VOLUMES_PER_GROUP: usize = 100;
 /// Maximum number of entries in one Docker setting, such as `docker.labels`.
 pub const CONTAINER_ENTRIES: usize = 100;
-/// Each mount is a system call before every start.
+/// Maximum number of `mounts` in a task. Each costs a system call before every start.
 pub const MOUNTS_PER_TASK: usize = 100;
 /// The longest path that the kernel accepts.
 pub const PATH_CHARS: usize = 4095;
 /// Maximum number of constraints, affinities or spreads. Each is evaluated for every node class.
 pub const PLACEMENT_ENTRIES: usize = 32;
-/// Each dependency is evaluated whenever the group lacks an allocation.
+/// Maximum number of dependencies of a group. Each is evaluated whenever the group lacks an allocation.
 pub const DEPENDENCIES_PER_GROUP: usize = 100;
-/// Allows one service for each port.
+/// Maximum number of services in a group. Allows one for each port.
 pub const SERVICES_PER_GROUP: usize = 100;
-/// The node runs each check every few seconds.
+/// Maximum number of health checks of a service. The node runs each one every few seconds.
 pub const CHECKS_PER_SERVICE: usize = 10;
 /// Maximum number of request headers in an HTTP check.
 pub const HEADERS_PER_CHECK: usize = 100;
@@ -72,40 +73,39 @@ pub const NODE_NAME_CHARS: usize = 255;
 /// Maximum number of alert channels. Each has a task on the leader and a queue in the state.
 pub const ALERT_CHANNELS: usize = 50;
 
-// The ranges of whole numbers. The key tables and the decoders use them too.
+// Valid ranges of the integer keys. The key tables and the decoders use them too.
 pub(crate) const PRIORITY: RangeInclusive<i64> = 1..=100;
 pub(crate) const COUNT: RangeInclusive<i64> = 0..=ALLOCATIONS_PER_GROUP as i64;
 pub(crate) const MAX_PARALLEL: RangeInclusive<i64> = 1..=ALLOCATIONS_PER_GROUP as i64;
 pub(crate) const PORT_NUMBER: RangeInclusive<i64> = 1..=65535;
-pub(crate) const ATTEMPTS: RangeInclusive<i64> = -1..=rules::ATTEMPTS_MOST;
+pub(crate) const ATTEMPTS: RangeInclusive<i64> = -1..=rules::MAX_ATTEMPTS;
 pub(crate) const LOG_FILES: RangeInclusive<i64> = 1..=1000;
-pub(crate) const PIDS: RangeInclusive<i64> = 1..=rules::PIDS_MOST as i64;
+pub(crate) const PIDS: RangeInclusive<i64> = 1..=rules::MAX_PIDS as i64;
 pub(crate) const NICE: RangeInclusive<i64> = -20..=19;
 pub(crate) const OOM_SCORE: RangeInclusive<i64> = -1000..=1000;
 pub(crate) const RETRIES: RangeInclusive<i64> = 1..=1_000_000;
-pub(crate) const IN_A_ROW: RangeInclusive<i64> = 1..=proto::model::Check::IN_A_ROW_MOST as i64;
+pub(crate) const CHECK_THRESHOLD: RangeInclusive<i64> = 1..=proto::model::Check::MAX_THRESHOLD as i64;
 pub(crate) const AFFINITY_WEIGHT: RangeInclusive<i64> = -100..=100;
 pub(crate) const SPREAD_WEIGHT: RangeInclusive<i64> = 1..=100;
 
-/// Why a job is refused.
+/// The reason why a job is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Invalid {
+pub enum ValidationError {
     /// The encoded job has this many bytes, more than [`JOB_STORED_BYTES`]. Nothing else was checked.
     TooLarge(usize),
     /// The rules that the job breaks: at least one, at most a thousand.
     Violations(Vec<Violation>),
 }
 
-impl Invalid {
+impl ValidationError {
     /// Converts to an API error with one detail per violation, at most [`ERRORS_PER_FILE`].
     #[must_use]
     pub fn into_error(self, job: &Job) -> Error {
         match self {
             Self::TooLarge(bytes) => {
                 let name = quote(&job.key.to_string());
-                let message = format!(
-                    "job {name} takes {bytes} bytes as it is stored, at most {JOB_STORED_BYTES} are allowed"
-                );
+                let message =
+                    format!("job {name} is too large: {bytes} bytes when encoded (limit {JOB_STORED_BYTES})");
                 Error::new(Kind::TooLarge, message).hint("split it, or move long values into files")
             }
             Self::Violations(violations) => {
@@ -117,21 +117,23 @@ impl Invalid {
     }
 }
 
-/// Checks every rule that a job must satisfy, whatever its source.
+/// Checks every rule that a job must satisfy, regardless of its source.
 ///
 /// # Errors
-/// [`Invalid`]. The size is checked first, which bounds the cost of the other checks.
-pub fn validate(job: &Job) -> Result<(), Invalid> {
+/// Returns [`ValidationError`] if the job is too large or breaks a rule. The size is checked first, which
+/// bounds the cost of the other checks.
+pub fn validate(job: &Job) -> Result<(), ValidationError> {
     let bytes = stored_size(job);
     if bytes > JOB_STORED_BYTES {
-        return Err(Invalid::TooLarge(bytes));
+        return Err(ValidationError::TooLarge(bytes));
     }
     let mut report = Report::default();
     check_job(&mut report, job);
-    if report.violations.is_empty() { Ok(()) } else { Err(Invalid::Violations(report.violations)) }
+    if report.violations.is_empty() { Ok(()) } else { Err(ValidationError::Violations(report.violations)) }
 }
 
-/// Checks the placement keys at the top of a job file. A job holds only what its groups inherit from them.
+/// Checks the job-level placement keys of a job file. They need a separate check, because a `Job` only stores
+/// the copies that its groups inherit.
 pub(crate) fn job_placement(placement: &Placement) -> Vec<Violation> {
     let mut report = Report::default();
     placement::check(&mut report, Path::Root, placement, &mut BTreeSet::new());
@@ -142,14 +144,16 @@ fn check_job(report: &mut Report, job: &Job) {
     let at = Path::Root;
     report.name(at.key("name"), &job.key.name, "job");
     report.name(at.key("namespace"), &job.key.namespace, "namespace");
-    report.whole(at.key("priority"), job.priority, PRIORITY);
+    report.integer(at.key("priority"), job.priority, PRIORITY);
     report.entries(at.key("meta"), job.meta.len(), META_ENTRIES);
     for key in job.meta.keys().filter(|key| !rules::is_key(key)) {
-        let message = format!("{} is not a name of an entry of `meta`", quote(key));
+        let message = format!("{} is not a valid `meta` key", quote(key));
         report.add(at.key("meta").key(key), message).hint(rules::KEY_RULE).at_key();
     }
     if let Some(origin) = &job.origin
-        && (origin.is_empty() || origin.len() > PATH_CHARS + NAME_CHARS || origin.contains(char::is_control))
+        && (origin.is_empty()
+            || origin.len() > PATH_CHARS + MAX_NAME_LEN
+            || origin.contains(char::is_control))
     {
         report.expected(at.key("origin"), origin, "a host and a directory");
     }
@@ -177,8 +181,8 @@ pub(crate) const GROUPS_HINT: &str =
     "for example `groups: {api: {tasks: {server: {command: /usr/bin/my-program}}}}`";
 pub(crate) const TASKS_HINT: &str = "for example `tasks: {server: {command: /usr/bin/my-program}}`";
 pub(crate) const DEPENDS_HINT: &str =
-    "write `depends_on: [db]` for a group of this job, `[{job: db}]` for another job";
+    "write `depends_on: [db]` for a group of this job, or `[{job: db}]` for another job";
 pub(crate) const RELOAD_HINT: &str = "write `reload: [nginx, -s, reload]`";
 pub(crate) const TAGS_HINT: &str = "write `tags: [v2, traefik.enable=true]`";
 pub(crate) const SCRIPT_HINT: &str =
-    "write `script: [/usr/bin/check, --fast]`, or `[sh, -c, \"a line | for a shell\"]`";
+    "write `script: [/usr/bin/check, --fast]`, or `[sh, -c, \"COMMAND\"]` to use a shell";

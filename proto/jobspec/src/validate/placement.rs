@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::model::dependency::{self, Wrong};
+use proto::model::dependency::{self, DependencyError};
 use proto::model::{Dependency, Group, Job, Placement};
 
 use super::report::{Path, Report};
@@ -32,15 +32,15 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, placement: &Placement, va
     report.list(at.key("constraints"), &placement.constraints, max, &mut check_expression);
     report.list(at.key("affinities"), &placement.affinities, max, |report, at, affinity| {
         check_expression(report, at.key("if"), &affinity.when);
-        report.whole(at.key("weight"), affinity.weight, AFFINITY_WEIGHT);
+        report.integer(at.key("weight"), affinity.weight, AFFINITY_WEIGHT);
     });
     report.list(at.key("spread"), &placement.spread, PLACEMENT_ENTRIES, |report, at, spread| {
         check_attribute(report, at.key("over"), &spread.over);
-        report.whole(at.key("weight"), spread.weight, SPREAD_WEIGHT);
+        report.integer(at.key("weight"), spread.weight, SPREAD_WEIGHT);
         let sum: u32 = spread.targets.values().copied().map(u32::from).sum();
         if sum > 100 {
-            let hint = "at most 100%: other values share the rest";
-            report.add(at.key("targets"), format!("the targets are {sum}% together")).hint(hint);
+            let hint = "the targets must add up to at most 100%; other values share the remainder";
+            report.add(at.key("targets"), format!("the targets add up to {sum}%")).hint(hint);
         }
     });
     placement.distinct.iter().for_each(|name| check_attribute(report, at.key("distinct"), name));
@@ -53,9 +53,9 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, placement: &Placement, va
 }
 
 fn check_attribute(report: &mut Report, at: Path<'_>, name: &str) {
-    if let Err(why) = name.parse::<expr::Path>() {
-        let hint = "for example `meta.rack`, `attr.arch`, or `node` for every node by itself";
-        report.add(at, format!("{} is not the name of a fact of nodes: {why}", quote(name))).hint(hint);
+    if let Err(reason) = name.parse::<expr::Path>() {
+        let hint = "for example `meta.rack`, `attr.arch`, or `node` for the node name";
+        report.add(at, format!("invalid node attribute {}: {reason}", quote(name))).hint(hint);
     }
 }
 
@@ -78,11 +78,11 @@ pub(super) fn check_dependencies(report: &mut Report, groups: Path<'_>, job: &Jo
     if report.violations.len() > before {
         return;
     }
-    for (name, index, wrong) in dependency::faults(&job.key.name, &job.groups) {
+    for (name, index, error) in dependency::validate(&job.key.name, &job.groups) {
         let dependency = &job.groups[&name].depends_on[index];
-        let (message, hint) = describe(&job.key.name, &job.groups, &name, dependency, &wrong);
+        let (message, hint) = describe(&job.key.name, &job.groups, &name, dependency, &error);
         let violation = report.add(groups.key(&name).key("depends_on").index(index), message).hint(hint);
-        violation.absent = wrong == Wrong::Unknown;
+        violation.absent = error == DependencyError::UnknownGroup;
     }
 }
 
@@ -92,35 +92,38 @@ fn describe(
     groups: &BTreeMap<String, Box<Group>>,
     name: &str,
     dependency: &Dependency,
-    wrong: &Wrong,
+    error: &DependencyError,
 ) -> (String, String) {
-    match wrong {
-        Wrong::Empty => ("a dependency names neither `group` nor `job`".to_owned(), DEPENDS_HINT.to_owned()),
-        Wrong::Itself if dependency.group.is_none() => {
-            let hint = "name one of its other groups: `{group: db}`";
-            (format!("group `{name}` waits for all of its own job, itself included"), hint.to_owned())
+    match error {
+        DependencyError::Empty => {
+            ("a dependency has neither `group` nor `job`".to_owned(), DEPENDS_HINT.to_owned())
         }
-        Wrong::Itself => {
-            let hint = "leave it out; another job is `{job: NAME}`, and tasks of one group are ordered by `lifecycle`";
-            (format!("group `{name}` waits for itself"), hint.to_owned())
+        DependencyError::SelfReference if dependency.group.is_none() => {
+            let hint = "name another group of the job: `{group: db}`";
+            (format!("group `{name}` depends on its own job, which includes itself"), hint.to_owned())
         }
-        Wrong::Unknown => {
+        DependencyError::SelfReference => {
+            let hint = "remove the dependency; use `{job: NAME}` for another job, or `lifecycle` to order the tasks of a group";
+            (format!("group `{name}` depends on itself"), hint.to_owned())
+        }
+        DependencyError::UnknownGroup => {
             let group = dependency.group.as_deref().unwrap_or_default();
             (format!("job `{job}` has no group `{group}`"), unknown_hint(groups, name, group))
         }
-        Wrong::NeverCompletes => {
-            let hint = "write `condition: started` or `healthy`; work that ends has `type: batch`, which its group may have for itself";
+        DependencyError::NeverCompletes => {
+            let hint = "write `condition: started` or `healthy`, or set `type: batch` on the group that should complete";
             (format!("{dependency} belongs to a service, which never completes"), hint.to_owned())
         }
-        Wrong::Twice => {
-            (format!("group `{name}` waits for {dependency} twice"), "one of them is enough".to_owned())
+        DependencyError::Duplicate => {
+            (format!("group `{name}` depends on {dependency} twice"), "remove the duplicate".to_owned())
         }
-        Wrong::Cycle(way) => {
+        DependencyError::Cycle(cycle) => {
             let steps: Vec<String> =
-                way.windows(2).map(|pair| format!("`{}` for `{}`", pair[0], pair[1])).collect();
-            let first = way.first().map_or("", String::as_str);
-            let message = format!("groups wait for each other: `{name}` for `{first}`, {}", steps.join(", "));
-            (message, "none of them could ever be placed: leave one of these out".to_owned())
+                cycle.windows(2).map(|pair| format!("`{}` -> `{}`", pair[0], pair[1])).collect();
+            let first = cycle.first().map_or("", String::as_str);
+            let message =
+                format!("dependency cycle between groups: `{name}` -> `{first}`, {}", steps.join(", "));
+            (message, "remove one of these dependencies".to_owned())
         }
     }
 }
@@ -132,12 +135,12 @@ fn unknown_hint(groups: &BTreeMap<String, Box<Group>>, name: &str, group: &str) 
     }
     if groups.get(name).is_some_and(|own| own.tasks.contains_key(group)) {
         return format!(
-            "`{group}` is a task of group `{name}`: tasks of one group are ordered by `lifecycle`"
+            "`{group}` is a task of group `{name}`; use `lifecycle` to order the tasks of a group"
         );
     }
     let all: Vec<String> = others().take(10).map(|other| format!("`{other}`")).collect();
     match all.is_empty() {
-        true => format!("it has no other group; a job of that name is `{{job: {group}}}`"),
-        false => format!("its other groups: {}; a job of that name is `{{job: {group}}}`", all.join(", ")),
+        true => format!("the job has no other group; to depend on a job, write `{{job: {group}}}`"),
+        false => format!("other groups: {}; to depend on a job, write `{{job: {group}}}`", all.join(", ")),
     }
 }

@@ -9,7 +9,8 @@ use proto::units::{show_duration, show_size};
 
 use crate::yaml::{ERRORS_PER_FILE, quote};
 
-/// More than are shown, because the reader sorts violations by position first.
+/// Maximum number of violations collected. More are collected than shown, because the parser sorts them by
+/// position first.
 const MAX_VIOLATIONS: usize = 10 * ERRORS_PER_FILE;
 
 /// One step of a path into the full form of a job file.
@@ -34,9 +35,10 @@ pub struct Violation {
     pub(crate) at_key: bool,
     /// The sibling key to point at if the file does not have the last key of the path.
     pub(crate) fallback: Option<&'static str>,
-    /// The violation is about something absent, which may be in the part of a file after a syntax error.
+    /// Whether the violation is about something missing. It is suppressed after a syntax error, because the
+    /// missing item may be in the unparsed part.
     pub(crate) absent: bool,
-    /// Describes the valid values, so that the reader can quote the value as it was written.
+    /// Describes the valid values, so that the parser can quote the value as it was written.
     pub expected: Option<String>,
     /// Another value that this one duplicates.
     pub(crate) duplicates: Option<Vec<Step>>,
@@ -73,7 +75,7 @@ impl fmt::Display for Violation {
         for (index, step) in self.path.iter().enumerate() {
             match step {
                 Step::Key(key) if index == 0 => f.write_str(key)?,
-                Step::Key(key) => write!(f, ".{}", safe(key, names::NAME_CHARS + 1))?,
+                Step::Key(key) => write!(f, ".{}", safe(key, names::MAX_NAME_LEN + 1))?,
                 Step::Index(index) => write!(f, "[{index}]")?,
             }
         }
@@ -143,24 +145,24 @@ impl Report {
         self.violations.get_mut(index).unwrap_or(&mut self.overflow)
     }
 
-    /// Reports that `value` is not `what` its key takes.
-    pub fn expected(&mut self, at: Path<'_>, value: &str, what: &str) -> &mut Violation {
-        let violation = self.add(at, format!("{} is {}, expected {what}", at.label(), quote(value)));
-        violation.expected = Some(what.to_owned());
+    /// Reports an invalid `value`. `expected` describes the valid values.
+    pub fn expected(&mut self, at: Path<'_>, value: &str, expected: &str) -> &mut Violation {
+        let violation = self.add(at, format!("{} is {}, expected {expected}", at.label(), quote(value)));
+        violation.expected = Some(expected.to_owned());
         violation
     }
 
     /// Checks a length. Callers skip the entries if it returns false, which bounds the cost of validation.
     pub fn count(&mut self, at: Path<'_>, count: usize, max: usize, noun: &str, scope: &str) -> bool {
         if count > max {
-            self.add(at, format!("{count} {noun}, at most {max}{scope}"));
+            self.add(at, format!("too many {noun}{scope}: {count} (limit {max})"));
         }
         count <= max
     }
 
-    /// Like [`Self::count`], for entries that have no noun of their own.
+    /// Like [`Self::count`], with the key's name as the noun in the message.
     pub fn entries(&mut self, at: Path<'_>, count: usize, max: usize) -> bool {
-        count <= max || self.count(at, count, max, &format!("entries of {}", at.label()), "")
+        count <= max || self.count(at, count, max, &format!("entries in {}", at.label()), "")
     }
 
     /// Checks the length of a list, then each item.
@@ -178,11 +180,11 @@ impl Report {
         }
     }
 
-    pub fn whole(&mut self, at: Path<'_>, value: impl Into<i64>, range: RangeInclusive<i64>) {
+    pub fn integer(&mut self, at: Path<'_>, value: impl Into<i64>, range: RangeInclusive<i64>) {
         let value = value.into();
         if !range.contains(&value) {
-            let what = format!("a whole number from {} to {}", range.start(), range.end());
-            self.expected(at, &value.to_string(), &what);
+            let expected = format!("a whole number from {} to {}", range.start(), range.end());
+            self.expected(at, &value.to_string(), &expected);
         }
     }
 
@@ -199,34 +201,34 @@ impl Report {
         }
     }
 
-    /// Checks a value that is the name of a `noun`.
+    /// Checks that a value is a valid name. `noun` is the kind of object, for the message.
     pub fn name(&mut self, at: Path<'_>, name: &str, noun: &str) -> Option<&mut Violation> {
         if names::is_name(name) {
             return None;
         }
-        let message = format!("{} is not a name of a {noun}", quote(name));
-        Some(self.add(at, message).hint(names::advice(names::RULE, name)))
+        let message = format!("{} is not a valid {noun} name", quote(name));
+        Some(self.add(at, message).hint(names::rule_hint(names::RULE, name)))
     }
 
-    /// Checks a key that is the name of a `noun`.
+    /// Checks that a mapping key is a valid name. `noun` is the kind of object, for the message.
     pub fn key_name(&mut self, at: Path<'_>, name: &str, noun: &str) {
         self.name(at, name, noun).map(Violation::at_key);
     }
 
-    /// Checks a text that is passed to the kernel, which would cut it off at a NUL.
-    pub fn text(&mut self, at: Path<'_>, text: &str) {
+    /// Checks that a string has no NUL character, at which the kernel would truncate it.
+    pub fn no_nul(&mut self, at: Path<'_>, text: &str) {
         if text.contains('\0') {
-            self.add(at, format!("{} holds a NUL character, which no program can be given", at.label()));
+            self.add(at, format!("{} must not contain a NUL character", at.label()));
         }
     }
 
     /// Checks a file path with one of the functions in [`super::rules`].
     pub fn path(&mut self, at: Path<'_>, text: &str, rule: fn(&str) -> Result<(), &'static str>) -> bool {
-        let Err(why) = rule(text) else { return true };
+        let Err(reason) = rule(text) else { return true };
         let key = at.label();
         let hint =
             if key == "`to`" && text.starts_with('/') { "for example `to: local/app.conf`" } else { "" };
-        self.add(at, format!("{key} is {}, a path that is {why}", quote(text))).hint(hint);
+        self.add(at, format!("invalid {key} {}: the path is {reason}", quote(text))).hint(hint);
         false
     }
 }

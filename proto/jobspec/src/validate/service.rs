@@ -7,7 +7,7 @@ use proto::names;
 use super::report::{Path, Report};
 use super::task::check_command;
 use super::{
-    CHECKS_PER_SERVICE, HEADERS_PER_CHECK, IN_A_ROW, SCRIPT_HINT, SERVICES_PER_GROUP, TAGS_HINT, rules,
+    CHECK_THRESHOLD, CHECKS_PER_SERVICE, HEADERS_PER_CHECK, SCRIPT_HINT, SERVICES_PER_GROUP, TAGS_HINT, rules,
 };
 use crate::yaml::{did_you_mean, nearest, one_of, quote};
 
@@ -21,7 +21,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
     if !is_valid.is_empty() {
         // A service that has its own errors would only get follow-up errors here.
         for (index, message, hint) in
-            service::faults(group).into_iter().filter(|(index, ..)| is_valid[*index])
+            service::validate(group).into_iter().filter(|(index, ..)| is_valid[*index])
         {
             report.add(at.index(index), message).hint(hint);
         }
@@ -30,39 +30,41 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
 
 fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &Group) {
     if let Some(name) = service.name.as_ref().filter(|name| !names::is_service_name(name)) {
-        let message = format!("{} is not a name of a service", quote(name));
-        report.add(at.key("name"), message).hint(names::advice(names::SERVICE_RULE, name));
+        let message = format!("{} is not a valid service name", quote(name));
+        report.add(at.key("name"), message).hint(names::rule_hint(names::SERVICE_RULE, name));
     }
     if let Some(port) = service.port.as_ref().filter(|port| !group.ports.contains_key(*port)) {
         let known = || group.ports.keys().map(String::as_str);
         let hint = match nearest(port, known()) {
             Some(near) => did_you_mean(near),
-            None if group.ports.is_empty() => format!("write `ports: {{{port}: {{}}}}` beside `services`"),
+            None if group.ports.is_empty() => format!("add `ports: {{{port}: {{}}}}` next to `services`"),
             None => format!("the group has {}", one_of(known())),
         };
         report.add(at.key("port"), format!("the group has no port {}", quote(port))).hint(hint);
     }
     report.list(at.key("checks"), &service.checks, CHECKS_PER_SERVICE, check_health_check);
     if let Some(restart) = service.check_restart {
-        report.whole(at.key("check_restart").key("limit"), restart.limit, IN_A_ROW);
+        report.integer(at.key("check_restart").key("limit"), restart.limit, CHECK_THRESHOLD);
     }
     report.list(at.key("tags"), &service.tags, TAGS_PER_SERVICE, |report, at, tag| {
         if tag.is_empty() {
             report.add(at, "a tag is empty").hint(TAGS_HINT);
         }
     });
-    report.list(at.key("announce_in"), &service.announce_in, REGISTRIES.len(), |report, at, name| {
+    report.list(at.key("register_in"), &service.register_in, REGISTRIES.len(), |report, at, name| {
         if !REGISTRIES.contains(&name.as_str()) {
             report.expected(at, name, &one_of(REGISTRIES.into_iter()));
         }
     });
     let meta = at.key("meta");
-    if report.count(meta, service.meta.len(), SERVICE_META_ENTRIES, "entries of `meta`", " of a service") {
-        for (key, _) in service.meta.iter().filter(|(key, text)| !Service::is_meta(key, text)) {
-            let hint =
-                format!("a key is {}; its text has at most {SERVICE_META_BYTES} bytes", Service::META_KEY);
+    if report.count(meta, service.meta.len(), SERVICE_META_ENTRIES, "`meta` entries", " in a service") {
+        for (key, _) in service.meta.iter().filter(|(key, text)| !Service::is_valid_meta(key, text)) {
+            let hint = format!(
+                "a key is {}; a value has at most {SERVICE_META_BYTES} bytes",
+                Service::META_KEY_RULE
+            );
             report
-                .add(meta.key(key), format!("registries do not take {} as `meta`", quote(key)))
+                .add(meta.key(key), format!("invalid service `meta` entry {}", quote(key)))
                 .hint(hint)
                 .at_key();
         }
@@ -74,23 +76,23 @@ fn check_health_check(report: &mut Report, at: Path<'_>, check: &Check) {
         Probe::Http(http) => check_http(report, at, http),
         Probe::Script(words) => check_command(report, at, "script", words, SCRIPT_HINT),
         Probe::Grpc(service) if !rules::is_http_value(service) => {
-            report.expected(at.key("grpc"), service, "a text of one line");
+            report.expected(at.key("grpc"), service, "a single-line string");
         }
         Probe::Ttl(ttl) => {
-            report.min_duration(at.key("ttl"), *ttl, Check::INTERVAL_LEAST);
+            report.min_duration(at.key("ttl"), *ttl, Check::MIN_INTERVAL);
         }
         Probe::Grpc(_) | Probe::Tcp | Probe::Docker => {}
     }
-    report.min_duration(at.key("interval"), check.interval, Check::INTERVAL_LEAST);
-    report.min_duration(at.key("timeout"), check.timeout, Check::TIMEOUT_LEAST);
-    report.whole(at.key("success"), check.success, IN_A_ROW);
-    report.whole(at.key("failures"), check.failures, IN_A_ROW);
+    report.min_duration(at.key("interval"), check.interval, Check::MIN_INTERVAL);
+    report.min_duration(at.key("timeout"), check.timeout, Check::MIN_TIMEOUT);
+    report.integer(at.key("success"), check.success, CHECK_THRESHOLD);
+    report.integer(at.key("failures"), check.failures, CHECK_THRESHOLD);
 }
 
 fn check_http(report: &mut Report, at: Path<'_>, http: &HttpProbe) {
     if !rules::is_http_path(&http.path) {
         let hint = match http.path.contains("://") {
-            true => "the address is that of the service's port: write what follows it",
+            true => "the check uses the service's address and port: write only the path",
             false => "for example `http: /health`",
         };
         report.expected(at.key("http"), &http.path, "a path that begins with `/`").hint(hint);
@@ -102,7 +104,7 @@ fn check_http(report: &mut Report, at: Path<'_>, http: &HttpProbe) {
     if report.count(headers, http.headers.len(), HEADERS_PER_CHECK, "headers", "") {
         for (name, value) in &http.headers {
             if !rules::is_http_token(name) || !rules::is_http_value(value) {
-                let message = format!("{} is no header of HTTP", quote(name));
+                let message = format!("invalid HTTP header {}", quote(name));
                 report.add(headers.key(name), message).hint("for example `host: shop.example`").at_key();
             }
         }

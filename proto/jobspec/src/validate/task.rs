@@ -18,11 +18,11 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
         Program::Command(command) if command.trim().is_empty() => {
             report.add(at.key("command"), "`command` is empty").hint("name the program to run");
         }
-        Program::Command(command) => report.text(at.key("command"), command),
+        Program::Command(command) => report.no_nul(at.key("command"), command),
         Program::Container(container) => docker::check(report, at, container, Some(group)),
     }
-    if report.count(at.key("args"), task.args.len(), ARGS_PER_TASK, "arguments", " for a task") {
-        report.list(at.key("args"), &task.args, ARGS_PER_TASK, |report, at, arg| report.text(at, arg));
+    if report.count(at.key("args"), task.args.len(), ARGS_PER_TASK, "arguments", " in a task") {
+        report.list(at.key("args"), &task.args, ARGS_PER_TASK, |report, at, arg| report.no_nul(at, arg));
     }
     check_env(report, at.key("env"), &task.env);
     report.list(at.key("env_files"), &task.env_files, ENV_FILES_PER_TASK, |report, at, file| {
@@ -33,19 +33,19 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
     }
     if let Some(workdir) = &task.workdir {
         let at = at.key("workdir");
-        report.text(at, workdir);
+        report.no_nul(at, workdir);
         if workdir.is_empty() {
-            report.expected(at, workdir, "a directory").hint("leave it out for the task's own directory");
+            report.expected(at, workdir, "a directory").hint("omit `workdir` to use the task directory");
         } else if task.container().is_some() && !workdir.starts_with(['/', '$']) {
             report.expected(at, workdir, "an absolute path in the container");
         }
     }
-    if task.stop_signal != task.usual_stop_signal() {
-        report.whole(at.key("stop_signal"), task.stop_signal, 1..=rules::SIGNAL_MAX.into());
+    if task.stop_signal != task.default_stop_signal() {
+        report.integer(at.key("stop_signal"), task.stop_signal, 1..=rules::SIGNAL_MAX.into());
     }
     let logs = at.key("logs");
-    report.whole(logs.key("max_files"), task.logs.max_files, LOG_FILES);
-    report.min_size(logs.key("max_file_size"), task.logs.max_file_bytes, rules::LOG_FILE_LEAST);
+    report.integer(logs.key("max_files"), task.logs.max_files, LOG_FILES);
+    report.min_size(logs.key("max_file_size"), task.logs.max_file_bytes, rules::MIN_LOG_FILE_BYTES);
     if let Some(file) = &task.logs.file {
         report.path(logs.key("file"), file, rules::absolute);
     }
@@ -57,18 +57,21 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
 
 fn check_env(report: &mut Report, at: Path<'_>, env: &BTreeMap<String, String>) {
     if env.len() > ENV_PER_TASK {
-        report.add(at, format!("{} variables, at most {ENV_PER_TASK} for a task", env.len()));
+        report.add(
+            at,
+            format!("too many environment variables in a task: {} (limit {ENV_PER_TASK})", env.len()),
+        );
         return;
     }
     for (name, value) in env {
         if !rules::is_key(name) {
-            let message = format!("{} is not a name of a variable", quote(name));
+            let message = format!("{} is not a valid variable name", quote(name));
             report.add(at.key(name), message).hint(rules::KEY_RULE).at_key();
-        } else if rules::is_fact(name) {
-            let message = format!("{} is set by minijob itself", quote(name));
+        } else if rules::is_reserved_env(name) {
+            let message = format!("the variable {} is reserved by minijob", quote(name));
             report.add(at.key(name), message).hint("choose another name").at_key();
         }
-        report.text(at.key(name), value);
+        report.no_nul(at.key(name), value);
     }
 }
 
@@ -82,7 +85,7 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
             );
         }
     };
-    let rule = if task.container().is_some() { rules::in_container } else { rules::inside };
+    let rule = if task.container().is_some() { rules::in_container } else { rules::in_task_dir };
     let before = report.violations.len();
     report.list(at.key("files"), &task.files, FILES_PER_TASK, |report, at, file| {
         report.path(at.key("to"), &file.to, rule);
@@ -93,16 +96,19 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
         check_overlap(report, at.key("files"), files.clone());
     }
     report.list(at.key("templates"), &task.templates, TEMPLATES_PER_TASK, |report, at, template| {
-        report.path(at.key("to"), &template.to, rules::inside);
+        report.path(at.key("to"), &template.to, rules::in_task_dir);
         check_mode(report, at, template.mode);
         if let Err(error) = template::check(&template.source) {
-            let hint = "the language is Jinja's: `{{ node.name }}`, `{% for one in service(\"web\") %} ... {% endfor %}`";
-            report.add(at.key("content"), format!("the template is wrong: {error}")).hint(hint).or_key("from");
+            let hint =
+                "use Jinja syntax: `{{ node.name }}`, `{% for s in service(\"web\") %} ... {% endfor %}`";
+            report.add(at.key("content"), format!("invalid template: {error}")).hint(hint).or_key("from");
         }
         let on_change = at.key("on_change");
         match &template.on_change {
             OnChange::Reload(words) => check_command(report, on_change, "reload", words, RELOAD_HINT),
-            OnChange::Signal(signal) => report.whole(on_change.key("signal"), *signal, 1..=rules::SIGNAL_MAX.into()),
+            OnChange::Signal(signal) => {
+                report.integer(on_change.key("signal"), *signal, 1..=rules::SIGNAL_MAX.into())
+            }
             OnChange::Restart | OnChange::Nothing => {}
         }
     });
@@ -115,9 +121,9 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
 /// Checks a program with its arguments, found under `key`.
 pub(super) fn check_command(report: &mut Report, at: Path<'_>, key: &str, words: &[String], hint: &str) {
     if words.first().is_none_or(String::is_empty) {
-        report.add(at.key(key), format!("`{key}` names no program")).hint(hint);
+        report.add(at.key(key), format!("`{key}` must start with a program")).hint(hint);
     }
-    report.list(at.key(key), words, ARGS_PER_TASK, |report, at, word| report.text(at, word));
+    report.list(at.key(key), words, ARGS_PER_TASK, |report, at, word| report.no_nul(at, word));
 }
 
 fn check_overlap<'a>(report: &mut Report, at: Path<'_>, paths: impl Iterator<Item = &'a str>) {
@@ -126,7 +132,7 @@ fn check_overlap<'a>(report: &mut Report, at: Path<'_>, paths: impl Iterator<Ite
             report.add(at, format!("two files are written to {}", quote(one)))
         }
         Some((one, other)) => {
-            report.add(at, format!("{} is a file, and {} would lie in it", quote(one), quote(other)))
+            report.add(at, format!("{} is a file, so it cannot contain {}", quote(one), quote(other)))
         }
         None => return,
     };
@@ -138,16 +144,15 @@ fn check_mounts(report: &mut Report, at: Path<'_>, task: &Task, group: &Group) {
         if report.path(at.key("to"), &mount.to, rules::absolute)
             && !targets.insert(mount.to.trim_end_matches('/').to_owned())
         {
-            report.add(at.key("to"), format!("two mounts are at {}", quote(&mount.to)));
+            report.add(at.key("to"), format!("duplicate mount point {}", quote(&mount.to)));
         }
         let name = &mount.volume;
         match group.volumes.get(name) {
-            Some(volume) if volume.is_engines() && task.container().is_none() => {
-                let message =
-                    format!("volume `{name}` is the container engine's, and this task is a process");
+            Some(volume) if volume.is_docker() && task.container().is_none() => {
+                let message = format!("volume `{name}` is a Docker volume, but this task is not a container");
                 report
                     .add(at.key("volume"), message)
-                    .hint("a process can have `path` and `host` volumes")
+                    .hint("process tasks can only mount `path` and `host` volumes")
                     .at_key();
             }
             Some(_) => {}
@@ -168,40 +173,44 @@ fn check_mounts(report: &mut Report, at: Path<'_>, task: &Task, group: &Group) {
 
 fn check_limits(report: &mut Report, at: Path<'_>, task: &Task) {
     let (limits, reserved) = (task.limits, task.resources);
-    let min = rules::MEMORY_LIMIT_LEAST;
+    let min = rules::MIN_MEMORY_LIMIT;
     match limits.memory_bytes {
         Some(limit) if limit < min => report.min_size(at.key("memory_limit"), limit, min),
         Some(limit) if limit < reserved.memory_bytes => {
             let (memory, limit) = (show_size(reserved.memory_bytes), show_size(limit));
-            let message = format!("`memory_limit` is {limit}, less than `memory`, which is {memory}");
-            report.add(at.key("memory_limit"), message).hint(format!("at least `{memory}`")).at_key();
+            let message = format!("`memory_limit` ({limit}) must not be less than `memory` ({memory})");
+            report
+                .add(at.key("memory_limit"), message)
+                .hint(format!("set it to at least `{memory}`"))
+                .at_key();
         }
         _ => {}
     }
     let cpu = reserved.cpu_millis.max(1);
     if let Some(limit) = limits.cpu_millis.filter(|limit| *limit < cpu) {
         let [cpu, limit] = [cpu, limit].map(|millis| show_cpu(u32::try_from(millis).unwrap_or(u32::MAX)));
-        let message = format!("`cpu_limit` is {limit}, less than `cpu`, which is {cpu}");
-        report.add(at.key("cpu_limit"), message).hint(format!("at least `{cpu}`")).at_key();
+        let message = format!("`cpu_limit` ({limit}) must not be less than `cpu` ({cpu})");
+        report.add(at.key("cpu_limit"), message).hint(format!("set it to at least `{cpu}`")).at_key();
     }
-    limits.pids.into_iter().for_each(|pids| report.whole(at.key("pids"), pids, PIDS));
+    limits.pids.into_iter().for_each(|pids| report.integer(at.key("pids"), pids, PIDS));
 }
 
 fn check_confinement(report: &mut Report, at: Path<'_>, confinement: &Confinement) {
     check_rlimits(report, at.key("rlimits"), &confinement.rlimits);
-    confinement.nice.into_iter().for_each(|nice| report.whole(at.key("nice"), nice, NICE));
+    confinement.nice.into_iter().for_each(|nice| report.integer(at.key("nice"), nice, NICE));
     confinement
         .oom_score_adj
         .into_iter()
-        .for_each(|score| report.whole(at.key("oom_score_adj"), score, OOM_SCORE));
+        .for_each(|score| report.integer(at.key("oom_score_adj"), score, OOM_SCORE));
     let capabilities = confinement.capabilities.as_deref().unwrap_or_default();
     report.list(at.key("capabilities"), capabilities, CAPABILITIES.len(), |report, at, name| {
         if !CAPABILITIES.contains(&name.as_str()) {
             let longer = CAPABILITIES.into_iter().find(|known| name.len() > 2 && known.starts_with(name));
             let near = longer.or_else(|| nearest(name, CAPABILITIES.into_iter())).map(did_you_mean);
-            let hint =
-                near.unwrap_or_else(|| "capabilities(7) lists them, such as `net_bind_service`".to_owned());
-            report.add(at, format!("{} is no capability", quote(name))).hint(hint);
+            let hint = near.unwrap_or_else(|| {
+                "see capabilities(7) for valid names, such as `net_bind_service`".to_owned()
+            });
+            report.add(at, format!("unknown capability {}", quote(name))).hint(hint);
         }
     });
 }
@@ -211,17 +220,14 @@ pub(super) fn check_rlimits(report: &mut Report, at: Path<'_>, limits: &BTreeMap
     for (name, Rlimit { soft, hard }) in limits {
         let at = at.key(name);
         if !known().any(|known| known == name) {
-            let all = || format!("the kernel has {}", known().collect::<Vec<_>>().join(", "));
+            let all = || format!("valid names: {}", known().collect::<Vec<_>>().join(", "));
             let hint = nearest(name, known()).map_or_else(all, did_you_mean);
-            report.add(at, format!("{} is no limit of the kernel", quote(name))).hint(hint).at_key();
-        } else if let Some(value) = (*soft).max(*hard).filter(|value| *value > rules::RLIMIT_MOST) {
+            report.add(at, format!("unknown rlimit {}", quote(name))).hint(hint).at_key();
+        } else if let Some(value) = (*soft).max(*hard).filter(|value| *value > rules::MAX_RLIMIT) {
             report.expected(at, &value.to_string(), "a whole number or `unlimited`");
         } else if hard.is_some_and(|hard| soft.is_none_or(|soft| soft > hard)) {
-            let message = format!("the soft limit of {} is above its hard one", quote(name));
-            report
-                .add(at.key("soft"), message)
-                .hint("a soft limit can be raised up to the hard one")
-                .at_key();
+            let message = format!("the soft limit of {} exceeds its hard limit", quote(name));
+            report.add(at.key("soft"), message).hint("lower `soft` or raise `hard`").at_key();
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::ids::JobKey;
 use proto::model::*;
 
-use super::rules::MAX_RUN_LEAST;
+use super::rules::MIN_MAX_RUN;
 use super::*;
 
 fn job(name: &str, count: u32) -> Job {
@@ -29,8 +29,8 @@ fn job_and_group_rules() {
     let group =
         |job: &mut Job, change: fn(&mut Group)| job.groups.values_mut().for_each(|group| change(group));
     let cases: [(Vec<String>, &str); 9] = [
-        (details(|job| job.key.name = "Web".into()), "name: `Web` is not a name of a job"),
-        (details(|job| job.key.namespace = String::new()), "`` is not a name of a namespace"),
+        (details(|job| job.key.name = "Web".into()), "name: `Web` is not a valid job name"),
+        (details(|job| job.key.namespace = String::new()), "`` is not a valid namespace name"),
         (details(|job| job.priority = 0), "`priority`"),
         (details(|job| job.groups.clear()), "`groups` is empty"),
         (details(|job| group(job, |group| group.count = 10_001)), "groups.web.count: `count` is `10001`"),
@@ -53,7 +53,7 @@ fn job_and_group_rules() {
                     group.tasks.insert("t".into(), Box::new(bad));
                 });
             }),
-            "`A=B` is not a name of a variable",
+            "`A=B` is not a valid variable name",
         ),
     ];
     for (details, expected) in cases {
@@ -78,7 +78,7 @@ fn container_rules() {
             for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
                 let mut container = Container::new("nginx:1.25");
                 change(&mut container);
-                **task = Task::of_container(container);
+                **task = Task::from_container(container);
             }
         })
     };
@@ -86,10 +86,10 @@ fn container_rules() {
     for (details, words) in [
         (violations(|it| it.image = "Web".into()), "`image` is `Web`"),
         (violations(|it| it.ports = vec!["admin".into()]), "the group has no port `admin`"),
-        (violations(|it| it.devices = vec!["x\ny".into()]), "expected a text of one line"),
+        (violations(|it| it.devices = vec!["x\ny".into()]), "expected a single-line string"),
         (
             violations(|it| it.labels = (0..101).map(|n| (n.to_string(), String::new())).collect()),
-            "at most 100",
+            "(limit 100)",
         ),
     ] {
         assert!(details.iter().any(|detail| detail.contains(words)), "{words}: {details:?}");
@@ -101,28 +101,34 @@ fn task_rules() {
     let file = |to: &str, mode| TaskFile { to: to.into(), content: "x".into(), mode };
     let mount = |to: &str| Mount { volume: "data".into(), to: to.into(), read_only: false };
     let rlimit = |name: &str, soft, hard| [(name.to_owned(), Rlimit { soft, hard })].into();
-    let path = |path: &str| Volume::of(VolumeSource::Path(path.into()));
+    let path = |path: &str| Volume::new(VolumeSource::Path(path.into()));
     let cases: Vec<(Vec<String>, &str)> = vec![
         (violations(|_, task| task.lifecycle = Lifecycle::Poststop), "no main task"),
-        (violations(|group, _| group.max_run = Some(MAX_RUN_LEAST)), "`max_run` is for batch jobs"),
+        (violations(|group, _| group.max_run = Some(MIN_MAX_RUN)), "`max_run` only applies to batch jobs"),
         (
             violations(|group, _| drop(group.volumes.insert("a".into(), path("srv")))),
-            "`path` is `srv`, a path that is relative",
+            "invalid `path` `srv`: the path is relative",
         ),
         (violations(|_, task| task.mounts = vec![mount("/a")]), "the group has no volume `data`"),
-        (violations(|_, task| task.mounts = vec![mount("/a"), mount("/a/")]), "two mounts are at `/a/`"),
+        (violations(|_, task| task.mounts = vec![mount("/a"), mount("/a/")]), "duplicate mount point `/a/`"),
         (
             violations(|_, task| task.mounts = vec![mount("/a/../b")]),
-            "mounts[0].to: `to` is `/a/../b`, a path that is not plain",
+            "mounts[0].to: invalid `to` `/a/../b`: the path is not normalized",
         ),
         (
             violations(|_, task| task.files = vec![file("../x", 0o644)]),
-            "files[0].to: `to` is `../x`, a path that is not plain",
+            "files[0].to: invalid `to` `../x`: the path is not normalized",
         ),
-        (violations(|_, task| task.files = vec![file("/etc/x", 0o644)]), "a path that is absolute"),
+        (violations(|_, task| task.files = vec![file("/etc/x", 0o644)]), "the path is absolute"),
         (violations(|_, task| task.files = vec![file("x", 0o4755)]), "`mode` is `4755`"),
-        (violations(|_, task| task.files = vec![file("x", 0), file("x/y", 0)]), "`x` is a file, and `x/y`"),
-        (violations(|_, task| task.files = vec![file("x", 0); 101]), "101 entries of `files`, at most 100"),
+        (
+            violations(|_, task| task.files = vec![file("x", 0), file("x/y", 0)]),
+            "`x` is a file, so it cannot contain `x/y`",
+        ),
+        (
+            violations(|_, task| task.files = vec![file("x", 0); 101]),
+            "too many entries in `files`: 101 (limit 100)",
+        ),
         (
             violations(|_, task| task.env_files = vec![NodeEnvFile { path: "x".into(), optional: false }]),
             "env_files[0].path: ",
@@ -134,11 +140,11 @@ fn task_rules() {
         (violations(|_, task| task.limits.pids = Some(0)), "`pids` is `0`"),
         (
             violations(|_, task| task.confinement.rlimits = rlimit("nofiles", Some(1), Some(1))),
-            "`nofiles` is no limit of the kernel",
+            "unknown rlimit `nofiles`",
         ),
         (
             violations(|_, task| task.confinement.rlimits = rlimit("core", None, Some(1))),
-            "above its hard one",
+            "exceeds its hard limit",
         ),
         (
             violations(|_, task| task.confinement.rlimits = rlimit("core", Some(u64::MAX), None)),
@@ -146,7 +152,7 @@ fn task_rules() {
         ),
         (
             violations(|_, task| task.confinement.capabilities = Some(vec!["cap_kill".into()])),
-            "`cap_kill` is no capability",
+            "unknown capability `cap_kill`",
         ),
         (violations(|_, task| task.confinement.nice = Some(20)), "`nice` is `20`"),
         (violations(|_, task| task.confinement.oom_score_adj = Some(1001)), "`oom_score_adj` is `1001`"),
@@ -158,7 +164,7 @@ fn task_rules() {
 }
 
 #[test]
-fn a_job_that_would_not_fit_into_a_log_entry_is_too_large() {
+fn job_larger_than_a_raft_entry_is_rejected() {
     let mut large = job("web", 1);
     let task = large.groups.values_mut().next().and_then(|group| group.tasks.values_mut().next());
     task.expect("a task").args = vec!["x".repeat(JOB_STORED_BYTES)];
@@ -173,7 +179,7 @@ fn a_hostile_job_gets_a_bounded_and_printable_error() {
     assert!(!details.concat().contains(char::is_control));
 }
 
-/// The encoding can represent these values, and no job file can.
+/// The wire encoding can represent these values, although a job file cannot.
 #[test]
 fn empty_and_zero_values_are_refused() {
     let cases: [fn(&mut Group, &mut Task); 9] = [
@@ -185,7 +191,7 @@ fn empty_and_zero_values_are_refused() {
         |_, task| task.workdir = Some(String::new()),
         |_, task| task.logs.file = Some(String::new()),
         |_, task| task.stop_signal = 0,
-        |_, task| *task = Task::of_container(Container::new("")),
+        |_, task| *task = Task::from_container(Container::new("")),
     ];
     for (index, change) in cases.into_iter().enumerate() {
         assert_eq!(violations(change).len(), 1, "case {index}");
@@ -196,20 +202,20 @@ fn empty_and_zero_values_are_refused() {
 fn service_rules() {
     type Change = fn(&mut Service);
     let cases: [(Change, &str); 10] = [
-        (|it| it.name = Some("a b".into()), "not a name of a service"),
+        (|it| it.name = Some("a b".into()), "not a valid service name"),
         (|it| it.port = Some("http".into()), "has no port `http`"),
-        (|it| it.task = "other".into(), "offers no service"),
+        (|it| it.task = "other".into(), "cannot provide a service"),
         (|it| it.tags = vec![String::new()], "a tag is empty"),
-        (|it| it.tags = vec!["a".into(); 101], "101 entries of `tags`"),
-        (|it| drop(it.meta.insert("a b".into(), String::new())), "registries do not take"),
-        (|it| it.checks = vec![Check::new(Probe::Script(vec!["a\0".into()]))], "holds a NUL"),
+        (|it| it.tags = vec!["a".into(); 101], "too many entries in `tags`: 101"),
+        (|it| drop(it.meta.insert("a b".into(), String::new())), "invalid service `meta` entry"),
+        (|it| it.checks = vec![Check::new(Probe::Script(vec!["a\0".into()]))], "must not contain a NUL"),
         (|it| it.checks = vec![Check::new(Probe::Ttl(Duration::ZERO))], "at least `1s`"),
         (|it| it.checks = vec![Check::new(Probe::Http(HttpProbe::get("x")))], "begins with `/`"),
         (|it| it.check_restart = Some(CheckRestart { limit: 0, grace: Duration::ZERO }), "`limit` is `0`"),
     ];
     for (change, expected) in cases {
         let details = violations(|group, _| {
-            group.services = vec![Service::of("web")];
+            group.services = vec![Service::new("web")];
             change(&mut group.services[0]);
         });
         assert!(details.len() == 1 && details[0].contains(expected), "{expected}: {details:?}");
@@ -225,13 +231,13 @@ fn on(job: Option<&str>, group: Option<&str>) -> Vec<Dependency> {
 fn dependency_rules() {
     assert_eq!(violations(|group, _| group.depends_on = on(Some("db"), None)), Vec::<String>::new());
     let cases = [
-        (on(Some("Db"), None), "depends_on[0].job: `Db` is not a name"),
+        (on(Some("Db"), None), "depends_on[0].job: `Db` is not a valid job name"),
         (on(None, Some("db")), "has no group `db`"),
-        (on(None, Some("web")), "waits for itself"),
-        (on(Some("web"), Some("db")), "waits for itself"),
+        (on(None, Some("web")), "depends on itself"),
+        (on(Some("web"), Some("db")), "depends on itself"),
         (on(None, None), "neither `group` nor `job`"),
         (vec![on(Some("x"), None).remove(0); 2], "twice"),
-        (vec![on(Some("x"), None).remove(0); 101], "101 entries of `depends_on`"),
+        (vec![on(Some("x"), None).remove(0); 101], "too many entries in `depends_on`: 101"),
     ];
     for (depends_on, expected) in cases {
         let details = violations(|group, _| group.depends_on = depends_on);

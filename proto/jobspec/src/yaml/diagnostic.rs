@@ -8,44 +8,46 @@ use serde::Serialize;
 /// Maximum number of diagnostics reported for one file.
 pub const ERRORS_PER_FILE: usize = 100;
 
-/// One fault of a job file.
+/// One error in a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Diagnostic {
-    /// The file's name as it was given to [`super::read`].
+    /// The file name that was passed to [`super::read`].
     pub file: String,
-    /// From 1.
+    /// Line number, starting at 1.
     pub line: u32,
-    /// In characters, from 1.
+    /// Column in characters, starting at 1.
     pub column: u32,
-    /// The line, without control characters; of a very long one the part around `column`. Empty where there is no line to show.
+    /// The source line without control characters, shortened to the part around `column` if it is very long.
+    /// May be empty.
     pub source_line: String,
-    /// What is wrong, in one line.
+    /// A one-line description of the error.
     pub message: String,
-    /// What would be right, or empty.
+    /// How to fix the error, or empty.
     pub hint: String,
 }
 
-/// All faults of a file: never empty, in order of position, at most [`ERRORS_PER_FILE`].
+/// The errors of a file, sorted by position: at least one, and at most [`ERRORS_PER_FILE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 pub struct Diagnostics(pub Vec<Diagnostic>);
 
-/// Columns up to which a line is shown from its beginning.
-const WHOLE_COLUMNS: usize = 160;
-/// Characters shown before the column of a fault that is farther right.
-const LEAD: usize = 60;
+/// For errors up to this column, the line is shown from its start.
+const MAX_UNSCROLLED_COLUMN: usize = 160;
+/// Number of characters shown before an error that is further to the right.
+const CONTEXT_CHARS: usize = 60;
 
-/// Returns how many characters of a line are left out on its left so that `column` can be seen.
-const fn left_out(column: usize) -> usize {
-    if column <= WHOLE_COLUMNS { 0 } else { column - LEAD }
+/// Returns how many characters to cut from the start of a line so that `column` is visible.
+const fn skipped_chars(column: usize) -> usize {
+    if column <= MAX_UNSCROLLED_COLUMN { 0 } else { column - CONTEXT_CHARS }
 }
 
-/// Returns the part of a line that is shown for a fault at `column`; tabs stay, other control characters become visible.
+/// Returns the part of a line to show for an error at `column`. Control characters other than tabs are
+/// replaced.
 pub(crate) fn excerpt(line: &str, column: usize) -> String {
-    let skipped = left_out(column);
+    let skipped = skipped_chars(column);
     let mut shown = String::from(if skipped > 0 { "…" } else { "" });
     let mut rest = line.chars().skip(skipped);
     let visible = |c: char| if c.is_control() && c != '\t' { '\u{fffd}' } else { c };
-    shown.extend(rest.by_ref().take(WHOLE_COLUMNS + LEAD).map(visible));
+    shown.extend(rest.by_ref().take(MAX_UNSCROLLED_COLUMN + CONTEXT_CHARS).map(visible));
     if rest.next().is_some() {
         shown.push('…');
     }
@@ -54,17 +56,17 @@ pub(crate) fn excerpt(line: &str, column: usize) -> String {
 }
 
 impl fmt::Display for Diagnostic {
-    /// The position and the message, then the line with a caret under the place, then the hint.
+    /// Writes the position and message, the source line with a caret, and the hint.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.message)?;
         if !self.source_line.is_empty() {
             let column = self.column as usize;
-            let skipped = left_out(column);
+            let skipped = skipped_chars(column);
             let before = column - 1 - skipped + usize::from(skipped > 0);
-            // Tabs are copied, so that the caret stands under its place however wide the terminal shows them.
-            let lead: String =
+            // Copy tabs, so that the caret lines up at any tab width.
+            let padding: String =
                 self.source_line.chars().take(before).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
-            write!(f, "\n  | {}\n  | {lead}^", self.source_line)?;
+            write!(f, "\n  | {}\n  | {padding}^", self.source_line)?;
         }
         if !self.hint.is_empty() {
             write!(f, "\n  {}", self.hint)?;
@@ -75,11 +77,11 @@ impl fmt::Display for Diagnostic {
 
 impl fmt::Display for Diagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, fault) in self.0.iter().enumerate() {
+        for (index, error) in self.0.iter().enumerate() {
             if index > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{fault}")?;
+            write!(f, "{error}")?;
         }
         if self.0.len() >= ERRORS_PER_FILE {
             write!(f, "\n(only the first {} errors are shown)", ERRORS_PER_FILE)?;
@@ -89,19 +91,19 @@ impl fmt::Display for Diagnostics {
 }
 
 impl From<Diagnostics> for Error {
-    /// An invalid request with one detail per fault, each on one line.
-    fn from(faults: Diagnostics) -> Self {
-        let file = faults.0.first().map_or("the job file", |fault| &fault.file);
-        let message = match faults.0.len() {
+    /// Converts to an invalid-request error with one detail line per diagnostic.
+    fn from(errors: Diagnostics) -> Self {
+        let file = errors.0.first().map_or("the job file", |error| &error.file);
+        let message = match errors.0.len() {
             1 => format!("{file}: 1 error"),
             several => format!("{file}: {several} errors"),
         };
-        let detail = |fault: &Diagnostic| {
-            let Diagnostic { file, line, column, message, hint, .. } = fault;
+        let detail = |error: &Diagnostic| {
+            let Diagnostic { file, line, column, message, hint, .. } = error;
             let hint = if hint.is_empty() { String::new() } else { format!(" ({hint})") };
             format!("{file}:{line}:{column}: {message}{hint}")
         };
-        let details = faults.0.iter().map(detail).collect();
+        let details = errors.0.iter().map(detail).collect();
         Self::new(Kind::Invalid, message).details(details)
     }
 }
@@ -110,7 +112,7 @@ impl From<Diagnostics> for Error {
 mod tests {
     use super::*;
 
-    fn fault_at(line: &str, column: u32) -> Diagnostic {
+    fn diagnostic_at(line: &str, column: u32) -> Diagnostic {
         Diagnostic {
             file: "job.yml".into(),
             line: 7,
@@ -121,36 +123,36 @@ mod tests {
         }
     }
 
-    /// Returns the character that the caret stands under.
-    fn pointed_at(fault: &Diagnostic) -> Option<char> {
-        let shown = fault.to_string();
+    /// Returns the character above the caret.
+    fn pointed_at(error: &Diagnostic) -> Option<char> {
+        let shown = error.to_string();
         let lines: Vec<&str> = shown.lines().collect();
         let place = lines[2].chars().position(|c| c == '^')?;
         lines[1].chars().nth(place)
     }
 
     #[test]
-    fn the_caret_stands_under_its_place_also_in_very_long_lines() {
+    fn caret_points_at_column_in_very_long_lines() {
         let line: String = (0..100_000).map(|n| if n % 1000 == 999 { 'X' } else { '.' }).collect();
         for column in [1000, 2000, 50_000, 100_000] {
-            let fault = fault_at(&line, column);
-            assert!(fault.source_line.chars().count() < 250);
-            assert_eq!(pointed_at(&fault), Some('X'), "column {column}");
+            let error = diagnostic_at(&line, column);
+            assert!(error.source_line.chars().count() < 250);
+            assert_eq!(pointed_at(&error), Some('X'), "column {column}");
         }
-        assert_eq!(pointed_at(&fault_at("abcXe", 4)), Some('X'));
-        assert_eq!(pointed_at(&fault_at("\t\tX", 3)), Some('X'));
+        assert_eq!(pointed_at(&diagnostic_at("abcXe", 4)), Some('X'));
+        assert_eq!(pointed_at(&diagnostic_at("\t\tX", 3)), Some('X'));
     }
 
     #[test]
-    fn a_refusal_has_one_line_for_each_fault() {
-        let right = Diagnostic { hint: "did you mean `right`?".into(), ..fault_at("abc", 2) };
-        let error = Error::from(Diagnostics(vec![fault_at("abc", 1), right]));
+    fn api_error_has_one_detail_per_diagnostic() {
+        let right = Diagnostic { hint: "did you mean `right`?".into(), ..diagnostic_at("abc", 2) };
+        let error = Error::from(Diagnostics(vec![diagnostic_at("abc", 1), right]));
         assert_eq!((error.kind, error.message.as_str()), (Kind::Invalid, "job.yml: 2 errors"));
         assert_eq!(error.details, ["job.yml:7:1: wrong", "job.yml:7:2: wrong (did you mean `right`?)"]);
     }
 
     #[test]
-    fn a_line_cannot_send_control_characters_to_the_terminal() {
+    fn excerpt_replaces_control_characters() {
         assert_eq!(excerpt("a\u{1b}[2Jb\u{7}", 1), "a\u{fffd}[2Jb\u{fffd}");
     }
 }

@@ -6,82 +6,82 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
-use proto::names::NAME_CHARS;
+use proto::names::MAX_NAME_LEN;
 pub use proto::names::{did_you_mean, nearest};
 use proto::{names, units};
 
 use super::diagnostic::{Diagnostic, Diagnostics};
-use super::given::Given;
+use super::inputs::Inputs;
 use super::source::{Mark, Source};
 use super::tree::{Node, Value};
 use crate::yaml::ERRORS_PER_FILE;
 
-/// Diagnostics kept before they are sorted: enough that the first of the file are among them.
-const KEPT: usize = 10 * ERRORS_PER_FILE;
+/// Maximum number of diagnostics collected. More are collected than shown, because they are sorted by
+/// position first.
+const MAX_COLLECTED: usize = 10 * ERRORS_PER_FILE;
 
-/// The decoding of one file.
+/// The decoder state and the collected errors of one file.
 pub struct Reader<'r> {
     source: &'r Source<'r>,
-    /// What is not in the file.
-    pub given: &'r Given<'r>,
-    /// The variables that its jobs declare.
+    pub inputs: &'r Inputs<'r>,
+    /// The variables that the file's jobs declare.
     pub declared: BTreeSet<String>,
-    /// Bytes of text that variables were filled into.
-    pub filled_bytes: usize,
-    /// Bytes of the files that were read for the present job.
+    /// Total size of the strings produced by variable substitution, in bytes.
+    pub substituted_bytes: usize,
+    /// Total size of the files read for the current job, in bytes.
     pub file_bytes: usize,
     /// Byte offsets of the list items that have no counterpart in the decoded list.
     pub(crate) skipped: BTreeSet<usize>,
-    /// Places of which nothing more is said, in bytes: what stands there is not what was meant.
+    /// Byte ranges in which follow-up errors are suppressed.
     muted: Vec<Range<usize>>,
-    /// Line from which on the tree is incomplete: what stands there may not mean what it seems to.
+    /// The line from which the tree is unreliable because of a syntax error.
     broken_from: Option<u32>,
     seen: BTreeSet<(Mark, String)>,
-    found: Vec<(Mark, String, String)>,
+    errors: Vec<(Mark, String, String)>,
 }
 
 impl<'r> Reader<'r> {
-    /// Begins with no fault.
-    pub fn new(source: &'r Source<'r>, given: &'r Given<'r>) -> Self {
+    pub fn new(source: &'r Source<'r>, inputs: &'r Inputs<'r>) -> Self {
         Self {
             source,
-            given,
+            inputs,
             declared: BTreeSet::new(),
-            filled_bytes: 0,
+            substituted_bytes: 0,
             file_bytes: 0,
             skipped: BTreeSet::new(),
             muted: Vec::new(),
             broken_from: None,
             seen: BTreeSet::new(),
-            found: Vec::new(),
+            errors: Vec::new(),
         }
     }
 
-    /// Notes a fault. A second one of the same words at the same place (an anchor that is used twice) is the same.
-    pub fn fault(&mut self, at: Mark, message: impl Into<String>, hint: impl Into<String>) {
+    /// Records an error. Duplicates with the same position and message, as caused by aliases, are dropped.
+    pub fn error(&mut self, at: Mark, message: impl Into<String>, hint: impl Into<String>) {
         let message = message.into();
-        if self.is_muted(at) || self.full() || self.broken_from.is_some_and(|line| at.line >= line) {
+        if self.is_muted(at) || self.is_full() || self.broken_from.is_some_and(|line| at.line >= line) {
             return;
         }
         if self.seen.insert((at, message.clone())) {
-            self.found.push((at, message, hint.into()));
+            self.errors.push((at, message, hint.into()));
         }
     }
 
-    /// Returns a fault without noting it.
-    pub fn described(&self, at: Mark, message: String, hint: String) -> Diagnostic {
-        self.source.fault(at, message, hint)
+    /// Builds a diagnostic without recording it.
+    pub fn diagnostic(&self, at: Mark, message: String, hint: String) -> Diagnostic {
+        self.source.diagnostic(at, message, hint)
     }
 
-    /// Notes that something is not there; not while the tree is incomplete, where it may stand in the unread part.
+    /// Records an error about something missing. Does nothing after a syntax error, because the item may be
+    /// in the unparsed part.
     pub fn missing(&mut self, at: Mark, message: impl Into<String>, hint: impl Into<String>) {
         if self.broken_from.is_none() {
-            self.fault(at, message, hint);
+            self.error(at, message, hint);
         }
     }
 
-    /// Notes a fault at the first place of `part` within a node.
-    pub fn fault_within(
+    /// Records an error at the first occurrence of `part` within a node.
+    pub fn error_within(
         &mut self,
         node: &Node,
         part: &str,
@@ -90,13 +90,13 @@ impl<'r> Reader<'r> {
     ) {
         let text = self.source.text.get(node.at.byte..node.end).unwrap_or("");
         let at = text.find(part).map_or(node.at, |offset| self.source.mark(node.at.byte + offset));
-        self.fault(at, message, hint);
+        self.error(at, message, hint);
     }
 
-    /// Takes no more faults about a node: one that was noted explains them.
+    /// Suppresses further errors within a node, because an error that was already recorded explains them.
     pub fn mute(&mut self, node: &Node) {
-        // More places than faults are kept would make a hostile file slow and nothing clearer.
-        if self.muted.len() < KEPT {
+        // Bound the list, so that a hostile file cannot make lookups slow.
+        if self.muted.len() < MAX_COLLECTED {
             self.muted.push(node.at.byte..node.end.max(node.at.byte + 1));
         }
     }
@@ -105,74 +105,77 @@ impl<'r> Reader<'r> {
         self.muted.iter().any(|place| place.contains(&at.byte))
     }
 
-    /// Says that the tree is incomplete from a line on.
-    pub fn broken_from(&mut self, line: u32) {
+    /// Marks the tree as unreliable from `line` on. Errors there are no longer recorded.
+    pub fn set_broken_from(&mut self, line: u32) {
         self.broken_from = Some(line);
     }
 
     /// Returns whether a diagnostic points into the node.
     pub(crate) fn has_error_in(&self, node: &Node) -> bool {
         let span = node.at.byte..node.end.max(node.at.byte + 1);
-        self.found.iter().any(|(at, ..)| span.contains(&at.byte))
+        self.errors.iter().any(|(at, ..)| span.contains(&at.byte))
     }
 
-    /// Returns whether no further fault is kept.
-    pub fn full(&self) -> bool {
-        self.found.len() >= KEPT
+    /// Returns whether the error limit is reached, so that further errors are dropped.
+    pub fn is_full(&self) -> bool {
+        self.errors.len() >= MAX_COLLECTED
     }
 
-    /// Returns how many faults there are.
-    pub fn count(&self) -> usize {
-        self.found.len()
+    /// Returns the number of errors recorded so far.
+    pub fn error_count(&self) -> usize {
+        self.errors.len()
     }
 
-    /// Returns the faults in order of position, or nothing if there is none.
+    /// Returns the errors sorted by position, or `None` if there are none.
     pub fn finish(mut self) -> Option<Diagnostics> {
-        self.found.sort_by_key(|(at, ..)| *at);
-        self.found.truncate(ERRORS_PER_FILE);
-        let faults: Vec<_> =
-            self.found.into_iter().map(|(at, message, hint)| self.source.fault(at, message, hint)).collect();
-        (!faults.is_empty()).then_some(Diagnostics(faults))
+        self.errors.sort_by_key(|(at, ..)| *at);
+        self.errors.truncate(ERRORS_PER_FILE);
+        let errors: Vec<_> = self
+            .errors
+            .into_iter()
+            .map(|(at, message, hint)| self.source.diagnostic(at, message, hint))
+            .collect();
+        (!errors.is_empty()).then_some(Diagnostics(errors))
     }
 
-    /// Reads a text as it is written, whatever YAML would take it for.
+    /// Decodes any scalar as a string, keeping its spelling.
     pub fn text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         match &node.value {
             Value::Text { text, .. } if text.contains('\0') => {
-                self.fault(
-                    node.at,
-                    format!("{} holds a NUL character, which no program can be given", quote(key)),
-                    "",
-                );
+                self.error(node.at, format!("{} must not contain a NUL character", quote(key)), "");
                 None
             }
             Value::Text { text, .. } => Some(text),
             Value::Null => {
-                self.fault(node.at, format!("{} has no value", quote(key)), "write `\"\"` for an empty text");
+                self.error(
+                    node.at,
+                    format!("{} has no value", quote(key)),
+                    "write `\"\"` for an empty string",
+                );
                 None
             }
-            _ => self.expected(node, key, "a text", ""),
+            _ => self.expected(node, key, "a string", ""),
         }
     }
 
-    /// Reads a whole number within a range.
-    pub fn whole(&mut self, node: &Node, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
-        let what = format!("a whole number from {} to {}", range.start(), range.end());
+    /// Decodes an unquoted integer within `range`.
+    pub fn integer(&mut self, node: &Node, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
+        let expected = format!("a whole number from {} to {}", range.start(), range.end());
         let Value::Text { text, quoted } = &node.value else {
-            return self.expected(node, key, &what, "");
+            return self.expected(node, key, &expected, "");
         };
         match text.parse::<i64>() {
             Ok(number) if *quoted => {
-                let message = format!("{} is a text in quotes, expected {what}", quote(key));
-                self.fault(node.at, message, format!("remove the quotes: `{number}`"));
+                let message = format!("{} is a quoted string, expected {expected}", quote(key));
+                self.error(node.at, message, format!("remove the quotes: `{number}`"));
                 None
             }
             Ok(number) if range.contains(&number) && !text.starts_with('+') => Some(number),
-            _ => self.expected(node, key, &what, ""),
+            _ => self.expected(node, key, &expected, ""),
         }
     }
 
-    /// Reads `true` or `false`.
+    /// Decodes `true` or `false`.
     pub fn bool(&mut self, node: &Node, key: &str) -> Option<bool> {
         const WORDS: [(&str, bool); 2] = [("true", true), ("false", false)];
         if let Value::Text { text, .. } = &node.value {
@@ -185,28 +188,28 @@ impl<'r> Reader<'r> {
                 return self.expected(node, key, "`true` or `false`", hint);
             }
         }
-        self.word(node, key, &WORDS)
+        self.keyword(node, key, &WORDS)
     }
 
-    /// Reads a duration of at least `least`.
-    pub fn duration(&mut self, node: &Node, key: &str, least: Duration) -> Option<Duration> {
+    /// Decodes a duration of at least `min`.
+    pub fn duration(&mut self, node: &Node, key: &str, min: Duration) -> Option<Duration> {
         let duration = self.quantity(node, key, "a duration such as `5s`", units::parse_duration)?;
-        if duration < least {
-            return self.expected(node, key, &format!("at least `{}`", units::show_duration(least)), "");
+        if duration < min {
+            return self.expected(node, key, &format!("at least `{}`", units::show_duration(min)), "");
         }
         Some(duration)
     }
 
-    /// Reads a size in bytes of at least `least`.
-    pub fn size(&mut self, node: &Node, key: &str, least: u64) -> Option<u64> {
+    /// Decodes a size of at least `min` bytes.
+    pub fn size(&mut self, node: &Node, key: &str, min: u64) -> Option<u64> {
         let bytes = self.quantity(node, key, "a size such as `256MiB`", units::parse_size)?;
-        if bytes < least {
-            return self.expected(node, key, &format!("at least `{}`", units::show_size(least)), "");
+        if bytes < min {
+            return self.expected(node, key, &format!("at least `{}`", units::show_size(min)), "");
         }
         Some(bytes)
     }
 
-    /// Reads an amount of CPU in millicores.
+    /// Decodes an amount of CPU in millicores.
     pub fn cpu(&mut self, node: &Node, key: &str) -> Option<u32> {
         self.quantity(node, key, "an amount of CPU such as `500m` or `0.5`", units::parse_cpu)
     }
@@ -215,40 +218,40 @@ impl<'r> Reader<'r> {
         &mut self,
         node: &Node,
         key: &str,
-        what: &str,
-        parse: fn(&str) -> Result<T, units::BadUnit>,
+        description: &str,
+        parse: fn(&str) -> Result<T, units::UnitError>,
     ) -> Option<T> {
-        let Value::Text { text, .. } = &node.value else { return self.expected(node, key, what, "") };
-        if text.len() > NAME_CHARS {
-            return self.expected(node, key, what, "");
+        let Value::Text { text, .. } = &node.value else { return self.expected(node, key, description, "") };
+        if text.len() > MAX_NAME_LEN {
+            return self.expected(node, key, description, "");
         }
         match parse(text) {
             Ok(amount) => Some(amount),
-            Err(units::BadUnit::Bare { suggestion, .. }) => {
+            Err(units::UnitError::MissingUnit { suggestion, .. }) => {
                 let message = format!("{} is {} without a unit", quote(key), quote(text));
-                self.fault(node.at, message, format!("did you mean `{suggestion}`?"));
+                self.error(node.at, message, format!("did you mean `{suggestion}`?"));
                 None
             }
-            Err(units::BadUnit::Otherwise { what, suggestion, .. }) => {
-                let message = format!("{} is {}, which is not {what}", quote(key), quote(text));
-                self.fault(node.at, message, did_you_mean(&suggestion));
+            Err(units::UnitError::MisspelledUnit { noun: description, suggestion, .. }) => {
+                let message = format!("{} is {}, which is not {description}", quote(key), quote(text));
+                self.error(node.at, message, did_you_mean(&suggestion));
                 None
             }
-            Err(units::BadUnit::Unreadable { what, expected, .. }) => {
-                let message = format!("{} is {}, which is not {what}", quote(key), quote(text));
-                self.fault(node.at, message, format!("expected {expected}"));
+            Err(units::UnitError::Malformed { noun: description, expected, .. }) => {
+                let message = format!("{} is {}, which is not {description}", quote(key), quote(text));
+                self.error(node.at, message, format!("expected {expected}"));
                 None
             }
-            Err(units::BadUnit::Range { what, expected, .. }) => {
-                let message = format!("{} is {}, out of range for {what}", quote(key), quote(text));
-                self.fault(node.at, message, format!("expected {expected}"));
+            Err(units::UnitError::OutOfRange { noun: description, expected, .. }) => {
+                let message = format!("{} is {}, out of range for {description}", quote(key), quote(text));
+                self.error(node.at, message, format!("expected {expected}"));
                 None
             }
         }
     }
 
-    /// Reads one of a few words.
-    pub fn word<T: Copy>(&mut self, node: &Node, key: &str, words: &[(&str, T)]) -> Option<T> {
+    /// Decodes one of the keywords in `words` and returns its value.
+    pub fn keyword<T: Copy>(&mut self, node: &Node, key: &str, words: &[(&str, T)]) -> Option<T> {
         let all = || one_of(words.iter().map(|(word, _)| *word));
         let Value::Text { text, .. } = &node.value else { return self.expected(node, key, &all(), "") };
         if let Some((_, value)) = words.iter().find(|(word, _)| word == text) {
@@ -258,75 +261,80 @@ impl<'r> Reader<'r> {
         self.expected(node, key, &all(), &hint)
     }
 
-    /// Reads a name: `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, at most 63 characters.
-    pub fn name(&mut self, node: &Node, what: &str) -> Option<String> {
-        let text = self.text(node, what)?;
+    /// Decodes a name: `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, at most 63 characters. `noun` is the kind of object,
+    /// for the message.
+    pub fn name(&mut self, node: &Node, noun: &str) -> Option<String> {
+        let text = self.text(node, noun)?;
         if names::is_name(text) {
             return Some(text.to_owned());
         }
-        let message = format!("{} is not a name of a {what}", quote(text));
-        self.fault(node.at, message, names::advice(names::RULE, text));
+        let message = format!("{} is not a valid {noun} name", quote(text));
+        self.error(node.at, message, names::rule_hint(names::RULE, text));
         None
     }
 
-    /// Reads a percentage: `10%`.
+    /// Decodes a percentage such as `10%`.
     pub fn percent(&mut self, node: &Node, key: &str) -> Option<u8> {
-        const WHAT: &str = "a percentage from 0% to 100%";
-        let Value::Text { text, .. } = &node.value else { return self.expected(node, key, WHAT, "") };
+        const EXPECTED: &str = "a percentage from 0% to 100%";
+        let Value::Text { text, .. } = &node.value else { return self.expected(node, key, EXPECTED, "") };
         let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
         let number =
             text.strip_suffix('%').filter(|number| digits(number)).and_then(|number| number.parse().ok());
         match number.filter(|percent| *percent <= 100) {
             Some(percent) => Some(percent),
             None if !text.is_empty() && text.len() <= 3 && digits(text) => {
-                self.expected(node, key, WHAT, &did_you_mean(&format!("{text}%")))
+                self.expected(node, key, EXPECTED, &did_you_mean(&format!("{text}%")))
             }
-            None => self.expected(node, key, WHAT, ""),
+            None => self.expected(node, key, EXPECTED, ""),
         }
     }
 
-    /// Notes that a value is not what its key wants.
-    pub fn expected<T>(&mut self, node: &Node, key: &str, what: &str, hint: &str) -> Option<T> {
+    /// Records an error that the value of `key` does not match `description`. Always returns `None`.
+    pub fn expected<T>(&mut self, node: &Node, key: &str, description: &str, hint: &str) -> Option<T> {
         let hint = if hint.is_empty() { template_hint(node) } else { hint };
-        self.fault(node.at, format!("{} is {}, expected {what}", quote(key), shown(node)), hint);
+        self.error(
+            node.at,
+            format!("{} is {}, expected {description}", quote(key), describe_node(node)),
+            hint,
+        );
         None
     }
 }
 
-/// Explains `{{ name }}`, which YAML takes for a mapping whose key is a mapping.
+/// Returns a hint for an unquoted `{{ name }}`, which YAML parses as a mapping whose key is a mapping.
 fn template_hint(node: &Node) -> &'static str {
     let is_map = |node: &Node| matches!(node.value, Value::Map(_));
     match &node.value {
         Value::Map(pairs) if pairs.iter().any(|(key, _)| is_map(key)) => {
-            "a job file is no template: fill in `{{ }}` before, or quote a text that holds it"
+            "job files are not templates: render `{{ }}` beforehand, or quote the string that contains it"
         }
         _ => "",
     }
 }
 
-/// Returns what a node is, for a message.
-pub fn shown(node: &Node) -> String {
+/// Describes a node for an error message: the quoted scalar, or the node's type.
+pub fn describe_node(node: &Node) -> String {
     match &node.value {
         Value::Null => "empty".into(),
-        Value::Text { text, .. } if text.is_empty() => "an empty text".into(),
+        Value::Text { text, .. } if text.is_empty() => "an empty string".into(),
         Value::Text { text, .. } => quote(text),
         Value::List(_) => "a list".into(),
         Value::Map(_) => "a mapping".into(),
     }
 }
 
-/// Puts foreign text between backticks: bounded, and without control characters.
+/// Wraps untrusted text in backticks, truncating it and replacing control characters.
 pub fn quote(text: &str) -> String {
-    const MOST: usize = 60;
+    const MAX_CHARS: usize = 60;
     let mut shown: String =
-        text.chars().take(MOST).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
-    if text.chars().nth(MOST).is_some() {
+        text.chars().take(MAX_CHARS).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
+    if text.chars().nth(MAX_CHARS).is_some() {
         shown.push('…');
     }
     format!("`{shown}`")
 }
 
-/// Lists words to choose from: `` `a`, `b` or `c` ``.
+/// Formats a list of alternatives: `` `a`, `b` or `c` ``.
 pub(crate) fn one_of<'w>(words: impl Iterator<Item = &'w str>) -> String {
     let quoted: Vec<String> = words.map(|word| format!("`{word}`")).collect();
     match quoted.as_slice() {
@@ -335,18 +343,19 @@ pub(crate) fn one_of<'w>(words: impl Iterator<Item = &'w str>) -> String {
     }
 }
 
-/// Returns the entries of a mapping, each key once and a text. Nothing written is an empty mapping.
+/// Returns the entries of a mapping. Duplicate keys, non-string keys and merge keys are reported and skipped.
+/// Null counts as an empty mapping.
 pub fn pairs<'n>(
     reader: &mut Reader<'_>,
     node: &'n Node,
-    what: &str,
+    label: &str,
     hint: &str,
 ) -> Vec<(&'n Node, &'n Node)> {
     let pairs = match &node.value {
         Value::Map(pairs) => pairs,
         Value::Null => return Vec::new(),
         _ => {
-            reader.expected::<()>(node, what, "a mapping (`key: value`)", hint);
+            reader.expected::<()>(node, label, "a mapping (`key: value`)", hint);
             return Vec::new();
         }
     };
@@ -354,18 +363,18 @@ pub fn pairs<'n>(
     let mut kept = Vec::with_capacity(pairs.len());
     for (key, value) in pairs {
         let Value::Text { text, .. } = &key.value else {
-            let hint = "quote a text that begins with `{`, `[` or `?`";
-            reader.fault(key.at, "a key must be a text", hint);
+            let hint = "quote strings that start with `{`, `[` or `?`";
+            reader.error(key.at, "a key must be a string", hint);
             continue;
         };
         if text == "<<" {
             let hint = "use an alias for a whole value, such as `env: *name`";
-            reader.fault(key.at, "merging with `<<` is not supported", hint);
+            reader.error(key.at, "merging with `<<` is not supported", hint);
             continue;
         }
         if let Some(before) = first.get(text.as_str()) {
-            let message = format!("{} is written twice, first on line {}", quote(text), before.line);
-            reader.fault(key.at, message, "");
+            let message = format!("duplicate key {}, first defined on line {}", quote(text), before.line);
+            reader.error(key.at, message, "");
             continue;
         }
         first.insert(text, key.at);

@@ -2,12 +2,12 @@
 
 use super::diagnostic::{Diagnostic, excerpt};
 
-/// A place in the text.
+/// A position in the source text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
-    /// From 1.
+    /// Line number, starting at 1.
     pub line: u32,
-    /// In characters, from 1.
+    /// Column in characters, starting at 1.
     pub column: u32,
     /// Offset in bytes.
     pub byte: usize,
@@ -18,16 +18,15 @@ impl Mark {
     pub const START: Self = Self { line: 1, column: 1, byte: 0 };
 }
 
-/// A job file's text, with the beginnings of its lines.
+/// A file's text with an index of its line starts.
 pub struct Source<'t> {
     file: &'t str,
-    /// The whole text.
     pub text: &'t str,
     line_starts: Vec<usize>,
 }
 
 impl<'t> Source<'t> {
-    /// Finds the lines of a text; `\n`, `\r\n` and a lone `\r` end one, as in YAML.
+    /// Indexes the lines of `text`. As in YAML, a line ends with `\n`, `\r\n` or a lone `\r`.
     pub fn new(file: &'t str, text: &'t str) -> Self {
         let bytes = text.as_bytes();
         let ends_line =
@@ -36,7 +35,7 @@ impl<'t> Source<'t> {
         Self { file, text, line_starts: std::iter::once(0).chain(starts).collect() }
     }
 
-    /// Returns the place of a byte; in the middle of a character, that character's place.
+    /// Converts a byte offset to a position.
     pub fn mark(&self, byte: usize) -> Mark {
         let byte = byte.min(self.text.len());
         let line = self.line_starts.partition_point(|start| *start <= byte).max(1);
@@ -45,10 +44,10 @@ impl<'t> Source<'t> {
         Mark { line: line as u32, column: before as u32 + 1, byte }
     }
 
-    /// Makes a fault at a place.
-    pub fn fault(&self, at: Mark, message: String, hint: String) -> Diagnostic {
+    /// Builds a diagnostic with an excerpt of the source line at `at`.
+    pub fn diagnostic(&self, at: Mark, message: String, hint: String) -> Diagnostic {
         let source_line = excerpt(self.line(at.line), at.column as usize);
-        let (message, hint) = (harmless(&message), harmless(&hint));
+        let (message, hint) = (sanitize(&message), sanitize(&hint));
         Diagnostic {
             file: self.file.to_owned(),
             line: at.line,
@@ -67,10 +66,11 @@ impl<'t> Source<'t> {
     }
 }
 
-/// Returns a sentence that may hold text of the file: on one line, bounded, and nothing that a terminal would obey.
-fn harmless(sentence: &str) -> String {
-    const MOST: usize = 600;
-    sentence.chars().take(MOST).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+/// Truncates a message and replaces its control characters, because it may contain untrusted text from the
+/// file.
+fn sanitize(sentence: &str) -> String {
+    const MAX_CHARS: usize = 600;
+    sentence.chars().take(MAX_CHARS).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_count_characters_and_every_kind_of_line_end() {
+    fn positions_count_characters_and_all_line_endings() {
         let source = Source::new("x", "ab\r\ncdé\rfg\n\nh");
         let place = |needle: &str| {
             let mark = source.mark(source.text.find(needle).expect("is in the text"));

@@ -6,58 +6,56 @@ use std::rc::Rc;
 use serde_saphyr::granit_parser::{Event, Marker, Parser, ScanError, Span, Tag, options};
 
 use super::source::{Mark, Source};
-use super::{mistake, syntax};
+use super::{error_position, syntax};
 use crate::yaml::syntax::YAML_DEPTH;
 use crate::yaml::{ERRORS_PER_FILE, YAML_TEXT_BYTES};
 
 /// Maximum number of nodes after alias expansion. Without it, 1 KiB of aliases can exhaust memory.
 const YAML_NODES: usize = 100_000;
 
-/// A value with its place.
+/// A YAML value with its source position.
 #[derive(Debug)]
 pub struct Node {
-    /// Where it begins.
+    /// The start position.
     pub at: Mark,
-    /// Byte after its last.
+    /// The byte offset of the end, exclusive.
     pub end: usize,
-    /// What it is.
     pub value: Value,
-    /// Its tag, where it is one of those that its reader knows.
+    /// The node's tag, if it is one of the custom tags that the caller accepts.
     pub tag: Option<&'static str>,
-    /// Nodes in it, itself and what aliases repeat included.
+    /// Number of nodes in this subtree, with aliases expanded.
     nodes: usize,
-    /// Bytes of text in it, likewise.
+    /// Total size of the scalars in this subtree, with aliases expanded.
     bytes: usize,
-    /// Levels of nesting in it.
+    /// Nesting depth of this subtree.
     depth: usize,
-    /// Whether a text in it may hold a `${var.NAME}`.
+    /// Whether any scalar in this subtree contains `${var.`.
     pub has_variables: bool,
 }
 
-/// How the name of a variable begins where it is used.
-pub(crate) const VARIABLE: &str = "${var.";
+/// The prefix of a variable reference.
+pub(crate) const VAR_PREFIX: &str = "${var.";
 
-/// What a node is. Text is as written: `1.10` stays `1.10`.
+/// The content of a node. Scalars keep their spelling: `1.10` stays `1.10`.
 #[derive(Debug)]
 pub enum Value {
-    /// Nothing written, or `null`.
+    /// An empty value, `~` or `null`.
     Null,
     /// A scalar.
     Text {
-        /// Without quotes and with its escapes resolved.
+        /// The content, unquoted and unescaped.
         text: String,
-        /// Whether it was written in quotes, so that it is a text whatever it looks like.
+        /// Whether the scalar was quoted or tagged as a string, so that it must not be read as a number.
         quoted: bool,
     },
-    /// A list.
     List(Vec<Rc<Node>>),
-    /// A mapping, in the order of the file.
+    /// A mapping, in file order.
     Map(Vec<(Rc<Node>, Rc<Node>)>),
 }
 
 impl Node {
-    /// Returns a node of a value whose parts are nodes already.
-    fn of(at: Mark, end: usize, value: Value) -> Self {
+    /// Creates a node and computes its totals from its children.
+    fn new(at: Mark, end: usize, value: Value) -> Self {
         let (mut nodes, mut bytes, mut depth, mut has_variables) = (1usize, 0usize, 0, false);
         let mut add = |part: &Self| {
             nodes = nodes.saturating_add(part.nodes);
@@ -69,7 +67,7 @@ impl Node {
             Value::Null => {}
             Value::Text { text, .. } => {
                 bytes = text.len();
-                has_variables = text.contains(VARIABLE);
+                has_variables = text.contains(VAR_PREFIX);
             }
             Value::List(items) => items.iter().for_each(|item| add(item)),
             Value::Map(pairs) => pairs.iter().for_each(|(key, item)| {
@@ -80,14 +78,14 @@ impl Node {
         Self { at, end, value, tag: None, nodes, bytes, depth, has_variables }
     }
 
-    /// Returns another value in the place of this one.
-    pub fn with(&self, value: Value) -> Self {
-        Self { tag: self.tag, ..Self::of(self.at, self.end, value) }
+    /// Returns a node with the same position and tag but another value.
+    pub fn with_value(&self, value: Value) -> Self {
+        Self { tag: self.tag, ..Self::new(self.at, self.end, value) }
     }
 }
 
-/// Something wrong that the tree itself shows.
-pub(crate) struct Flaw {
+/// An error found while building the tree.
+pub(crate) struct SyntaxError {
     pub at: Mark,
     pub message: String,
     pub hint: String,
@@ -96,16 +94,17 @@ pub(crate) struct Flaw {
 /// The documents of a file.
 pub(crate) struct Documents {
     pub roots: Vec<Rc<Node>>,
-    /// Diagnostics that leave the tree usable.
-    pub flaws: Vec<Flaw>,
-    /// Where and why reading ended early; the last root is then incomplete.
-    pub broken: Option<Flaw>,
-    /// The line up to which a broken tree means what it seems to: a text that reaches the break may have swallowed what was
-    /// meant to be a key.
-    pub sure_before: u32,
+    /// Errors that leave the tree usable.
+    pub errors: Vec<SyntaxError>,
+    /// The error that stopped parsing. If set, the last root is incomplete.
+    pub fatal_error: Option<SyntaxError>,
+    /// The first line that is unreliable after a fatal error. A scalar that reaches the error may have
+    /// swallowed a key.
+    pub unreliable_from: u32,
 }
 
-/// Reads all documents; never recursive, so that no nesting can exhaust the stack. Tags beside those of YAML and `tags` are flaws.
+/// Parses all documents without recursion, so that deep nesting cannot overflow the stack. Tags other than
+/// YAML's core tags and `tags` are errors.
 pub(crate) fn read(source: &Source<'_>, tags: &'static [&'static str]) -> Documents {
     let parser_options = options! {
         emit_comments: false,
@@ -114,21 +113,21 @@ pub(crate) fn read(source: &Source<'_>, tags: &'static [&'static str]) -> Docume
     };
     let mut builder = Builder { tags, ..Builder::default() };
     for item in Parser::new_from_str_with_options(source.text, parser_options) {
-        let step = item.map_err(|error| scan_flaw(source, builder.understood, &error));
-        if let Err(flaw) = step.and_then(|(event, span)| builder.take(&event, &span)) {
-            return builder.finish(Some(flaw));
+        let step = item.map_err(|error| convert_error(source, builder.parsed_until, &error));
+        if let Err(error) = step.and_then(|(event, span)| builder.handle_event(&event, &span)) {
+            return builder.finish(Some(error));
         }
     }
     builder.finish(None)
 }
 
-/// Describes what the parser stumbled over; `understood` is the byte up to which it gave values.
-fn scan_flaw(source: &Source<'_>, understood: usize, error: &ScanError) -> Flaw {
+/// Converts a parser error. `parsed_until` is the end of the last scalar that was read.
+fn convert_error(source: &Source<'_>, parsed_until: usize, error: &ScanError) -> SyntaxError {
     let marker = error.marker();
-    let place = |byte| source.mark(mistake::place(error.kind(), source.text, understood, byte));
+    let place = |byte| source.mark(error_position::locate(error.kind(), source.text, parsed_until, byte));
     let at = marker.byte_offset().map_or_else(|| mark(marker), place);
     let (message, hint) = syntax::describe(error.kind(), source.text, at.byte);
-    Flaw { at, message, hint }
+    SyntaxError { at, message, hint }
 }
 
 fn mark(marker: &Marker) -> Mark {
@@ -140,8 +139,8 @@ fn mark(marker: &Marker) -> Mark {
     }
 }
 
-/// A list or mapping whose end has not come yet.
-struct Open {
+/// A list or mapping that is still being parsed.
+struct OpenCollection {
     at: Mark,
     tag: Option<&'static str>,
     anchor: usize,
@@ -150,28 +149,28 @@ struct Open {
 
 enum Items {
     List(Vec<Rc<Node>>),
-    /// Pairs, and a key whose value has not come yet.
+    /// The finished pairs, and a key that is waiting for its value.
     Map(Vec<(Rc<Node>, Rc<Node>)>, Option<Rc<Node>>),
 }
 
 #[derive(Default)]
 struct Builder {
-    /// Tags that the reader knows what to do with.
+    /// The custom tags that the caller accepts.
     tags: &'static [&'static str],
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     anchors: BTreeMap<usize, Rc<Node>>,
     roots: Vec<Rc<Node>>,
-    flaws: Vec<Flaw>,
+    errors: Vec<SyntaxError>,
     nodes: usize,
     bytes: usize,
-    /// Byte after the last text.
-    understood: usize,
-    /// Lines on which the last text begins and ends.
+    /// The byte offset of the end of the last scalar.
+    parsed_until: usize,
+    /// The first and last line of the last scalar.
     last_text: (u32, u32),
 }
 
 impl Builder {
-    fn take(&mut self, event: &Event<'_>, span: &Span) -> Result<(), Flaw> {
+    fn handle_event(&mut self, event: &Event<'_>, span: &Span) -> Result<(), SyntaxError> {
         let at = mark(&span.start);
         let tag_at = span.tag_start.as_ref().map_or(at, mark);
         match event {
@@ -183,18 +182,23 @@ impl Builder {
                 let value = if null { Value::Null } else { Value::Text { text: text.to_string(), quoted } };
                 self.count(at, 1, text.len())?;
                 let end = span.end.byte_offset().unwrap_or(at.byte).max(at.byte);
-                self.understood = end;
-                self.place(Rc::new(Node { tag, ..Node::of(at, end, value) }), *anchor);
+                self.parsed_until = end;
+                self.attach(Rc::new(Node { tag, ..Node::new(at, end, value) }), *anchor);
             }
             Event::SequenceStart(_, anchor, tag) => {
                 let (_, tag) = self.check_tag(tag.as_deref(), tag_at);
                 self.count(at, 1, 0)?;
-                self.open.push(Open { at, tag, anchor: *anchor, items: Items::List(Vec::new()) });
+                self.open.push(OpenCollection { at, tag, anchor: *anchor, items: Items::List(Vec::new()) });
             }
             Event::MappingStart(_, anchor, tag) => {
                 let (_, tag) = self.check_tag(tag.as_deref(), tag_at);
                 self.count(at, 1, 0)?;
-                self.open.push(Open { at, tag, anchor: *anchor, items: Items::Map(Vec::new(), None) });
+                self.open.push(OpenCollection {
+                    at,
+                    tag,
+                    anchor: *anchor,
+                    items: Items::Map(Vec::new(), None),
+                });
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(mark(&span.end).byte),
             Event::Alias(anchor) => self.alias(*anchor, at)?,
@@ -204,39 +208,41 @@ impl Builder {
         Ok(())
     }
 
-    /// Puts what an anchor names where its alias stands. What it repeats counts as if it were written out: a file of 1 KiB
-    /// could otherwise describe more than fits into memory.
-    fn alias(&mut self, anchor: usize, at: Mark) -> Result<(), Flaw> {
+    /// Resolves an alias. Its full expansion counts toward the limits, because a 1 KiB file could otherwise
+    /// exhaust memory.
+    fn alias(&mut self, anchor: usize, at: Mark) -> Result<(), SyntaxError> {
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            let message = "this alias stands inside the value that it names".to_owned();
-            return Err(Flaw { at, message, hint: String::new() });
+            let message = "recursive alias: it is inside the value that it refers to".to_owned();
+            return Err(SyntaxError { at, message, hint: String::new() });
         };
         self.count(at, node.nodes, node.bytes)?;
-        // Aliases in aliases would nest without end, and whoever walks the tree would run out of stack.
+        // Nested aliases bypass the parser's depth limit and could overflow the stack of code that walks the
+        // tree.
         if self.open.len() + node.depth > YAML_DEPTH {
             let message = format!("with this alias the file is nested more than {} levels deep", YAML_DEPTH);
-            return Err(Flaw { at, message, hint: String::new() });
+            return Err(SyntaxError { at, message, hint: String::new() });
         }
-        self.place(node, 0);
+        self.attach(node, 0);
         Ok(())
     }
 
-    fn count(&mut self, at: Mark, nodes: usize, bytes: usize) -> Result<(), Flaw> {
+    fn count(&mut self, at: Mark, nodes: usize, bytes: usize) -> Result<(), SyntaxError> {
         self.nodes = self.nodes.saturating_add(nodes);
         self.bytes = self.bytes.saturating_add(bytes);
         let hint = "split the file, or use fewer aliases (`*name`)".to_owned();
         if self.nodes > YAML_NODES {
-            let message = format!("the file holds more than {} values", YAML_NODES);
-            return Err(Flaw { at, message, hint });
+            let message = format!("the file contains more than {} values", YAML_NODES);
+            return Err(SyntaxError { at, message, hint });
         }
         if self.bytes > YAML_TEXT_BYTES {
-            let message = format!("the file holds more than {} bytes of text", YAML_TEXT_BYTES);
-            return Err(Flaw { at, message, hint });
+            let message = format!("the file contains more than {} bytes of text", YAML_TEXT_BYTES);
+            return Err(SyntaxError { at, message, hint });
         }
         Ok(())
     }
 
-    /// Returns whether the tag says that this is a text whatever it looks like, and the tag itself where the reader knows it.
+    /// Returns whether the tag forces a string, and the tag itself if it is an accepted custom tag. Reports
+    /// unknown tags.
     fn check_tag(&mut self, tag: Option<&Tag>, at: Mark) -> (bool, Option<&'static str>) {
         let Some(tag) = tag else { return (false, None) };
         if let Some(known) = self.tags.iter().copied().find(|known| *known == tag.original()) {
@@ -246,17 +252,17 @@ impl Builder {
             Some("str") => return (true, None),
             Some(_) => {}
             None if tag.original() == "!" => return (true, None),
-            None if self.flaws.len() < ERRORS_PER_FILE => self.flaws.push(Flaw {
+            None if self.errors.len() < ERRORS_PER_FILE => self.errors.push(SyntaxError {
                 at,
                 message: format!("the YAML tag {} is not supported", super::reader::quote(&tag.original())),
-                hint: "quote a text that begins with `!`".into(),
+                hint: "quote strings that start with `!`".into(),
             }),
             None => {}
         }
         (false, None)
     }
 
-    fn place(&mut self, node: Rc<Node>, anchor: usize) {
+    fn attach(&mut self, node: Rc<Node>, anchor: usize) {
         if anchor != 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
@@ -271,23 +277,23 @@ impl Builder {
     }
 
     fn close(&mut self, end: usize) {
-        let Some(Open { at, tag, anchor, items }) = self.open.pop() else { return };
+        let Some(OpenCollection { at, tag, anchor, items }) = self.open.pop() else { return };
         let value = match items {
             Items::List(items) => Value::List(items),
             Items::Map(pairs, _) => Value::Map(pairs),
         };
-        self.place(Rc::new(Node { tag, ..Node::of(at, end.max(at.byte), value) }), anchor);
+        self.attach(Rc::new(Node { tag, ..Node::new(at, end.max(at.byte), value) }), anchor);
     }
 
-    fn finish(mut self, broken: Option<Flaw>) -> Documents {
-        let end = broken.as_ref().map_or(0, |flaw| flaw.at.byte);
+    fn finish(mut self, fatal_error: Option<SyntaxError>) -> Documents {
+        let end = fatal_error.as_ref().map_or(0, |error| error.at.byte);
         while !self.open.is_empty() {
             self.close(end);
         }
-        let break_line = broken.as_ref().map_or(u32::MAX, |flaw| flaw.at.line);
+        let break_line = fatal_error.as_ref().map_or(u32::MAX, |error| error.at.line);
         let (begins, ends) = self.last_text;
-        let sure_before = if ends >= break_line { begins.min(break_line) } else { break_line };
-        Documents { roots: self.roots, flaws: self.flaws, broken, sure_before }
+        let unreliable_from = if ends >= break_line { begins.min(break_line) } else { break_line };
+        Documents { roots: self.roots, errors: self.errors, fatal_error, unreliable_from }
     }
 }
 
@@ -300,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_as_written_and_knows_its_place() {
+    fn scalars_keep_spelling_and_position() {
         let documents = read_text("a: 1.10\nb:\n  - 'yes'\n  - ~\n");
         let Value::Map(pairs) = &documents.roots[0].value else { panic!("no mapping") };
         let (key, value) = &pairs[0];
@@ -313,44 +319,44 @@ mod tests {
     }
 
     #[test]
-    fn aliases_that_multiply_are_refused_before_they_take_memory() {
+    fn alias_expansion_is_limited() {
         let mut text = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
         for level in 1..30 {
             let items = vec![format!("*a{}", level - 1); 10].join(", ");
             text.push_str(&format!("a{level}: &a{level} [{items}]\n"));
         }
-        let broken = read_text(&text).broken.expect("is refused");
+        let broken = read_text(&text).fatal_error.expect("is refused");
         assert!(broken.message.contains("more than"), "{}", broken.message);
-        let myself = read_text("a: &a [*a]\n").broken.expect("is refused");
+        let myself = read_text("a: &a [*a]\n").fatal_error.expect("is refused");
         assert!(myself.message.contains("inside"), "{}", myself.message);
     }
 
     #[test]
-    fn aliases_that_deepen_do_not_exhaust_the_stack() {
+    fn nested_aliases_do_not_overflow_the_stack() {
         let levels = YAML_DEPTH - 2;
         let (open, close) = ("[".repeat(levels), "]".repeat(levels));
         let mut text = format!("a0: &a0 {open}{close}\n");
         for level in 1..100 {
             text.push_str(&format!("a{level}: &a{level} {open}*a{}{close}\n", level - 1));
         }
-        let broken = read_text(&text).broken.expect("is refused");
+        let broken = read_text(&text).fatal_error.expect("is refused");
         assert!(broken.message.contains("more than"), "{}", broken.message);
     }
 
     #[test]
-    fn a_tag_that_is_known_is_kept_and_any_other_is_a_flaw() {
+    fn accepted_tags_are_kept_and_others_are_errors() {
         let documents = read(&Source::new("x", "a: !reset [1]\nb: !reset\nc: !other x\n"), &["!reset"]);
         let Value::Map(pairs) = &documents.roots[0].value else { panic!("no mapping") };
         let tags: Vec<_> = pairs.iter().map(|(_, value)| value.tag).collect();
         assert_eq!(tags, [Some("!reset"), Some("!reset"), None]);
         assert!(matches!(pairs[1].1.value, Value::Null));
-        assert_eq!(documents.flaws.len(), 1);
+        assert_eq!(documents.errors.len(), 1);
     }
 
     #[test]
-    fn what_stands_before_a_syntax_error_is_still_read() {
+    fn content_before_a_syntax_error_is_parsed() {
         let documents = read_text("name: a\ncuont: 3\nargs: [a, b\n");
-        assert!(documents.broken.is_some());
+        assert!(documents.fatal_error.is_some());
         let Value::Map(pairs) = &documents.roots[0].value else { panic!("no mapping") };
         assert_eq!(pairs.len(), 3);
     }

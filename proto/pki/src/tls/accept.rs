@@ -1,4 +1,4 @@
-//! The end that is connected to.
+//! The server side of TLS connections.
 
 use std::io;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use super::{BINDING_LABEL, Credentials};
 use crate::certificate::{self, CertificateInfo};
 use crate::member::Role;
 use crate::proof::Binding;
-use crate::tls::HANDSHAKE_WITHIN;
+use crate::tls::HANDSHAKE_TIMEOUT;
 
-/// Every TLS connection begins with a record of this kind; no text does.
+/// The first byte of every TLS connection: the handshake record type. Plain HTTP never starts with it.
 const HANDSHAKE: u8 = 22;
-/// For who speaks HTTP without TLS to a port that has it.
-const USE_TLS: &str = "this port speaks TLS: ask https:// instead of http://, with the cluster's ca.pem\n";
+/// The response body for plain HTTP requests to a TLS port.
+const USE_TLS: &str = "this port requires TLS: use https:// instead of http://, with the cluster's ca.pem\n";
 
-/// Accepts connections with TLS. Clones are the same.
+/// Accepts TLS connections. Clones share their credentials.
 #[derive(Clone)]
 pub struct Acceptor {
     tls: TlsAcceptor,
@@ -31,38 +31,37 @@ pub struct Acceptor {
     keys: Option<Keys>,
 }
 
-/// Who is at the other end of a connection: a request's extension, so that handlers know.
+/// The authenticated peer of a connection. Handlers receive it as a request extension.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The member that it has proven to be; none for people, who show no certificate and bring a token.
+    /// The peer's verified certificate. `None` for API clients, which authenticate with a token instead.
     pub identity: Option<CertificateInfo>,
-    /// Whether it has proven that it has the cluster's key ([`super::KeyConnector`]); which member it is, is not known then.
-    pub knows_key: bool,
-    /// For proofs with the cluster's key.
+    /// Whether the peer proved that it has the cluster key ([`super::KeyConnector`]). This does not identify
+    /// a specific member.
+    pub has_cluster_key: bool,
+    /// The channel binding, for proofs of the cluster key.
     pub binding: Binding,
 }
 
-/// Why a connection was not accepted.
+/// The reason why an incoming connection was rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum Rejected {
-    /// It speaks without TLS, and was told.
-    #[error("it speaks without TLS")]
-    Plain,
-    /// It took too long.
-    #[error("the TLS handshake took longer than {HANDSHAKE_WITHIN:?}")]
-    Slow,
-    /// It has another key of a cluster, or none.
-    #[error("it does not have the cluster's key")]
-    Key,
-    /// The handshake failed.
+pub enum AcceptError {
+    /// The peer did not use TLS. It was sent an HTTP error response.
+    #[error("the peer does not use TLS")]
+    NotTls,
+    #[error("the TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")]
+    Timeout,
+    /// The peer has a different cluster key, or none.
+    #[error("the peer does not have the cluster key")]
+    WrongKey,
     #[error("the TLS handshake failed")]
     Handshake(#[source] io::Error),
 }
 
 impl Peer {
-    /// Returns whether it has proven to be a member with that role.
+    /// Returns whether the peer has a verified certificate with this role.
     #[must_use]
-    pub fn is(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: Role) -> bool {
         self.identity.as_ref().is_some_and(|identity| identity.member.role == role)
     }
 }
@@ -72,38 +71,41 @@ impl Acceptor {
         Self { tls: config.into(), credentials, keys }
     }
 
-    /// Returns when the member with that id is thrown out; never when it is not.
-    pub async fn until_denied(&self, id: u64) {
-        self.credentials.until_denied(id).await;
+    /// Waits until the member with this ID is revoked.
+    pub async fn wait_revoked(&self, id: u64) {
+        self.credentials.wait_revoked(id).await;
     }
 
-    /// Shakes hands within `HANDSHAKE_WITHIN`. To be called from a task of its own, because the other side may be slow; how many
-    /// are under way is the caller's to bound.
+    /// Performs the TLS handshake within `HANDSHAKE_TIMEOUT`. Call it from a separate task, because the peer
+    /// may be slow. The caller must limit the number of concurrent handshakes.
     ///
     /// # Errors
-    /// See [`Rejected`].
-    pub async fn accept(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Peer), Rejected> {
-        let shaken = timeout(HANDSHAKE_WITHIN, self.shake(stream)).await;
-        shaken.unwrap_or(Err(Rejected::Slow))
+    /// Fails if the peer does not use TLS, if the handshake fails or times out, or if the peer's proof of the
+    /// cluster key is invalid.
+    pub async fn accept(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Peer), AcceptError> {
+        let result = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await;
+        result.unwrap_or(Err(AcceptError::Timeout))
     }
 
-    async fn shake(&self, mut stream: TcpStream) -> Result<(TlsStream<TcpStream>, Peer), Rejected> {
+    async fn handshake(&self, mut stream: TcpStream) -> Result<(TlsStream<TcpStream>, Peer), AcceptError> {
         let mut first = [0];
-        let peeked = stream.peek(&mut first).await.map_err(Rejected::Handshake)?;
+        let peeked = stream.peek(&mut first).await.map_err(AcceptError::Handshake)?;
         if peeked == 1 && first[0] != HANDSHAKE {
-            decline(&mut stream).await;
-            return Err(Rejected::Plain);
+            reject_plain_http(&mut stream).await;
+            return Err(AcceptError::NotTls);
         }
-        let mut stream = self.tls.accept(stream).await.map_err(Rejected::Handshake)?;
-        let mut peer = peer(&stream).map_err(Rejected::Handshake)?;
+        let mut stream = self.tls.accept(stream).await.map_err(AcceptError::Handshake)?;
+        let mut peer = peer(&stream).map_err(AcceptError::Handshake)?;
         if let Some(keys) = self.keys.as_ref().filter(|_| is_keyed(&stream)) {
-            let known = keyed::answer(&mut stream, &peer.binding, keys).await.map_err(Rejected::Handshake)?;
-            if !known {
-                // Who called reads why, and then nothing more.
+            let is_verified = keyed::server_exchange(&mut stream, &peer.binding, keys)
+                .await
+                .map_err(AcceptError::Handshake)?;
+            if !is_verified {
+                // Shut down cleanly, so that the peer can read the rejection.
                 stream.shutdown().await.ok();
-                return Err(Rejected::Key);
+                return Err(AcceptError::WrongKey);
             }
-            peer.knows_key = true;
+            peer.has_cluster_key = true;
         }
         Ok((stream, peer))
     }
@@ -121,20 +123,21 @@ fn is_keyed(stream: &TlsStream<TcpStream>) -> bool {
 
 fn peer(stream: &TlsStream<TcpStream>) -> io::Result<Peer> {
     let connection = stream.get_ref().1;
-    let shown = connection.peer_certificates().and_then(<[_]>::first);
-    // It was read and judged in the handshake; what cannot be read did not come so far.
+    let presented = connection.peer_certificates().and_then(<[_]>::first);
+    // The handshake has already verified the certificate, so parsing should not fail.
     let identity =
-        shown.map(|certificate| certificate::read(certificate)).transpose().map_err(io::Error::other)?;
+        presented.map(|certificate| certificate::read(certificate)).transpose().map_err(io::Error::other)?;
     let exported =
         connection.export_keying_material([0; 32], BINDING_LABEL, None).map_err(io::Error::other)?;
-    Ok(Peer { identity, knows_key: false, binding: Binding(exported) })
+    Ok(Peer { identity, has_cluster_key: false, binding: Binding(exported) })
 }
 
-/// Says in HTTP that this is no HTTP. It is read before, or the answer is lost with the connection.
-async fn decline(stream: &mut TcpStream) {
+/// Answers a plain HTTP request with an error. The request is read first, because closing a socket with
+/// unread data would discard the response.
+async fn reject_plain_http(stream: &mut TcpStream) {
     let (mut seen, mut total) = ([0; 1024], 0);
     let read = async {
-        // A head has an end that is easily seen, and nobody needs more than that of it.
+        // Read up to the end of the request headers, or 16 KiB.
         loop {
             stream.readable().await?;
             match stream.try_read(&mut seen) {
@@ -155,7 +158,7 @@ async fn decline(stream: &mut TcpStream) {
     let answer = format!(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{USE_TLS}"
     );
-    // Who does not wait for the answer does not miss it.
+    // Ignore write errors, since the client may have disconnected.
     let write = async {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await

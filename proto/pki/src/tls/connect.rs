@@ -1,4 +1,4 @@
-//! The end that connects.
+//! The client side of TLS connections.
 
 use std::io;
 use std::sync::Arc;
@@ -18,15 +18,16 @@ use tokio_rustls::client::TlsStream;
 use super::signatures::checks_signatures;
 use super::{BINDING_LABEL, PROTOCOLS, PROVIDER};
 use crate::proof::Binding;
-use crate::tls::HANDSHAKE_WITHIN;
+use crate::tls::HANDSHAKE_TIMEOUT;
 
 /// How long to wait for the peer to reject a connection after the handshake.
-const REFUSED_WITHIN: Duration = Duration::from_millis(500);
+const REJECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is sent as the server's name: which one is meant is nobody's business on the way, and judged by its certificate.
-const SENT_NAME: &str = "server.minijob";
+/// The fixed SNI value. It does not reveal the target server to observers; the server is identified by its
+/// certificate.
+const SNI_NAME: &str = "server.minijob";
 
-/// Connects with TLS. Clones are the same.
+/// Opens TLS connections. Clones share their configuration.
 #[derive(Clone)]
 pub struct Connector(Arc<ClientConfig>);
 
@@ -35,33 +36,35 @@ impl Connector {
         Self(config)
     }
 
-    /// Shakes hands over a connection, within `HANDSHAKE_WITHIN`. When it returns, the server is the one that is meant; whether it
-    /// takes our certificate is only known with its first answer. What is spoken then is HTTP/2.
+    /// Performs the TLS handshake within `HANDSHAKE_TIMEOUT` and verifies the server. In TLS 1.3, a rejection
+    /// of the client certificate only appears on the first read. The application protocol is HTTP/2.
     ///
     /// # Errors
-    /// When the other side is not who is meant, or does not speak TLS; [`super::explain`] says it in words.
+    /// Fails on a timeout, if the server fails verification, or if it does not use TLS. [`super::explain`]
+    /// turns the error into a message.
     pub async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let name = ServerName::try_from(SENT_NAME).map_err(io::Error::other)?;
-        let shaken =
-            timeout(HANDSHAKE_WITHIN, TlsConnector::from(self.0.clone()).connect(name, stream)).await;
-        shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let name = ServerName::try_from(SNI_NAME).map_err(io::Error::other)?;
+        let result =
+            timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(self.0.clone()).connect(name, stream)).await;
+        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Connects once more to say why the other side at `host:port` ends connections: with TLS 1.3 it looks at our certificate when we are through, and the libraries
-    /// above lose what it says then. None: it does not end them within `REFUSED_WITHIN`, or for another reason.
-    pub async fn refusal(&self, address: &str) -> Option<String> {
+    /// Opens a new connection to find out why the server at `host:port` closes connections. In TLS 1.3 the
+    /// server checks the client certificate after the client's handshake ends, and higher-level libraries
+    /// drop the resulting alert. Returns `None` if no TLS error occurs within `REJECTION_TIMEOUT`.
+    pub async fn rejection_reason(&self, address: &str) -> Option<String> {
         let read = async {
             let mut stream = self.dial(address).await?;
             stream.read_u8().await
         };
-        let refused = timeout(REFUSED_WITHIN, read).await.ok()?.err()?;
+        let refused = timeout(REJECTION_TIMEOUT, read).await.ok()?.err()?;
         super::explain(&refused)
     }
 
-    /// Opens a connection to `host:port` and shakes hands. Each name's addresses are tried in turn.
+    /// Connects to `host:port`, trying each resolved address in turn, and performs the TLS handshake.
     ///
     /// # Errors
-    /// When nobody answers, and see [`Connector::connect`].
+    /// Fails if the TCP connection or [`Connector::connect`] fails.
     pub async fn dial(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -75,38 +78,41 @@ impl std::fmt::Debug for Connector {
     }
 }
 
-/// Returns what both ends of a connection know and nobody between, for [`crate::proof`].
+/// Returns the channel binding of a connection, for [`crate::proof`].
 ///
 /// # Errors
-/// Never on a connection whose handshake is over.
+/// Fails only if the handshake is not complete.
 pub fn binding(stream: &TlsStream<TcpStream>) -> io::Result<Binding> {
     let exported = stream.get_ref().1.export_keying_material([0; 32], BINDING_LABEL, None);
     exported.map(Binding).map_err(io::Error::other)
 }
 
-/// Returns what connects to anybody who speaks TLS, and shows nothing. It protects from listeners only: whoever answers must prove over the
-/// connection's [`binding`] that they have the cluster's key, before anything they say is used.
+/// Returns a connector that accepts any server certificate and presents none. It protects only against
+/// passive eavesdropping. Before trusting a response, require a proof of the cluster key over the
+/// connection's [`binding`].
 #[must_use]
-pub fn unproven() -> Connector {
+pub fn unverified() -> Connector {
     insecure_skip_verify(PROTOCOLS[0])
 }
 
-/// The same for another protocol.
+/// Returns a connector without certificate verification for the given ALPN protocol.
 pub(super) fn insecure_skip_verify(protocol: &[u8]) -> Connector {
     let config = ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
     let config = config.expect("the provider has TLS 1.3");
-    let mut config =
-        config.dangerous().with_custom_certificate_verifier(Arc::new(Anybody)).with_no_client_auth();
+    let mut config = config
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
+        .with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
     config.resumption = Resumption::disabled();
     Connector::new(Arc::new(config))
 }
 
-/// Believes every certificate, but not that somebody has its key: that is checked, so that the handshake is with them.
+/// Accepts any certificate, but still verifies the handshake signature against it.
 #[derive(Debug)]
-pub(super) struct Anybody;
+pub(super) struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! What a process shows, whom it believes and whom no more; all of it can be replaced while the process runs on.
+//! This process's certificate, trusted CAs and revocation list. All can be replaced at run time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,171 +15,175 @@ use tokio::sync::watch;
 use super::accept::Acceptor;
 use super::connect::Connector;
 use super::keyed::{self, Keys};
-use super::verifier::{Expected, Members, Servers};
+use super::verifier::{ClientVerifier, ExpectedServer, ServerVerifier};
 use super::{PROTOCOLS, PROVIDER, Trust};
 use crate::ca::{self, Ca};
 use crate::certificate::CertificateInfo;
-use crate::identity::{self, Identity, Pending};
+use crate::identity::{self, Identity, PendingIdentity};
 use crate::member::Member;
 
-/// See the module. Clones are the same: what is replaced in one holds for every handshake that begins after it. Connections that there are
-/// stay; whoever throws a member out ends them.
+/// Shared, reloadable TLS credentials. A change through any clone applies to all later handshakes. Existing
+/// connections stay open, so the code that revokes a member must close them.
 #[derive(Clone, Debug)]
 pub struct Credentials(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    own: ArcSwapOption<Shown>,
+    certificate: ArcSwapOption<LocalCertificate>,
     trust: ArcSwap<Trust>,
-    denied: watch::Sender<BTreeSet<u64>>,
+    revoked: watch::Sender<BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
-struct Shown {
+struct LocalCertificate {
     key: Arc<CertifiedKey>,
     identity: CertificateInfo,
 }
 
 impl Credentials {
-    /// For a member: it shows its certificate.
+    /// Creates credentials that present a member certificate.
     #[must_use]
-    pub fn of_member(own: Identity, trust: Trust) -> Self {
-        let credentials = Self::of_person(trust);
-        credentials.replace(&own);
+    pub fn for_member(identity: Identity, trust: Trust) -> Self {
+        let credentials = Self::for_client(trust);
+        credentials.set_identity(&identity);
         credentials
     }
 
-    /// For a server before there is a CA, or before it has enrolled: it shows a certificate that nobody has a reason to believe, so that
-    /// others can reach it ([`super::unproven`]) and exchange proofs, and believes none. Later [`Credentials::trust`] and
-    /// [`Credentials::replace`] take its place while it runs on.
+    /// Creates credentials for a server that has not enrolled yet. They present a throwaway certificate and
+    /// trust no CA, so that peers can connect with [`super::unverified`] and exchange proofs. Install real
+    /// credentials later with [`Credentials::set_trust`] and [`Credentials::set_identity`].
     ///
     /// # Errors
-    /// When the member's name is none, or there is no randomness.
+    /// Fails if the member name is invalid or key generation fails.
     pub fn provisional(member: &Member, now: Timestamp) -> Result<Self, ca::Error> {
-        let pending = Pending::new().map_err(own_failed)?;
-        let certificate = Ca::create("nobody's", now)?.issue(pending.request(), member, &[], now)?;
-        let own = pending.certified(certificate).map_err(own_failed)?;
-        Ok(Self::of_member(own, Trust::nobody()))
+        let pending = PendingIdentity::new().map_err(to_ca_error)?;
+        let certificate = Ca::create("provisional", now)?.issue(pending.request(), member, &[], now)?;
+        let identity = pending.with_certificate(certificate).map_err(to_ca_error)?;
+        Ok(Self::for_member(identity, Trust::empty()))
     }
 
-    /// For a person, or a program of theirs: nothing is shown, a token goes with what is asked.
+    /// Creates credentials for an API client, which presents no certificate and authenticates with a token.
     #[must_use]
-    pub fn of_person(trust: Trust) -> Self {
+    pub fn for_client(trust: Trust) -> Self {
         Self(Arc::new(Shared {
-            own: ArcSwapOption::empty(),
+            certificate: ArcSwapOption::empty(),
             trust: ArcSwap::from_pointee(trust),
-            denied: watch::Sender::default(),
+            revoked: watch::Sender::default(),
         }))
     }
 
-    /// Shows another certificate from here on.
-    pub fn replace(&self, own: &Identity) {
-        let shown = Shown { key: own.certified_key(), identity: own.info().clone() };
-        self.0.own.store(Some(Arc::new(shown)));
+    /// Replaces the certificate for future handshakes.
+    pub fn set_identity(&self, identity: &Identity) {
+        let local = LocalCertificate { key: identity.certified_key(), identity: identity.info().clone() };
+        self.0.certificate.store(Some(Arc::new(local)));
     }
 
-    /// Believes these CAs from here on, and no others.
-    pub fn trust(&self, trust: Trust) {
+    /// Replaces the trusted CAs for future handshakes.
+    pub fn set_trust(&self, trust: Trust) {
         self.0.trust.store(Arc::new(trust));
     }
 
-    /// Takes the members with these ids for strangers from here on, whatever they show.
-    pub fn deny(&self, ids: BTreeSet<u64>) {
-        self.0.denied.send_if_modified(|denied| std::mem::replace(denied, ids.clone()) != ids);
+    /// Replaces the set of revoked member IDs. Their certificates are rejected in future handshakes.
+    pub fn set_revoked(&self, ids: BTreeSet<u64>) {
+        self.0.revoked.send_if_modified(|denied| std::mem::replace(denied, ids.clone()) != ids);
     }
 
-    /// Returns whether the member with that id is taken for a stranger.
     #[must_use]
-    pub fn denies(&self, id: u64) -> bool {
-        self.0.denied.borrow().contains(&id)
+    pub fn is_revoked(&self, id: u64) -> bool {
+        self.0.revoked.borrow().contains(&id)
     }
 
-    /// Returns when the member with that id is thrown out; never when it is not.
-    pub(super) async fn until_denied(&self, id: u64) {
-        // The sender lives as long as this.
-        self.0.denied.subscribe().wait_for(|denied| denied.contains(&id)).await.ok();
+    /// Waits until the member with this ID is revoked.
+    pub(super) async fn wait_revoked(&self, id: u64) {
+        // `self` owns the sender, so the channel cannot close.
+        self.0.revoked.subscribe().wait_for(|denied| denied.contains(&id)).await.ok();
     }
 
-    /// Returns who this process shows that it is.
+    /// Returns the subject and validity of this process's certificate, if it has one.
     #[must_use]
     pub fn identity(&self) -> Option<CertificateInfo> {
-        self.0.own.load().as_ref().map(|shown| shown.identity.clone())
+        self.0.certificate.load().as_ref().map(|shown| shown.identity.clone())
     }
 
-    /// Returns whether this process has enrolled: it believes a CA, and shows a certificate.
+    /// Returns whether this process has a certificate and trusts at least one CA.
     #[must_use]
     pub fn is_enrolled(&self) -> bool {
-        !self.0.trust.load().pem().is_empty() && self.0.own.load().is_some()
+        !self.0.trust.load().pem().is_empty() && self.0.certificate.load().is_some()
     }
 
-    /// Returns the CAs that are believed (PEM).
+    /// Returns the trusted CA certificates as PEM.
     #[must_use]
     pub fn trust_pem(&self) -> String {
         self.0.trust.load().pem().to_owned()
     }
 
-    /// Returns what accepts connections. Without a certificate of its own it refuses all.
+    /// Returns an acceptor for these credentials. Without a certificate, it rejects all connections.
     #[must_use]
     pub fn acceptor(&self) -> Acceptor {
-        self.accepting(None)
+        self.build_acceptor(None)
     }
 
-    /// The same; who proves to have one of these keys is let in beside, as nobody in particular ([`super::Peer::knows_key`]).
+    /// Returns an acceptor that also admits peers that prove one of `keys` instead of presenting a
+    /// certificate ([`super::Peer::has_cluster_key`]).
     #[must_use]
-    pub fn acceptor_for(&self, keys: Keys) -> Acceptor {
-        self.accepting(Some(keys))
+    pub fn acceptor_with_keys(&self, keys: Keys) -> Acceptor {
+        self.build_acceptor(Some(keys))
     }
 
-    fn accepting(&self, keys: Option<Keys>) -> Acceptor {
+    fn build_acceptor(&self, keys: Option<Keys>) -> Acceptor {
         let config = ServerConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
         let config = config.expect("the provider has TLS 1.3");
         let mut config = config
-            .with_client_cert_verifier(Arc::new(Members(self.clone())))
+            .with_client_cert_verifier(Arc::new(ClientVerifier(self.clone())))
             .with_cert_resolver(Arc::new(Resolver(self.clone())));
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
         config.alpn_protocols.extend(keys.as_ref().map(|_| keyed::PROTOCOL.to_vec()));
-        // Who resumes a session is not judged again.
+        // Disable resumption, because a resumed session skips certificate verification.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Acceptor::new(Arc::new(config), self.clone(), keys)
     }
 
-    /// Returns what connects to a server that is meant.
+    /// Returns a connector that verifies the server against the trusted CAs and `expected`.
     #[must_use]
-    pub fn connector(&self, expected: Expected) -> Connector {
+    pub fn connector(&self, expected: ExpectedServer) -> Connector {
         let config = ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
         let config = config.expect("the provider has TLS 1.3");
         let mut config = config
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Servers { credentials: self.clone(), expected }))
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+                credentials: self.clone(),
+                expected,
+            }))
             .with_client_cert_resolver(Arc::new(Resolver(self.clone())));
         config.alpn_protocols = vec![PROTOCOLS[0].to_vec()];
         config.resumption = Resumption::disabled();
         Connector::new(Arc::new(config))
     }
 
-    pub(super) fn believed(&self) -> Arc<Trust> {
+    pub(super) fn trust(&self) -> Arc<Trust> {
         self.0.trust.load_full()
     }
 
-    /// From when this process's own certificate holds: it is not earlier than that, whatever the clock says.
-    pub(super) fn begins_at(&self) -> Timestamp {
-        self.0.own.load().as_ref().map(|shown| shown.identity.begins_at).unwrap_or_default()
+    /// Returns the start of this process's certificate's validity, which is a lower bound for the current
+    /// time.
+    pub(super) fn not_before(&self) -> Timestamp {
+        self.0.certificate.load().as_ref().map(|shown| shown.identity.not_before).unwrap_or_default()
     }
 
     fn key(&self) -> Option<Arc<CertifiedKey>> {
-        self.0.own.load().as_ref().map(|shown| shown.key.clone())
+        self.0.certificate.load().as_ref().map(|shown| shown.key.clone())
     }
 }
 
-fn own_failed(error: identity::Error) -> ca::Error {
+fn to_ca_error(error: identity::Error) -> ca::Error {
     match error {
-        identity::Error::Make(source) => ca::Error::Make(source),
+        identity::Error::Generate(source) => ca::Error::Generate(source),
         _ => ca::Error::Content("its certificate"),
     }
 }
 
-/// Looks the certificate up anew for every handshake.
+/// Supplies the current certificate for each handshake.
 #[derive(Debug)]
 struct Resolver(Credentials);
 

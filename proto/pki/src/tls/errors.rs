@@ -9,114 +9,115 @@ use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use super::VerifyError;
-use crate::enroll::Refused;
+use crate::enroll::ProofError;
 
-/// As rustls says that the other side ended the connection; libraries between pass on the text alone.
+/// The prefix of rustls's message for a received alert. Some libraries keep only the text of the error.
 const ALERT: &str = "received fatal alert: ";
 
-/// Says in a sentence why a connection between members, or to a server, failed, with the next step; none when TLS is not the reason.
-/// The error may be wrapped by libraries above.
+/// Returns a human-readable cause and fix for a failed connection, or `None` if the cause is not TLS.
+/// Searches the whole chain of error sources.
 #[must_use]
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(refused) = error.downcast_ref::<Refused>() {
+        if let Some(refused) = error.downcast_ref::<ProofError>() {
             return Some(refused.to_string());
         }
         if let Some(error) = error.downcast_ref::<Error>() {
-            return Some(of_tls(error));
+            return Some(explain_tls(error));
         }
-        // An I/O error hides what it is about: its source is the source of that.
+        // `io::Error::source` skips the wrapped error, so inspect that error directly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        if let Some(said) = inner.and_then(|inner| explain(inner)) {
-            return Some(said);
+        if let Some(message) = inner.and_then(|inner| explain(inner)) {
+            return Some(message);
         }
-        if let Some(said) = of_text(&error.to_string()) {
-            return Some(said.to_owned());
+        if let Some(message) = explain_alert_text(&error.to_string()) {
+            return Some(message.to_owned());
         }
         next = error.source();
     }
     None
 }
 
-/// Puts an error that [`explain`] knows into its words, before libraries wrap it and hide what it was; every other one stays as it is.
+/// Replaces a TLS error with the message from [`explain`], before other libraries wrap it and hide its type.
+/// Other errors are unchanged.
 #[must_use]
-pub fn in_words(error: io::Error) -> io::Error {
+pub fn with_explanation(error: io::Error) -> io::Error {
     explain(&error).map_or(error, io::Error::other)
 }
 
-fn of_tls(error: &Error) -> String {
+fn explain_tls(error: &Error) -> String {
     match error {
-        Error::InvalidCertificate(error) => of_certificate(error),
-        Error::AlertReceived(alert) => match of_alert(*alert) {
-            Some(said) => said.to_owned(),
-            None => format!("the other side ended the TLS handshake ({alert:?})"),
+        Error::InvalidCertificate(error) => explain_certificate(error),
+        Error::AlertReceived(alert) => match explain_alert(*alert) {
+            Some(message) => message.to_owned(),
+            None => format!("the peer aborted the TLS handshake ({alert:?})"),
         },
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side does not speak TLS: was it started without a key file, or is it another program's port?".into()
+            "the peer does not speak TLS: check that it was started with a key file and that the port is correct".into()
         }
-        Error::PeerIncompatible(why) => format!("the other side speaks no TLS 1.3 ({why:?}): update it"),
+        Error::PeerIncompatible(reason) => format!("the peer does not support TLS 1.3 ({reason:?}): upgrade it"),
         other => format!("the TLS handshake failed: {other}"),
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+fn explain_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the other side belongs to another cluster, or to this one before it was set up anew: its certificate was made by another \
-             CA; look at the address, and at the file ca.pem here"
+            "the peer's certificate was issued by an unknown CA: the peer belongs to another cluster, or the cluster was \
+             recreated; check the address and the local ca.pem"
                 .into()
         }
         CertificateError::ExpiredContext { time, not_after } => format!(
-            "the certificate of the other side expired on {}, and the clock here says {}: set the clock that is wrong, else restart the \
-             other side with its key file",
+            "the peer's certificate expired on {}, and the local time is {}: check both clocks, or restart the peer with its \
+             key file",
             date(*not_after),
             date(*time)
         ),
         CertificateError::NotValidYetContext { time, not_before } => format!(
-            "the certificate of the other side is not valid before {}, and the clock here says {}: set the clock that is wrong",
+            "the peer's certificate is not valid before {}, and the local time is {}: check both clocks",
             date(*not_before),
             date(*time)
         ),
         CertificateError::Revoked => {
-            "the other side was thrown out of the cluster; `minijob operator member allow` takes that back".into()
+            "the peer was revoked; undo this with `minijob operator member reinstate`".into()
         }
         CertificateError::Other(other) => match other.0.downcast_ref::<VerifyError>() {
-            Some(mistrust) => mistrust.to_string(),
-            None => format!("the certificate of the other side is refused: {other}"),
+            Some(error) => error.to_string(),
+            None => format!("the peer's certificate was rejected: {other}"),
         },
-        other => format!("the certificate of the other side is refused: {other}"),
+        other => format!("the peer's certificate was rejected: {other}"),
     }
 }
 
-/// What the other side thinks of us.
-fn of_alert(alert: AlertDescription) -> Option<&'static str> {
+/// Explains a TLS alert with which the peer rejected the connection.
+fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the other side does not know the CA of our certificate: it belongs to another cluster, or this one was set up anew; look at the \
-             address, else remove member.pem and ca.pem here to enrol anew"
+            "the peer does not trust the CA of this member's certificate: the peer belongs to another cluster, or the \
+             cluster was recreated; check the address, or remove the local member.pem and ca.pem to enroll again"
         }
         AlertDescription::CertificateExpired => {
-            "the other side says that our certificate is not valid at this time: compare the clocks; if it has expired, restart with the key \
-             file to enrol anew"
+            "the peer rejected this member's certificate as expired or not yet valid: compare the clocks; if it has \
+             expired, restart with the key file to enroll again"
         }
         AlertDescription::CertificateRevoked => {
-            "this member was thrown out of the cluster; `minijob operator member allow` takes that back"
+            "this member was revoked; undo this with `minijob operator member reinstate`"
         }
         AlertDescription::CertificateUnknown | AlertDescription::BadCertificate => {
-            "the other side does not take our certificate for a member's: remove member.pem here to enrol anew"
+            "the peer rejected this member's certificate as invalid: remove the local member.pem to enroll again"
         }
         AlertDescription::AccessDenied | AlertDescription::HandshakeFailure => {
-            "the other side has no certificate yet, or shares no cipher with us: its log says which"
+            "the peer has no certificate yet, or has no cipher suite in common with this host: see the peer's log"
         }
         AlertDescription::NoApplicationProtocol => {
-            "the other side has no key file, or is too old: start it with --key-file"
+            "the peer has no key file, or its version is too old: start it with --key-file"
         }
         _ => return None,
     })
 }
 
-fn of_text(text: &str) -> Option<&'static str> {
+fn explain_alert_text(text: &str) -> Option<&'static str> {
     let name = &text[text.find(ALERT)? + ALERT.len()..];
     let known = [
         AlertDescription::UnknownCA,
@@ -129,7 +130,7 @@ fn of_text(text: &str) -> Option<&'static str> {
         AlertDescription::HandshakeFailure,
         AlertDescription::NoApplicationProtocol,
     ];
-    known.into_iter().find(|alert| name.starts_with(&format!("{alert:?}"))).and_then(of_alert)
+    known.into_iter().find(|alert| name.starts_with(&format!("{alert:?}"))).and_then(explain_alert)
 }
 
 fn date(time: UnixTime) -> Timestamp {
@@ -141,18 +142,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_is_found_however_deep_it_is() {
+    fn wrapped_tls_errors_are_explained() {
         let tls = Error::AlertReceived(AlertDescription::CertificateExpired);
         let text = tls.to_string();
         let wrapped = io::Error::other(io::Error::new(io::ErrorKind::InvalidData, tls));
-        let said = explain(&wrapped).unwrap();
-        assert!(said.contains("compare the clocks"), "{said}");
-        let passed_on = io::Error::other(format!("h2: {text}"));
-        assert_eq!(explain(&passed_on), Some(said));
+        let message = explain(&wrapped).unwrap();
+        assert!(message.contains("compare the clocks"), "{message}");
+        let text_only = io::Error::other(format!("h2: {text}"));
+        assert_eq!(explain(&text_only), Some(message));
     }
 
     #[test]
-    fn what_has_nothing_to_do_with_tls_is_left_to_others() {
+    fn non_tls_errors_are_not_explained() {
         assert_eq!(explain(&io::Error::from(io::ErrorKind::ConnectionRefused)), None);
         assert_eq!(explain(&io::Error::other("disk full")), None);
     }

@@ -16,24 +16,25 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::PROVIDER;
-use super::connect::Anybody;
-use crate::tls::HANDSHAKE_WITHIN;
+use super::connect::AcceptAnyCertificate;
+use crate::tls::HANDSHAKE_TIMEOUT;
 
-/// Where Debian and Red Hat keep the CAs that a machine believes.
-const OF_MACHINE: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+/// The system CA bundles of Debian and Red Hat.
+const SYSTEM_CA_BUNDLES: [&str; 2] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
-/// Whom to believe, and what to show.
+/// TLS settings for connecting to a third-party server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Files {
-    /// CAs (PEM); none: those of the machine.
+pub struct ExternalTlsOptions {
+    /// A PEM file of trusted CAs. Defaults to the system's CAs.
     pub ca: Option<PathBuf>,
-    /// Our own certificate and its key (PEM); none: nothing is shown.
-    pub own: Option<(PathBuf, PathBuf)>,
-    /// The name that the certificate must have; none: that of the address.
+    /// The PEM files of the client certificate and its key, for mutual TLS.
+    pub client_cert: Option<(PathBuf, PathBuf)>,
+    /// The name to verify in the server's certificate. Defaults to the host of the address.
     pub name: Option<String>,
 }
 
-/// Connects to others. Clones are the same.
+/// A TLS connector for third-party servers. Clones share their configuration.
 #[derive(Clone)]
 pub struct ExternalTls {
     config: Arc<ClientConfig>,
@@ -41,48 +42,50 @@ pub struct ExternalTls {
 }
 
 impl ExternalTls {
-    /// Reads the files, as they are now.
+    /// Loads the certificate files. Later changes to the files have no effect.
     ///
     /// # Errors
-    /// With the file that cannot be used.
-    pub fn open(files: &Files) -> io::Result<Self> {
+    /// Fails if a file is unreadable or invalid, or if no CA bundle is found.
+    pub fn open(files: &ExternalTlsOptions) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
-        let ca =
-            files.ca.clone().or_else(|| OF_MACHINE.iter().map(PathBuf::from).find(|path| path.is_file()));
-        let ca =
-            ca.ok_or_else(|| io::Error::other("this machine believes no CA: name one with `ca_file`"))?;
+        let ca = files
+            .ca
+            .clone()
+            .or_else(|| SYSTEM_CA_BUNDLES.iter().map(PathBuf::from).find(|path| path.is_file()));
+        let ca = ca.ok_or_else(|| io::Error::other("no system CA bundle found: set `ca_file`"))?;
         let (added, _) = roots.add_parsable_certificates(certificates(&ca)?);
         if added == 0 {
-            return Err(io::Error::other(format!("{} holds no certificate", ca.display())));
+            return Err(io::Error::other(format!("{} contains no certificate", ca.display())));
         }
         let config =
             ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13, &TLS12]);
         let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
-        let config = match &files.own {
+        let config = match &files.client_cert {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
                 let bad = |error| io::Error::other(format!("{} cannot be used: {error}", key.display()));
                 let key = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(error.to_string()))?;
-                let own = config.with_client_auth_cert(certificates(certificate)?, key);
-                own.map_err(|error| bad(error.to_string()))?
+                let with_cert = config.with_client_auth_cert(certificates(certificate)?, key);
+                with_cert.map_err(|error| bad(error.to_string()))?
             }
         };
         Ok(Self { config: Arc::new(config), name: files.name.clone() })
     }
 
-    /// Believes the CAs of the machine and those of this text (PEM), for a library that speaks TLS by itself.
+    /// Returns a rustls configuration that trusts the system's CAs and those in the PEM text `ca`, for
+    /// libraries that handle TLS themselves.
     ///
     /// # Errors
-    /// When the text holds no certificate, or nobody is believed.
+    /// Fails if `ca` contains no valid certificate, or if the system's CA bundle is unreadable.
     pub fn config(ca: Option<&str>) -> io::Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        if let Some(machine) = OF_MACHINE.iter().map(Path::new).find(|path| path.is_file()) {
-            roots.add_parsable_certificates(certificates(machine)?);
+        if let Some(bundle) = SYSTEM_CA_BUNDLES.iter().map(Path::new).find(|path| path.is_file()) {
+            roots.add_parsable_certificates(certificates(bundle)?);
         }
         if let Some(ca) = ca {
-            let own = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
-            if roots.add_parsable_certificates(own.map_err(io::Error::other)?).0 == 0 {
-                return Err(io::Error::other("what is given as a CA holds no certificate"));
+            let extra = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
+            if roots.add_parsable_certificates(extra.map_err(io::Error::other)?).0 == 0 {
+                return Err(io::Error::other("the configured CA contains no certificate"));
             }
         }
         let config =
@@ -90,28 +93,30 @@ impl ExternalTls {
         Ok(config.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth())
     }
 
-    /// Believes whoever answers: for who is asked on the machine where it runs, whatever its certificate is for.
+    /// Creates a connector that accepts any certificate, for health checks of tasks on the same node.
     ///
     /// # Errors
-    /// Never with the provider that is built in.
+    /// Does not fail with the built-in crypto provider.
     pub fn insecure_skip_verify() -> io::Result<Self> {
         let config =
             ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13, &TLS12]);
         let config = config.map_err(io::Error::other)?;
-        let config =
-            config.dangerous().with_custom_certificate_verifier(Arc::new(Anybody)).with_no_client_auth();
+        let config = config
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
+            .with_no_client_auth();
         Ok(Self { config: Arc::new(config), name: None })
     }
 
-    /// Shakes hands with `host`, a name or an address, within `HANDSHAKE_WITHIN`.
+    /// Performs the TLS handshake with `host`, a name or an IP address, within `HANDSHAKE_TIMEOUT`.
     ///
     /// # Errors
-    /// When it is not who is meant, or does not speak TLS.
+    /// Fails on a timeout, if the server fails verification, or if it does not use TLS.
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = self.name.as_deref().unwrap_or(host).trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let shaken = TlsConnector::from(self.config.clone()).connect(name, stream);
-        timeout(HANDSHAKE_WITHIN, shaken).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let result = TlsConnector::from(self.config.clone()).connect(name, stream);
+        timeout(HANDSHAKE_TIMEOUT, result).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 

@@ -1,7 +1,9 @@
-//! Connections whose both ends have proven that they have the cluster's key: how servers meet, also before there is a certificate.
+//! Connections on which both ends prove that they have the cluster key. Servers use them to reach each other,
+//! even before they have certificates.
 //!
-//! It is TLS that believes any certificate ([`super::unproven`]), under a protocol's name of its own, and begins with a proof in each
-//! direction that holds on this connection only ([`crate::proof`]). HTTP/2 follows, and nobody is between.
+//! The TLS handshake accepts any certificate ([`super::unverified`]) and negotiates a dedicated ALPN
+//! protocol. Each side then sends a proof that is bound to the connection ([`crate::proof`]), which rules out
+//! a man in the middle. HTTP/2 follows.
 
 use std::io;
 use std::sync::Arc;
@@ -13,26 +15,26 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
 use super::connect::{Connector, binding, insecure_skip_verify};
-use crate::enroll::Refused;
+use crate::enroll::ProofError;
 use crate::proof::{self, Binding, Proof, Secret};
-use crate::tls::HANDSHAKE_WITHIN;
+use crate::tls::HANDSHAKE_TIMEOUT;
 
 /// Number of cluster keys that are valid at once: two during a rotation.
 pub const KEYS_MAX: usize = 2;
 
-/// What is agreed on in the handshake; the number is the version of what follows.
+/// The ALPN protocol name. The number is the version of the proof exchange.
 pub(super) const PROTOCOL: &[u8] = b"minijob-key/1";
-const CALLS: &str = "minijob key: who calls, version 1";
-const ANSWERS: &str = "minijob key: who answers, version 1";
-/// Instead of the number of the key that fits.
-const NONE_FITS: u8 = u8::MAX;
+const CLIENT_LABEL: &str = "minijob key: client, version 1";
+const SERVER_LABEL: &str = "minijob key: server, version 1";
+/// Sent instead of a key index if no proof matches.
+const NO_MATCH: u8 = u8::MAX;
 
-/// What is proven: one secret of the cluster's key, or two while the key is being changed. Clones are the same.
+/// The valid peer secrets: one, or two during a key rotation. Clones share the same set.
 #[derive(Clone)]
 pub struct Keys(Arc<ArcSwap<Vec<Secret>>>);
 
 impl Keys {
-    /// Takes those that hold, the newest first; more than [`KEYS_MAX`] are not looked at.
+    /// Creates a set from `secrets`, newest first. Secrets beyond [`KEYS_MAX`] are ignored.
     #[must_use]
     pub fn new(secrets: Vec<Secret>) -> Self {
         let keys = Self(Arc::default());
@@ -40,7 +42,7 @@ impl Keys {
         keys
     }
 
-    /// Goes by these from the next connection on.
+    /// Replaces the secrets for future connections.
     pub fn replace(&self, mut secrets: Vec<Secret>) {
         secrets.truncate(KEYS_MAX);
         self.0.store(Arc::new(secrets));
@@ -53,7 +55,7 @@ impl std::fmt::Debug for Keys {
     }
 }
 
-/// Connects to who has the same key, whoever that is. Clones are the same.
+/// Connects to any peer that has the cluster key. Clones share their keys.
 #[derive(Clone, Debug)]
 pub struct KeyConnector {
     connector: Connector,
@@ -61,45 +63,47 @@ pub struct KeyConnector {
 }
 
 impl KeyConnector {
-    /// Connects with these keys.
     #[must_use]
     pub fn new(keys: Keys) -> Self {
         Self { connector: insecure_skip_verify(PROTOCOL), keys }
     }
 
-    /// Opens a connection to `host:port`. When it returns both sides have proven that they have the key.
+    /// Connects to `host:port` and exchanges proofs of the cluster key.
     ///
     /// # Errors
-    /// When nobody answers, it has no key or another one, or does not speak TLS; [`super::explain`] says it in words.
+    /// Fails if the peer is unreachable, does not use TLS, or has no matching key. [`super::explain`] turns
+    /// the error into a message.
     pub async fn dial(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let mut stream = self.connector.dial(address).await?;
         let binding = binding(&stream)?;
         let secrets = self.keys.0.load_full();
-        let proven = timeout(HANDSHAKE_WITHIN, call(&mut stream, &binding, &secrets)).await;
+        let proven = timeout(HANDSHAKE_TIMEOUT, client_exchange(&mut stream, &binding, &secrets)).await;
         proven.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
         Ok(stream)
     }
 }
 
-/// Who connected proves first: whoever only looks for servers learns nothing from one.
-async fn call<S>(stream: &mut S, binding: &Binding, secrets: &[Secret]) -> io::Result<()>
+/// Runs the client side of the proof exchange. The client proves first, so that a scanner learns nothing from
+/// a server.
+async fn client_exchange<S>(stream: &mut S, binding: &Binding, secrets: &[Secret]) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let proofs: Vec<Proof> = secrets.iter().map(|secret| proof::prove(secret, binding, CALLS, &[])).collect();
+    let proofs: Vec<Proof> =
+        secrets.iter().map(|secret| proof::prove(secret, binding, CLIENT_LABEL, &[])).collect();
     let count = u8::try_from(proofs.len()).unwrap_or(u8::MAX);
     stream.write_all(&[&[count], proofs.concat().as_slice()].concat()).await?;
     stream.flush().await?;
     let (chosen, mut answer) = (usize::from(stream.read_u8().await?), Proof::default());
     stream.read_exact(&mut answer).await?;
-    let fits = secrets
+    let is_valid = secrets
         .get(chosen)
-        .is_some_and(|secret| proof::is_proven(secret, binding, ANSWERS, &[&proofs[chosen]], &answer));
-    if fits { Ok(()) } else { Err(io::Error::other(Refused::WrongKey)) }
+        .is_some_and(|secret| proof::verify(secret, binding, SERVER_LABEL, &[&proofs[chosen]], &answer));
+    if is_valid { Ok(()) } else { Err(io::Error::other(ProofError::WrongKey)) }
 }
 
-/// The other side of [`KeyConnector::dial`]; false: who called does not have the key, and was told.
-pub(super) async fn answer<S>(stream: &mut S, binding: &Binding, keys: &Keys) -> io::Result<bool>
+/// Runs the server side of [`KeyConnector::dial`]. Returns false if the client has no valid key.
+pub(super) async fn server_exchange<S>(stream: &mut S, binding: &Binding, keys: &Keys) -> io::Result<bool>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -112,19 +116,19 @@ where
         stream.read_exact(proof).await?;
     }
     let secrets = keys.0.load_full();
-    let known = proofs.iter().enumerate().find_map(|(number, shown)| {
-        let fits = |secret: &&Secret| proof::is_proven(secret, binding, CALLS, &[], shown);
-        Some((number, shown, secrets.iter().find(fits)?))
+    let matched = proofs.iter().enumerate().find_map(|(number, shown)| {
+        let is_valid = |secret: &&Secret| proof::verify(secret, binding, CLIENT_LABEL, &[], shown);
+        Some((number, shown, secrets.iter().find(is_valid)?))
     });
-    let (chosen, said) = match known {
+    let (chosen, response) = match matched {
         Some((number, shown, secret)) => {
-            (u8::try_from(number).unwrap_or(NONE_FITS), proof::prove(secret, binding, ANSWERS, &[shown]))
+            (u8::try_from(number).unwrap_or(NO_MATCH), proof::prove(secret, binding, SERVER_LABEL, &[shown]))
         }
-        None => (NONE_FITS, Proof::default()),
+        None => (NO_MATCH, Proof::default()),
     };
-    stream.write_all(&[&[chosen], said.as_slice()].concat()).await?;
+    stream.write_all(&[&[chosen], response.as_slice()].concat()).await?;
     stream.flush().await?;
-    Ok(known.is_some())
+    Ok(matched.is_some())
 }
 
 #[cfg(test)]
@@ -134,56 +138,59 @@ mod tests {
     use super::*;
     use crate::member::Role;
     use crate::testing::{NOW, member};
-    use crate::tls::{Credentials, Peer, Rejected, explain};
+    use crate::tls::{AcceptError, Credentials, Peer, explain};
 
-    /// A server that has no certificate yet, and these keys.
-    async fn meet(theirs: Vec<Secret>, ours: Vec<Secret>) -> (Result<(), String>, Result<Peer, Rejected>) {
+    /// Connects a client with the keys `ours` to a server that has the keys `theirs` and no certificate yet.
+    async fn connect_with_keys(
+        theirs: Vec<Secret>,
+        ours: Vec<Secret>,
+    ) -> (Result<(), String>, Result<Peer, AcceptError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let credentials = Credentials::provisional(&member(Role::Server, "s1", 1), NOW).unwrap();
-        let acceptor = credentials.acceptor_for(Keys::new(theirs));
+        let acceptor = credentials.acceptor_with_keys(Keys::new(theirs));
         let connector = KeyConnector::new(Keys::new(ours));
         let accepting = async { acceptor.accept(listener.accept().await.unwrap().0).await };
-        let (dialled, accepted) = tokio::join!(connector.dial(&addr), accepting);
-        let said = |error: io::Error| explain(&error).unwrap_or_else(|| error.to_string());
-        (dialled.map(drop).map_err(said), accepted.map(|(_, peer)| peer))
+        let (dialed, accepted) = tokio::join!(connector.dial(&addr), accepting);
+        let to_message = |error: io::Error| explain(&error).unwrap_or_else(|| error.to_string());
+        (dialed.map(drop).map_err(to_message), accepted.map(|(_, peer)| peer))
     }
 
     #[tokio::test]
-    async fn who_has_the_key_is_known_and_nobody_else_without_any_certificate() {
-        let (dialled, accepted) = meet(vec![[7; 32]], vec![[7; 32]]).await;
-        assert_eq!(dialled, Ok(()));
+    async fn only_peers_with_the_key_are_accepted() {
+        let (dialed, accepted) = connect_with_keys(vec![[7; 32]], vec![[7; 32]]).await;
+        assert_eq!(dialed, Ok(()));
         let peer = accepted.unwrap();
-        assert!(peer.knows_key && peer.identity.is_none());
-        let (dialled, accepted) = meet(vec![[7; 32]], vec![[8; 32]]).await;
-        assert!(dialled.unwrap_err().contains("have different key files"));
-        assert!(matches!(accepted, Err(Rejected::Key)), "{accepted:?}");
-        let (dialled, accepted) = meet(vec![[7; 32]], vec![]).await;
-        assert!(dialled.is_err() && accepted.is_err(), "no proof is none");
+        assert!(peer.has_cluster_key && peer.identity.is_none());
+        let (dialed, accepted) = connect_with_keys(vec![[7; 32]], vec![[8; 32]]).await;
+        assert!(dialed.unwrap_err().contains("have different key files"));
+        assert!(matches!(accepted, Err(AcceptError::WrongKey)), "{accepted:?}");
+        let (dialed, accepted) = connect_with_keys(vec![[7; 32]], vec![]).await;
+        assert!(dialed.is_err() && accepted.is_err(), "a client without keys is rejected");
     }
 
     #[tokio::test]
-    async fn while_the_key_is_changed_old_and_new_meet() {
+    async fn old_and_new_keys_work_during_rotation() {
         let (new, old) = ([9; 32], [7; 32]);
         for (theirs, ours) in
             [(vec![new, old], vec![old]), (vec![old], vec![new, old]), (vec![new], vec![new, old])]
         {
-            let (dialled, accepted) = meet(theirs, ours).await;
-            assert_eq!(dialled, Ok(()));
-            assert!(accepted.unwrap().knows_key);
+            let (dialed, accepted) = connect_with_keys(theirs, ours).await;
+            assert_eq!(dialed, Ok(()));
+            assert!(accepted.unwrap().has_cluster_key);
         }
     }
 
     #[tokio::test]
-    async fn somebody_who_echoes_proofs_is_not_believed() {
+    async fn reflected_proof_is_rejected() {
         let (mut here, mut there) = tokio::io::duplex(1024);
         let echo = async {
-            let mut said = [0; 33];
-            there.read_exact(&mut said).await.unwrap();
-            said[0] = 0;
-            there.write_all(&said).await.unwrap();
+            let mut buffer = [0; 33];
+            there.read_exact(&mut buffer).await.unwrap();
+            buffer[0] = 0;
+            there.write_all(&buffer).await.unwrap();
         };
-        let (called, ()) = tokio::join!(call(&mut here, &Binding([1; 32]), &[[7; 32]]), echo);
+        let (called, ()) = tokio::join!(client_exchange(&mut here, &Binding([1; 32]), &[[7; 32]]), echo);
         assert!(called.is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! TLS between members, and for people: version 1.3 alone, certificates of the cluster's CA alone, no session is ever resumed, so that
-//! every connection is judged by what holds when it is made.
+//! TLS for members and clients. Only TLS 1.3 and certificates from the cluster's CA are accepted. Session
+//! resumption is disabled, so every connection is verified against the current CAs and revocation list.
 
 mod accept;
 mod connect;
@@ -15,30 +15,32 @@ mod verifier;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-pub use accept::{Acceptor, Peer, Rejected};
-pub use connect::{Connector, binding, unproven};
+pub use accept::{AcceptError, Acceptor, Peer};
+pub use connect::{Connector, binding, unverified};
 pub use credentials::Credentials;
-pub use errors::{explain, in_words};
-pub use external::{ExternalTls, Files};
-pub use foreign::is_of_another_ca;
+pub use errors::{explain, with_explanation};
+pub use external::{ExternalTls, ExternalTlsOptions};
+pub use foreign::is_unknown_ca;
 pub use keyed::{KEYS_MAX, KeyConnector, Keys};
 use rustls::crypto::{CryptoProvider, ring};
-/// A connection that was made.
+/// The client side of a TLS connection.
 pub use tokio_rustls::client::TlsStream;
-/// A connection that was accepted.
+/// The server side of a TLS connection.
 pub use tokio_rustls::server::TlsStream as Accepted;
-pub use trust::{BadTrust, Trust};
-pub use verifier::{Expected, VerifyError};
+pub use trust::{Trust, TrustError};
+pub use verifier::{ExpectedServer, VerifyError};
 
 /// Timeout for connecting plus the TLS handshake.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Named in every configuration, so that it does not matter what else a program installs.
+/// The crypto provider. Passed to every configuration explicitly, so that the process-wide default has no
+/// effect.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
-/// What is exported from a handshake for [`crate::proof`]; not what RFC 9266 exports, which other programs may use.
+/// The TLS exporter label for [`crate::proof`]. It differs from the label of RFC 9266, which other programs
+/// may use.
 const BINDING_LABEL: &[u8] = b"EXPORTER-minijob-proof";
-/// gRPC, and the JSON endpoints.
+/// The ALPN protocols for gRPC and for the JSON endpoints.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! How signatures are checked, whoever is judged by them: as the provider does.
+//! Handshake signature verification, shared by all certificate verifiers.
 
-/// The part of a verifier that is not about whom to believe.
+/// Implements a verifier's signature methods by delegating to the crypto provider.
 macro_rules! checks_signatures {
     () => {
         fn verify_tls12_signature(

@@ -1,4 +1,4 @@
-//! The CAs that are believed.
+//! The set of trusted CAs.
 
 use std::sync::Arc;
 
@@ -7,76 +7,73 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
 use super::PROVIDER;
-use crate::identity::pem_of;
+use crate::identity::encode_pem;
 
-/// Maximum number of trusted CAs: two during a rotation, doubled for slow members.
+/// Maximum number of trusted CAs: two during a rotation, doubled to allow for members that lag behind.
 const TRUSTED_MAX: usize = 4;
 
-/// The CAs that are believed: the cluster's, and beside it the next one while it is changed.
+/// The trusted CAs: the cluster's current CA and, during a rotation, the next one.
 #[derive(Debug)]
 pub struct Trust {
     pem: String,
     pub(super) roots: Arc<RootCertStore>,
-    /// None where nobody is believed, which the library takes for a mistake.
+    /// `None` if no CA is trusted, because rustls rejects an empty root store.
     pub(super) clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-/// Why a text names no CAs.
+/// The reason why a CA bundle is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTrust {
-    /// It has none.
-    #[error("it holds no certificate of a CA: it must be the file `ca.pem` of a server's data directory")]
-    Nothing,
-    /// It has too many.
-    #[error(
-        "it holds more than {TRUSTED_MAX} certificates: it must be the file `ca.pem` of a server's data directory"
-    )]
+pub enum TrustError {
+    #[error("no CA certificate found: use the `ca.pem` from a server's data directory")]
+    Empty,
+    #[error("more than {TRUSTED_MAX} certificates found: use the `ca.pem` from a server's data directory")]
     TooMany,
-    /// One is damaged, or is no CA's.
+    /// The certificate at this position, counted from 1, is corrupt or not a CA certificate.
     #[error(
-        "certificate {0} in it is damaged or not one of a CA: it must be the file `ca.pem` of a server's data directory"
+        "certificate {0} is corrupt or not a CA certificate: use the `ca.pem` from a server's data directory"
     )]
-    NotOfCa(usize),
+    NotACa(usize),
 }
 
 impl Trust {
-    /// Reads certificates of CAs (PEM); what else the text has is left out.
+    /// Parses a PEM bundle of CA certificates. Other PEM blocks are ignored.
     ///
     /// # Errors
-    /// See [`BadTrust`].
-    pub fn from_pem(text: &str) -> Result<Self, BadTrust> {
-        let parts = pem::parse_many(text).map_err(|_| BadTrust::Nothing)?;
+    /// Returns [`TrustError`] if there are no certificates, more than four, or one that is not a valid CA
+    /// certificate.
+    pub fn from_pem(text: &str) -> Result<Self, TrustError> {
+        let parts = pem::parse_many(text).map_err(|_| TrustError::Empty)?;
         let certificates: Vec<_> =
             parts.iter().filter(|part| part.tag() == "CERTIFICATE").map(pem::Pem::contents).collect();
         if certificates.len() > TRUSTED_MAX {
-            return Err(BadTrust::TooMany);
+            return Err(TrustError::TooMany);
         }
         let (mut roots, mut pem) = (RootCertStore::empty(), String::new());
         for (at, certificate) in certificates.into_iter().enumerate() {
-            let bad = BadTrust::NotOfCa(at + 1);
+            let bad = TrustError::NotACa(at + 1);
             let is_ca =
                 x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca());
             if !is_ca || roots.add(certificate.to_vec().into()).is_err() {
                 return Err(bad);
             }
-            pem += &pem_of("CERTIFICATE", certificate);
+            pem += &encode_pem("CERTIFICATE", certificate);
         }
         let roots = Arc::new(roots);
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone())
             .allow_unauthenticated()
             .clear_root_hint_subjects()
             .build()
-            .map_err(|_| BadTrust::Nothing)?;
+            .map_err(|_| TrustError::Empty)?;
         Ok(Self { pem, roots, clients: Some(clients) })
     }
 
-    /// Believes nobody: before there is a CA.
+    /// Returns a set that trusts no CA, for use before enrollment.
     #[must_use]
-    pub fn nobody() -> Self {
+    pub fn empty() -> Self {
         Self { pem: String::new(), roots: Arc::new(RootCertStore::empty()), clients: None }
     }
 
-    /// Returns them as text.
+    /// Returns the CA certificates as PEM.
     #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
@@ -90,22 +87,22 @@ mod tests {
     use crate::testing::{self, NOW, member};
 
     #[test]
-    fn two_cas_are_believed_while_one_takes_the_place_of_the_other() {
+    fn two_cas_are_trusted_during_rotation() {
         let both = testing::ca().secret_pem() + &testing::ca().certificate_pem();
         let trust = Trust::from_pem(&both).unwrap();
         assert_eq!(trust.roots.len(), 2);
-        assert!(!trust.pem().contains("PRIVATE"), "a key that stands beside is not passed on");
+        assert!(!trust.pem().contains("PRIVATE"), "private keys are dropped");
         assert_eq!(Trust::from_pem(trust.pem()).unwrap().pem(), trust.pem());
     }
 
     #[test]
-    fn what_names_no_ca_is_refused() {
+    fn invalid_ca_bundle_is_rejected() {
         let ca = testing::ca();
-        let own = testing::issue(&ca, &member(Role::Server, "s1", 1), NOW);
-        let of = |text: &str| Trust::from_pem(text).map(drop).unwrap_err();
-        assert_eq!(of(""), BadTrust::Nothing);
-        assert_eq!(of("nonsense"), BadTrust::Nothing);
-        assert_eq!(of(&(ca.certificate_pem() + &own.secret_pem())), BadTrust::NotOfCa(2));
-        assert_eq!(of(&ca.certificate_pem().repeat(TRUSTED_MAX + 1)), BadTrust::TooMany);
+        let identity = testing::issue(&ca, &member(Role::Server, "s1", 1), NOW);
+        let error_of = |text: &str| Trust::from_pem(text).map(drop).unwrap_err();
+        assert_eq!(error_of(""), TrustError::Empty);
+        assert_eq!(error_of("nonsense"), TrustError::Empty);
+        assert_eq!(error_of(&(ca.certificate_pem() + &identity.secret_pem())), TrustError::NotACa(2));
+        assert_eq!(error_of(&ca.certificate_pem().repeat(TRUSTED_MAX + 1)), TrustError::TooMany);
     }
 }

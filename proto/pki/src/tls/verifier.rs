@@ -12,69 +12,68 @@ use rustls::{CertificateError, DistinguishedName, Error, OtherError};
 
 use super::signatures::checks_signatures;
 use super::{Credentials, PROVIDER};
-use crate::certificate::{self, NoMember};
+use crate::certificate::{self, CertificateInfoError};
 use crate::member::{Member, Role};
 
-/// Which server is meant. Without a name and an id: any of the cluster.
+/// The server that a client expects to reach. Without a name and an ID, any server of the cluster is
+/// accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Expected {
-    /// What people call it.
+pub struct ExpectedServer {
     pub name: Option<String>,
-    /// Its id.
     pub id: Option<u64>,
 }
 
-/// Why a peer whose certificate the cluster's CA made is not believed.
+/// The reason why a peer is rejected although the cluster's CA issued its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
-    /// An agent answers where a server should.
-    #[error("{0} answers there, which is no server: look at the address")]
+    /// The peer is an agent, but a server was expected.
+    #[error("the peer is {0}, not a server: check the address")]
     NotAServer(Member),
-    /// Another server answers.
+    /// The peer is not the expected server.
     #[error(
-        "{found} answers there, `{meant}` is meant: a machine was replaced or two have swapped addresses; look at `minijob server members`"
+        "the peer is {found}, expected `{expected}`: a server was replaced, or two servers swapped addresses; check `minijob server members`"
     )]
-    Another {
-        /// Who answers.
+    WrongServer {
         found: Member,
-        /// Name or id of who should.
-        meant: String,
+        /// The name or ID of the expected server.
+        expected: String,
     },
-    /// It names nobody.
-    #[error("what answers there is no member of the cluster")]
-    Nobody(#[source] NoMember),
+    /// The certificate does not identify a member.
+    #[error("the peer is not a member of the cluster")]
+    NotAMember(#[source] CertificateInfoError),
 }
 
-impl Expected {
-    /// Decides whether a server is the one that is meant.
+impl ExpectedServer {
+    /// Checks that `found` is the expected server.
     ///
     /// # Errors
-    /// [`VerifyError::NotAServer`], [`VerifyError::Another`]
+    /// Returns [`VerifyError::NotAServer`] for an agent, and [`VerifyError::WrongServer`] if the name or ID
+    /// differs.
     pub fn accept(&self, found: &Member) -> Result<(), VerifyError> {
         if found.role != Role::Server {
             return Err(VerifyError::NotAServer(found.clone()));
         }
-        let another = |meant: String| VerifyError::Another { found: found.clone(), meant };
+        let wrong_server = |expected: String| VerifyError::WrongServer { found: found.clone(), expected };
         match (&self.name, self.id) {
-            (Some(name), _) if !name.eq_ignore_ascii_case(&found.name) => Err(another(name.clone())),
-            (_, Some(id)) if id != found.id => Err(another(proto::ids::ServerId(id).to_string())),
+            (Some(name), _) if !name.eq_ignore_ascii_case(&found.name) => Err(wrong_server(name.clone())),
+            (_, Some(id)) if id != found.id => Err(wrong_server(proto::ids::ServerId(id).to_string())),
             _ => Ok(()),
         }
     }
 }
 
-/// Judges servers.
+/// Verifies server certificates.
 #[derive(Debug)]
-pub(super) struct Servers {
+pub(super) struct ServerVerifier {
     pub(super) credentials: Credentials,
-    pub(super) expected: Expected,
+    pub(super) expected: ExpectedServer,
 }
 
-/// Judges who connects, if it shows anything.
+/// Verifies client certificates, which are optional.
 #[derive(Debug)]
-pub(super) struct Members(pub(super) Credentials);
+pub(super) struct ClientVerifier(pub(super) Credentials);
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -84,29 +83,29 @@ impl ServerCertVerifier for Servers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, now) = (&self.credentials.believed().roots, no_earlier(&self.credentials, now));
+        let (roots, now) = (&self.credentials.trust().roots, clamp_time(&self.credentials, now));
         let algorithms = PROVIDER.signature_verification_algorithms.all;
-        // None in between: the CA signs every certificate itself.
+        // There are no intermediates, because the CA signs every certificate directly.
         let signed = verify_server_cert_signed_by_trust_anchor(&parsed, roots, &[], now, algorithms);
         let member = match (signed, certificate::read(certificate)) {
-            // Agents' certificates are not for this use, which says nothing to a person.
+            // Agent certificates lack the server-auth key usage. Report this with a clearer error.
             (
                 Err(Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. })),
                 Ok(identity),
             ) => {
-                return Err(other(VerifyError::NotAServer(identity.member)));
+                return Err(to_tls_error(VerifyError::NotAServer(identity.member)));
             }
             (Err(error), _) => return Err(error),
-            (Ok(()), read) => member(&self.credentials, read)?,
+            (Ok(()), read) => unrevoked_member(&self.credentials, read)?,
         };
-        self.expected.accept(&member).map_err(other)?;
+        self.expected.accept(&member).map_err(to_tls_error)?;
         Ok(ServerCertVerified::assertion())
     }
 
     checks_signatures!();
 }
 
-impl ClientCertVerifier for Members {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -121,38 +120,38 @@ impl ClientCertVerifier for Members {
         _: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let now = no_earlier(&self.0, now);
-        let believed = self.0.believed();
-        let clients = believed.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        let now = clamp_time(&self.0, now);
+        let trust = self.0.trust();
+        let clients = trust.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let verified = clients.verify_client_cert(certificate, &[], now)?;
-        member(&self.0, certificate::read(certificate))?;
+        unrevoked_member(&self.0, certificate::read(certificate))?;
         Ok(verified)
     }
 
     checks_signatures!();
 }
 
-/// Returns the member, unless it was thrown out.
-fn member(
+/// Returns the certificate's member, or an error if it is revoked.
+fn unrevoked_member(
     credentials: &Credentials,
-    read: Result<certificate::CertificateInfo, NoMember>,
+    read: Result<certificate::CertificateInfo, CertificateInfoError>,
 ) -> Result<Member, Error> {
-    let member = read.map_err(|error| other(VerifyError::Nobody(error)))?.member;
-    if credentials.denies(member.id) {
+    let member = read.map_err(|error| to_tls_error(VerifyError::NotAMember(error)))?.member;
+    if credentials.is_revoked(member.id) {
         return Err(CertificateError::Revoked.into());
     }
     Ok(member)
 }
 
-/// A machine that lost its clock (a board without a battery begins in 1970) would find every certificate not valid yet. Its own proves that
-/// it is later than that.
-fn no_earlier(credentials: &Credentials, now: UnixTime) -> UnixTime {
-    let own = Duration::from_millis(credentials.begins_at().0);
-    UnixTime::since_unix_epoch(own.max(Duration::from_secs(now.as_secs())))
+/// Raises `now` to the start of this member's own certificate. A host without a battery-backed clock boots in
+/// 1970, and would otherwise reject every certificate as not yet valid.
+fn clamp_time(credentials: &Credentials, now: UnixTime) -> UnixTime {
+    let not_before = Duration::from_millis(credentials.not_before().0);
+    UnixTime::since_unix_epoch(not_before.max(Duration::from_secs(now.as_secs())))
 }
 
-fn other(mistrust: VerifyError) -> Error {
-    CertificateError::Other(OtherError(Arc::new(mistrust))).into()
+fn to_tls_error(error: VerifyError) -> Error {
+    CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
 #[cfg(test)]
@@ -171,98 +170,106 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_millis(time.0))
     }
 
-    fn person(ca: &Ca) -> Credentials {
-        Credentials::of_person(testing::trust(ca))
+    fn client(ca: &Ca) -> Credentials {
+        Credentials::for_client(testing::trust(ca))
     }
 
-    fn server_said(credentials: &Credentials, expected: Expected, own: &Identity, now: Timestamp) -> String {
-        let judge = Servers { credentials: credentials.clone(), expected };
+    fn verify_server(
+        credentials: &Credentials,
+        expected: ExpectedServer,
+        own: &Identity,
+        now: Timestamp,
+    ) -> String {
+        let verifier = ServerVerifier { credentials: credentials.clone(), expected };
         let certificate = own.certificate().into();
         let name = ServerName::try_from("x").unwrap();
-        let judged = judge.verify_server_cert(&certificate, &[], &name, &[], at(now));
-        judged.map_or_else(|error| explain(&error).unwrap(), |_| "believed".into())
+        let result = verifier.verify_server_cert(&certificate, &[], &name, &[], at(now));
+        result.map_or_else(|error| explain(&error).unwrap(), |_| "trusted".into())
     }
 
-    fn member_said(credentials: &Credentials, own: &Identity, now: Timestamp) -> String {
-        let judged = Members(credentials.clone()).verify_client_cert(&own.certificate().into(), &[], at(now));
-        judged.map_or_else(|error| explain(&error).unwrap(), |_| "believed".into())
+    fn verify_member(credentials: &Credentials, own: &Identity, now: Timestamp) -> String {
+        let result =
+            ClientVerifier(credentials.clone()).verify_client_cert(&own.certificate().into(), &[], at(now));
+        result.map_or_else(|error| explain(&error).unwrap(), |_| "trusted".into())
     }
 
     #[test]
-    fn the_server_that_is_meant_is_believed_and_another_is_named() {
+    fn expected_server_is_trusted_and_mismatch_is_reported() {
         let ca = testing::ca();
         let own = testing::issue(&ca, &member(Role::Server, "s1", 7), NOW);
-        let meant = |name: Option<&str>, id| {
-            let expected = Expected { name: name.map(str::to_owned), id };
-            server_said(&person(&ca), expected, &own, NOW)
+        let verify = |name: Option<&str>, id| {
+            let expected = ExpectedServer { name: name.map(str::to_owned), id };
+            verify_server(&client(&ca), expected, &own, NOW)
         };
         for (name, id) in [(None, None), (Some("s1"), None), (Some("S1"), Some(7)), (None, Some(7))] {
-            assert_eq!(meant(name, id), "believed");
+            assert_eq!(verify(name, id), "trusted");
         }
         assert!(
-            meant(Some("s2"), None).contains("server `s1` answers there, `s2` is meant"),
+            verify(Some("s2"), None).contains("the peer is server `s1`, expected `s2`"),
             "{}",
-            meant(Some("s2"), None)
+            verify(Some("s2"), None)
         );
-        assert!(meant(Some("s1"), Some(8)).contains("is meant"));
+        assert!(verify(Some("s1"), Some(8)).contains(", expected `"));
     }
 
     #[test]
-    fn who_has_another_ca_has_expired_or_has_another_role_is_not_believed_as_a_server() {
+    fn server_with_wrong_ca_validity_or_role_is_rejected() {
         let (ca, other) = (testing::ca(), testing::ca());
         let server = member(Role::Server, "s1", 7);
-        let of = |own: &Identity, now| server_said(&person(&ca), Expected::default(), own, now);
+        let verify = |own: &Identity, now| verify_server(&client(&ca), ExpectedServer::default(), own, now);
         let fine = testing::issue(&ca, &server, NOW);
-        assert!(of(&testing::issue(&other, &server, NOW), NOW).contains("another cluster"));
-        let expired = of(&fine, NOW.plus(DAY * 31));
+        assert!(verify(&testing::issue(&other, &server, NOW), NOW).contains("another cluster"));
+        let expired = verify(&fine, NOW.plus(DAY * 31));
         assert!(expired.contains("expired on 2027-02-14") && expired.contains("clock"), "{expired}");
-        let early = of(&fine, Timestamp(NOW.0 - 2 * 24 * 3600 * 1000));
+        let early = verify(&fine, Timestamp(NOW.0 - 2 * 24 * 3600 * 1000));
         assert!(early.contains("not valid before") && early.contains("clock"), "{early}");
-        let agent = of(&testing::issue(&ca, &member(Role::Agent, "a", 7), NOW), NOW);
-        assert!(agent.contains("agent `a` answers there, which is no server"), "{agent}");
+        let agent = verify(&testing::issue(&ca, &member(Role::Agent, "a", 7), NOW), NOW);
+        assert!(agent.contains("the peer is agent `a`, not a server"), "{agent}");
     }
 
     #[test]
-    fn members_of_both_roles_are_believed_and_others_are_not() {
+    fn valid_members_of_both_roles_are_trusted() {
         let (ca, other) = (testing::ca(), testing::ca());
-        let of = |own: &Identity, now| member_said(&person(&ca), own, now);
+        let verify = |own: &Identity, now| verify_member(&client(&ca), own, now);
         for role in [Role::Server, Role::Agent] {
             let fine = testing::issue(&ca, &member(role, "x", 1), NOW);
-            assert_eq!(of(&fine, NOW), "believed");
-            assert!(of(&fine, NOW.plus(DAY * 31)).contains("expired"));
-            assert!(of(&testing::issue(&other, &member(role, "x", 1), NOW), NOW).contains("another cluster"));
+            assert_eq!(verify(&fine, NOW), "trusted");
+            assert!(verify(&fine, NOW.plus(DAY * 31)).contains("expired"));
+            assert!(
+                verify(&testing::issue(&other, &member(role, "x", 1), NOW), NOW).contains("another cluster")
+            );
         }
     }
 
     #[test]
-    fn who_was_thrown_out_is_a_stranger_until_the_list_changes() {
+    fn revoked_member_is_rejected_until_reinstated() {
         let ca = testing::ca();
-        let credentials = person(&ca);
+        let credentials = client(&ca);
         let own = testing::issue(&ca, &member(Role::Server, "s1", 7), NOW);
-        credentials.deny([7, 8].into());
-        assert!(member_said(&credentials, &own, NOW).contains("thrown out"));
-        assert!(server_said(&credentials, Expected::default(), &own, NOW).contains("thrown out"));
-        credentials.deny([8].into());
-        assert_eq!(member_said(&credentials, &own, NOW), "believed");
+        credentials.set_revoked([7, 8].into());
+        assert!(verify_member(&credentials, &own, NOW).contains("was revoked"));
+        assert!(verify_server(&credentials, ExpectedServer::default(), &own, NOW).contains("was revoked"));
+        credentials.set_revoked([8].into());
+        assert_eq!(verify_member(&credentials, &own, NOW), "trusted");
     }
 
     #[test]
-    fn another_ca_is_believed_as_soon_as_it_is_trusted() {
+    fn added_ca_is_trusted_immediately() {
         let (old, new) = (testing::ca(), testing::ca());
-        let credentials = person(&old);
+        let credentials = client(&old);
         let own = testing::issue(&new, &member(Role::Agent, "a", 1), NOW);
-        assert_ne!(member_said(&credentials, &own, NOW), "believed");
-        credentials.trust(Trust::from_pem(&(old.certificate_pem() + &new.certificate_pem())).unwrap());
-        assert_eq!(member_said(&credentials, &own, NOW), "believed");
+        assert_ne!(verify_member(&credentials, &own, NOW), "trusted");
+        credentials.set_trust(Trust::from_pem(&(old.certificate_pem() + &new.certificate_pem())).unwrap());
+        assert_eq!(verify_member(&credentials, &own, NOW), "trusted");
     }
 
     #[test]
-    fn a_member_that_lost_its_clock_goes_by_its_own_certificate() {
+    fn own_certificate_is_lower_bound_for_the_clock() {
         let ca = testing::ca();
         let peer = testing::issue(&ca, &member(Role::Server, "s1", 7), NOW);
         let own = testing::issue(&ca, &member(Role::Agent, "a", 1), NOW);
-        let credentials = Credentials::of_member(own, testing::trust(&ca));
-        assert_eq!(server_said(&credentials, Expected::default(), &peer, Timestamp(0)), "believed");
-        assert_ne!(server_said(&person(&ca), Expected::default(), &peer, Timestamp(0)), "believed");
+        let credentials = Credentials::for_member(own, testing::trust(&ca));
+        assert_eq!(verify_server(&credentials, ExpectedServer::default(), &peer, Timestamp(0)), "trusted");
+        assert_ne!(verify_server(&client(&ca), ExpectedServer::default(), &peer, Timestamp(0)), "trusted");
     }
 }

@@ -18,16 +18,16 @@ pub struct Observed {
     /// Subjects that have recovered and still have an open alert.
     pub resolved: BTreeMap<String, Resolved>,
     /// One-time notifications, such as a task start.
-    pub moments: Vec<Condition>,
+    pub one_shots: Vec<Condition>,
 }
 
-/// The end of a problem.
+/// The resolution of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolved {
     /// When the recovery was first observed.
     pub since: Timestamp,
     /// `stopped`, `complete` or `purged` if the end is final. Empty if the subject runs and could fail again.
-    pub how: &'static str,
+    pub reason: &'static str,
 }
 
 impl Observed {
@@ -63,7 +63,7 @@ impl Observed {
         let open: BTreeSet<&String> = state.alerts.open.values().map(|alert| &alert.subject).collect();
         for subject in &open {
             if !self.firing.contains_key(*subject) && !self.unknown.contains(*subject) {
-                self.resolved.entry((*subject).clone()).or_insert(Resolved { since: now, how: "" });
+                self.resolved.entry((*subject).clone()).or_insert(Resolved { since: now, reason: "" });
             }
         }
         self.resolved.retain(|subject, _| open.contains(subject));
@@ -84,10 +84,10 @@ impl Observed {
                 self.resolved.remove(&subject);
                 self.unknown.insert(subject);
             }
-            SubjectStatus::Resolved(how) => {
+            SubjectStatus::Resolved(reason) => {
                 let known = self.resolved.get(&subject);
-                if had_problem || known.is_some_and(|known| known.how != how) {
-                    self.resolved.insert(subject, Resolved { since: now, how });
+                if had_problem || known.is_some_and(|known| known.reason != reason) {
+                    self.resolved.insert(subject, Resolved { since: now, reason });
                 }
             }
         }

@@ -7,10 +7,10 @@ use proto::time::Timestamp;
 use super::{Controller, Step};
 use crate::state::{Kind, MIN_HEALTHY_TIME, State};
 
-/// Most allocations in one proposal: keeps an entry small.
+/// The maximum number of allocations per command, which keeps log entries small.
 const BATCH: usize = 1000;
 
-/// See the module.
+/// Marks allocations as healthy after the minimum healthy time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AllocHealthController;
 
@@ -18,13 +18,13 @@ impl Controller for AllocHealthController {
     fn decide(&self, state: &State, now: Timestamp) -> Step {
         let due = |since: &Timestamp| since.plus(MIN_HEALTHY_TIME);
         let healthy: Vec<AllocId> = state
-            .settling
+            .stabilizing
             .iter()
             .take_while(|(since, _)| due(since) <= now)
             .take(BATCH)
             .map(|(_, id)| *id)
             .collect();
-        let next = state.settling.iter().nth(healthy.len()).map(|(since, _)| due(since));
+        let next = state.stabilizing.iter().nth(healthy.len()).map(|(since, _)| due(since));
         let proposals = if healthy.is_empty() { Vec::new() } else { vec![Kind::PutHealth { healthy }] };
         Step { proposals, wake_at: next }
     }

@@ -5,9 +5,9 @@
 use proto::time::Timestamp;
 
 use super::{Controller, Step};
-use crate::state::{DrainStep, Due, Kind, State};
+use crate::state::{DrainAction, DrainStep, Kind, State};
 
-/// See the module.
+/// Proposes the next step for each draining node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DrainController;
 
@@ -15,10 +15,12 @@ impl Controller for DrainController {
     fn decide(&self, state: &State, now: Timestamp) -> Step {
         let mut step = Step::default();
         for node in state.nodes.draining() {
-            match state.drain_due(*node, now) {
-                Due::Later(None) => {}
-                Due::Later(Some(at)) => step.wake_at = Some(step.wake_at.map_or(at, |wake| wake.min(at))),
-                Due::Stop { .. } | Due::Complete => {
+            match state.next_drain_action(*node, now) {
+                DrainAction::Wait(None) => {}
+                DrainAction::Wait(Some(at)) => {
+                    step.wake_at = Some(step.wake_at.map_or(at, |wake| wake.min(at)))
+                }
+                DrainAction::Stop { .. } | DrainAction::Complete => {
                     step.proposals.push(Kind::DrainNode { node: *node, step: DrainStep::Advance });
                 }
             }

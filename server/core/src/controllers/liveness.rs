@@ -10,36 +10,39 @@ use proto::time::BootTime;
 use crate::state::{LivenessChange, NodeRecord, State};
 
 /// Time that nodes have to reconnect after a restore. Their agents may need new server addresses.
-pub const RESTORED_NODES_WITHIN: Duration = Duration::from_secs(60);
+pub const RESTORE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-/// How often leases are looked at while one of them is near its end: what a loss is told late by, at most.
+/// The check interval while a lease is close to expiry. It bounds the delay in detecting a lost node.
 const TICK: Duration = Duration::from_millis(100);
-/// How often while none is: an idle server sleeps.
-const NAP: Duration = Duration::from_secs(1);
-/// What is near. More than a nap: a pause of this process that no look has noticed is over by then, and its heartbeats are read.
-const NEAR: Duration = Duration::from_millis(1500);
+/// The check interval while no lease is close to expiry, so that an idle server rarely wakes up.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A lease with this much time left is close to expiry. It exceeds `IDLE_INTERVAL`, so the heartbeats that
+/// queued up during an unnoticed process pause are read before the lease expires.
+const NEAR_EXPIRY: Duration = Duration::from_millis(1500);
 
-/// The leases that a leader has granted.
+/// The node leases that the leader has granted.
 #[derive(Clone, Debug)]
 pub struct Leases {
     until: BTreeMap<NodeId, (Generation, BootTime)>,
-    next_look: BootTime,
-    /// The state that the leases were last compared with: in a quiet cluster the same one is looked at again and again.
+    next_check: BootTime,
+    /// The revision that the leases were last synchronized with. An idle cluster skips the synchronization.
     seen: Option<Revision>,
 }
 
 impl Leases {
-    /// Begins a reign: every node that was up gets one fresh lease, and no more.
+    /// Starts a leader epoch by granting one fresh lease to every node that is up.
     #[must_use]
     pub fn begin(state: &State, now: BootTime) -> Self {
         let up = state.nodes.iter().filter(|(_, node)| node.liveness == Liveness::Up);
         let until =
             up.map(|(id, node)| (*id, (node.generation, now.plus(first_lease(state, node))))).collect();
-        Self { until, next_look: now.plus(TICK), seen: None }
+        Self { until, next_check: now.plus(TICK), seen: None }
     }
 
-    /// Renews the lease of a node's session. An older session's heartbeat renews nothing. A lease may become shorter by it: when
-    /// leases shall be shorter from now on, the answer to this heartbeat tells the agent to send the next one soon enough.
+    /// Renews a node's lease. A heartbeat from an older session is ignored.
+    ///
+    /// The lease gets shorter if `timeout` was lowered. This is safe because the heartbeat response gives the
+    /// agent the new interval.
     pub fn renew(&mut self, node: NodeId, generation: Generation, now: BootTime, timeout: Duration) {
         let lease = self.until.entry(node).or_insert((generation, now));
         if generation >= lease.0 {
@@ -47,15 +50,15 @@ impl Leases {
         }
     }
 
-    /// Returns when to look again: soon while a lease is near its end, else after a nap. A registration that comes meanwhile begins
-    /// with a whole lease.
+    /// Returns when to check the leases next. A node that registers before then gets a full lease at that
+    /// check.
     #[must_use]
-    pub const fn next_look(&self) -> BootTime {
-        self.next_look
+    pub const fn next_check(&self) -> BootTime {
+        self.next_check
     }
 
-    /// Returns the nodes that are up and have been silent for half of a lease at least. One that answers has been for a heartbeat, a third of it, at
-    /// most.
+    /// Returns the nodes that are up but have been silent for at least half a lease. A healthy node is silent
+    /// for at most a third of a lease.
     #[must_use]
     pub fn silent(&self, state: &State, now: BootTime) -> Vec<NodeId> {
         let soon = now.plus(state.settings.node_timeout / 2);
@@ -64,37 +67,39 @@ impl Leases {
         leases.map(|(id, _)| *id).filter(is_up).collect()
     }
 
-    /// Returns the nodes whose lease has run out.
+    /// Returns the nodes whose lease has expired.
     ///
-    /// When this is called late - the process was paused, the machine suspended - every lease is extended by the lateness: the
-    /// heartbeats of that time are still to be read.
+    /// If the call is late, for example after a process pause, every lease is extended by the delay, because
+    /// the heartbeats from that period have not been read yet.
     pub fn decide(&mut self, state: &State, now: BootTime) -> Vec<LivenessChange> {
-        let late = now.since(self.next_look);
+        let late = now.since(self.next_check);
         if late > TICK {
             self.until.values_mut().for_each(|(_, until)| *until = until.plus(late));
         }
         if self.seen != Some(state.revision) {
-            self.follow(state, now);
+            self.sync_sessions(state, now);
             self.seen = Some(state.revision);
         }
-        let over = self.until.iter().filter(|(_, (_, until))| *until <= now);
-        let over = over.filter(|(id, (generation, _))| is_session(state, **id, *generation));
-        let end = |(node, (generation, _)): (&NodeId, &(Generation, _))| LivenessChange {
+        let expired = self.until.iter().filter(|(_, (_, until))| *until <= now);
+        let expired = expired.filter(|(id, (generation, _))| is_live_session(state, **id, *generation));
+        let to_down = |(node, (generation, _)): (&NodeId, &(Generation, _))| LivenessChange {
             node: *node,
             generation: *generation,
             liveness: Liveness::Down,
         };
-        let ended = over.map(end).collect();
+        let changes = expired.map(to_down).collect();
         let first = self.until.values().map(|(_, until)| until.since(now)).min();
-        let nap = first.map_or(NAP, |left| left.saturating_sub(NEAR).clamp(TICK, NAP));
-        self.next_look = now.plus(nap);
-        ended
+        let delay = first.map_or(IDLE_INTERVAL, |remaining| {
+            remaining.saturating_sub(NEAR_EXPIRY).clamp(TICK, IDLE_INTERVAL)
+        });
+        self.next_check = now.plus(delay);
+        changes
     }
 
-    /// Forgets the leases of sessions that are over, and gives a whole one to each node that has registered since the last look.
-    fn follow(&mut self, state: &State, now: BootTime) {
-        // A lease of an earlier session says nothing about this one: a node may have returned meanwhile.
-        self.until.retain(|id, (generation, _)| is_session(state, *id, *generation));
+    /// Drops the leases of ended sessions and grants a full lease to each newly registered node.
+    fn sync_sessions(&mut self, state: &State, now: BootTime) {
+        // The node may have registered again, so a lease of an earlier session does not apply.
+        self.until.retain(|id, (generation, _)| is_live_session(state, *id, *generation));
         let whole = now.plus(state.settings.node_timeout);
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.liveness == Liveness::Up) {
             self.until.entry(*id).or_insert((node.generation, whole));
@@ -102,19 +107,19 @@ impl Leases {
     }
 }
 
-/// Returns whether that is the present session of a node, and the node is up.
-fn is_session(state: &State, node: NodeId, generation: Generation) -> bool {
+/// Returns whether the node is up and `generation` is its current session.
+fn is_live_session(state: &State, node: NodeId, generation: Generation) -> bool {
     let node = state.nodes.get(&node);
     node.is_some_and(|node| node.liveness == Liveness::Up && node.generation == generation)
 }
 
-/// How long a node may be silent at the beginning of a reign. One that has not been heard of since a restore may have to find the
-/// servers first: what it runs must not be replaced meanwhile.
+/// Returns a node's first lease in a leader epoch. After a restore, a node that has not registered yet gets
+/// extra time to find the servers before its allocations are replaced.
 fn first_lease(state: &State, node: &NodeRecord) -> Duration {
     let timeout = state.settings.node_timeout;
     match state.restored {
         Some(restored) if node.registered <= restored.revision => {
-            timeout.max(RESTORED_NODES_WITHIN.saturating_sub(state.now.since(restored.at)))
+            timeout.max(RESTORE_GRACE_PERIOD.saturating_sub(state.now.since(restored.at)))
         }
         _ => timeout,
     }
@@ -130,7 +135,7 @@ mod tests {
     fn ticks(leases: &mut Leases, world: &World, from: BootTime, to: BootTime) -> Option<BootTime> {
         let mut now = from;
         while now < to {
-            now = leases.next_look().max(now.plus(Duration::from_millis(1)));
+            now = leases.next_check().max(now.plus(Duration::from_millis(1)));
             if !leases.decide(&world.state, now).is_empty() {
                 return Some(now);
             }
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_lost_when_its_lease_is_over_and_not_before() {
+    fn silent_node_is_lost_exactly_at_lease_expiry() {
         let world = World::new(1);
         let begin = BootTime(1_000_000);
         let mut leases = Leases::begin(&world.state, begin);
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_keep_a_node_and_those_of_an_older_session_do_not() {
+    fn only_current_session_heartbeats_renew_the_lease() {
         let mut world = World::new(1);
         let (begin, timeout) = (BootTime(1_000_000), 4 * SECOND);
         let mut leases = Leases::begin(&world.state, begin);
@@ -179,28 +184,28 @@ mod tests {
         leases.renew(world.node(0), Generation(1), now, SECOND);
         let lost = ticks(&mut leases, &world, now, now.plus(10 * SECOND)).expect("it is lost");
         let late = lost.since(now.plus(SECOND));
-        assert!(late <= NAP, "{late:?} late: the look that was due before the change is the last late one");
+        assert!(late <= IDLE_INTERVAL, "{late:?} late: at most one idle interval is allowed");
     }
 
     #[test]
-    fn nobody_is_looked_at_often_while_all_answer() {
+    fn leases_are_checked_rarely_while_all_nodes_respond() {
         let world = World::new(3);
         let begin = BootTime(1_000_000);
         let mut leases = Leases::begin(&world.state, begin);
-        let (mut looks, mut now) = (0, begin);
+        let (mut checks, mut now) = (0, begin);
         while now < begin.plus(60 * SECOND) {
             for node in 0..3 {
                 leases.renew(world.node(node), Generation(1), now, 4 * SECOND);
             }
-            now = leases.next_look();
+            now = leases.next_check();
             assert_eq!(leases.decide(&world.state, now), []);
-            looks += 1;
+            checks += 1;
         }
-        assert!(looks <= 62, "{looks} looks in a minute");
+        assert!(checks <= 62, "{checks} checks in a minute");
     }
 
     #[test]
-    fn a_loop_that_was_paused_loses_nobody_for_it() {
+    fn process_pause_does_not_expire_leases() {
         let world = World::new(3);
         let begin = BootTime(1_000_000);
         let mut leases = Leases::begin(&world.state, begin);
@@ -209,12 +214,12 @@ mod tests {
         assert_eq!(leases.decide(&world.state, woken), []);
         assert!(
             ticks(&mut leases, &world, woken, woken.plus(5 * SECOND)).is_some(),
-            "the lease goes on from there"
+            "the lease still expires later"
         );
     }
 
     #[test]
-    fn a_node_that_has_just_returned_is_not_judged_by_its_earlier_lease() {
+    fn reregistered_node_is_not_expired_by_its_old_lease() {
         let mut world = World::new(1);
         let begin = BootTime(1_000_000);
         let mut leases = Leases::begin(&world.state, begin);

@@ -11,20 +11,24 @@ use proto::units::show_duration;
 use super::{Controller, Step};
 use crate::state::{Kind, ReschedulePause, State};
 
-/// So many nodes at least are many, however few there are.
-const MANY: usize = 3;
-/// A brake is not let go before what it was pulled for can be in the state, in leases.
-const LEASES: u32 = 2;
+/// The minimum number of nodes in a mass loss, regardless of the cluster size.
+const MIN_LOST_NODES: usize = 3;
+/// The minimum length of a pause, in node timeouts. This leaves time for the node losses to be committed.
+const MIN_PAUSE_LEASES: u32 = 2;
 
-/// Returns which nodes are lost together, if these are too many: those whose lease is over or about to be (`silent`), with those that were lost within one lease
-/// before. Many are three at least, the share of [`Settings::brake_at`](crate::state::Settings::brake_at), and in several failure
-/// domains: one whole domain is an ordinary loss. While the brake holds what was lost before, it holds whatever is lost.
+/// Returns the affected nodes if a mass loss is in progress.
+///
+/// The affected nodes are the `silent` ones plus those lost within the last node timeout. They are a mass
+/// loss if there are at least three, they reach
+/// [`Settings::mass_loss_threshold`](crate::state::Settings::mass_loss_threshold), and they span several
+/// failure domains. Losing one whole domain is an ordinary failure. During a pause, every further silent node
+/// is added to it.
 #[must_use]
 pub fn mass_loss(state: &State, silent: &[NodeId], now: Timestamp) -> Option<Vec<NodeId>> {
     if silent.is_empty() {
         return None;
     }
-    if state.brake.is_some() {
+    if state.reschedule_pause.is_some() {
         return Some(silent.to_vec());
     }
     let just_now = |since: Timestamp| now.since(since) <= state.settings.node_timeout;
@@ -40,51 +44,51 @@ pub fn mass_loss(state: &State, silent: &[NodeId], now: Timestamp) -> Option<Vec
             Liveness::Down => {}
         }
     }
-    // A node that names no domain is one of its own.
+    // A node without a failure domain counts as a separate domain.
     let domain = |id: &NodeId| {
         let named = state.nodes.get(id).map(|node| node.identity.failure_domain.as_deref());
         named.flatten().ok_or(*id)
     };
     let domains: BTreeSet<Result<&str, NodeId>> = gone.iter().map(domain).collect();
-    let many = gone.len() >= MANY && gone.len() * 100 >= all * state.settings.brake_at;
+    let many = gone.len() >= MIN_LOST_NODES && gone.len() * 100 >= all * state.settings.mass_loss_threshold;
     (many && domains.len() > 1).then(|| gone.into_iter().collect())
 }
 
-/// Lets the brake go when all of its steps are done, or nothing is held.
+/// Ends the reschedule pause once all nodes have been released or no lost allocations remain.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MassLossController;
 
 impl Controller for MassLossController {
     fn decide(&self, state: &State, now: Timestamp) -> Step {
-        let Some(brake) = &state.brake else { return Step::default() };
-        let over = brake.over_at(state.settings.brake_pause);
-        let earliest = brake.since.plus(state.settings.node_timeout * LEASES).min(over);
-        if now >= over || (now >= earliest && !holds_something(state, brake)) {
-            return Step { proposals: vec![Kind::ReleaseLost], wake_at: None };
+        let Some(pause) = &state.reschedule_pause else { return Step::default() };
+        let expires_at = pause.ends_at(state.settings.reschedule_pause);
+        let earliest = pause.since.plus(state.settings.node_timeout * MIN_PAUSE_LEASES).min(expires_at);
+        if now >= expires_at || (now >= earliest && !has_lost_allocs(state, pause)) {
+            return Step { proposals: vec![Kind::ResumeRescheduling], wake_at: None };
         }
-        Step { proposals: Vec::new(), wake_at: Some(if now < earliest { earliest } else { over }) }
+        Step { proposals: Vec::new(), wake_at: Some(if now < earliest { earliest } else { expires_at }) }
     }
 }
 
-fn holds_something(state: &State, brake: &ReschedulePause) -> bool {
-    let nodes = brake.nodes.iter().filter_map(|id| state.nodes.get(id));
+fn has_lost_allocs(state: &State, pause: &ReschedulePause) -> bool {
+    let nodes = pause.nodes.iter().filter_map(|id| state.nodes.get(id));
     let mut lost = nodes.filter(|node| node.liveness == Liveness::Down).flat_map(|node| &node.allocs);
-    lost.any(|id| state.allocs.get(*id).is_some_and(|alloc| alloc.lost && !alloc.has_ended()))
+    lost.any(|id| state.allocs.get(*id).is_some_and(|alloc| alloc.lost && !alloc.is_terminal()))
 }
 
-/// Says what the brake holds, for who looks at the cluster.
+/// Describes the reschedule pause for the cluster status.
 #[must_use]
-pub fn sentence(brake: &ReschedulePause, pause: Duration, now: Timestamp) -> String {
-    let lost = brake.nodes.len();
-    let next = match brake.since.plus(pause).since(now) {
-        left if left.is_zero() => "is being replaced node by node".to_owned(),
-        left => {
-            let left = show_duration(Duration::from_secs(left.as_secs() + 1));
-            format!("is not replaced for another {left}, then node by node")
+pub fn pause_warning(pause: &ReschedulePause, duration: Duration, now: Timestamp) -> String {
+    let lost = pause.nodes.len();
+    let next = match pause.since.plus(duration).since(now) {
+        remaining if remaining.is_zero() => "their allocations are being rescheduled node by node".to_owned(),
+        remaining => {
+            let remaining = show_duration(Duration::from_secs(remaining.as_secs() + 1));
+            format!("rescheduling is paused for another {remaining}, then continues node by node")
         }
     };
     format!(
-        "{lost} OF {} NODES WERE LOST AT ONCE: what they ran {next}; `minijob operator brake release` replaces it now",
-        brake.of
+        "{lost} of {} nodes were lost at once: {next}; reschedule everything now with `minijob operator reschedule resume`",
+        pause.total_nodes
     )
 }

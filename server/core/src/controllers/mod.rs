@@ -18,21 +18,22 @@ use proto::time::Timestamp;
 
 use crate::state::{Kind, State};
 
-/// What a rule wants.
+/// The result of one controller run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Step {
-    /// Commands to propose, in this order.
+    /// The commands to propose, in order.
     pub proposals: Vec<Kind>,
-    /// When to decide again even if nothing changes.
+    /// When to run again even if the state does not change.
     pub wake_at: Option<Timestamp>,
 }
 
-/// A leader's duty. Deciding again on the same facts, once what was proposed is applied, proposes nothing.
+/// A control loop that runs on the leader. Once its proposals are applied, a second run at the same time
+/// proposes nothing.
 pub trait Controller {
-    /// Decides.
+    /// Returns the commands to propose and the next wake-up time.
     fn decide(&self, state: &State, now: Timestamp) -> Step;
 
-    /// Returns whether a change of the state is a reason to decide; otherwise only time is.
+    /// Returns whether the controller runs after every state change, or only on its timer.
     fn on_change(&self) -> bool {
         true
     }

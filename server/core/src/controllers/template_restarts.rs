@@ -9,7 +9,8 @@ use proto::model::Desired;
 
 use crate::state::{Alloc, State};
 
-/// Returns which of them may be told to end now, at most one of each group. Those that are not there any more have had their turn.
+/// Returns the allocations in `stale` that may restart now, at most one per group. Allocations that are no
+/// longer active are skipped.
 #[must_use]
 pub fn next_template_restarts(state: &State, stale: &BTreeSet<AllocId>) -> Vec<AllocId> {
     let mut groups: BTreeMap<(&Arc<JobKey>, &Arc<str>), Vec<&Alloc>> = BTreeMap::new();
@@ -19,19 +20,20 @@ pub fn next_template_restarts(state: &State, stale: &BTreeSet<AllocId>) -> Vec<A
     groups.into_values().filter_map(|waiting| next_of(state, &waiting)).map(|alloc| alloc.id).collect()
 }
 
-/// Returns whose turn it is among the waiting of one group; none while another one is on its way, or missing.
+/// Picks the next allocation of one group to restart. Returns `None` while any other slot is empty, unhealthy
+/// or stopping.
 fn next_of<'s>(state: &State, waiting: &[&'s Alloc]) -> Option<&'s Alloc> {
-    // What is unwell anyway first: nobody misses it.
+    // Restart unhealthy allocations first, because that does not reduce availability.
     let next = waiting.iter().min_by_key(|alloc| (alloc.healthy, alloc.index))?;
     let record = state.jobs.get(next.job.as_ref()).filter(|record| !record.stopped)?;
     let group = record.current().job.groups.get(next.group.as_ref())?;
     let filled = record.filled.get(&next.group)?;
     let is_complete = record.current().job.kind.is_per_node() || filled.len() >= group.count as usize;
-    let is_well = |id: &AllocId| {
+    let is_healthy = |id: &AllocId| {
         let alloc = state.allocs.get(*id);
         *id == next.id || alloc.is_some_and(|alloc| alloc.healthy && alloc.desired == Desired::Run)
     };
-    (is_complete && filled.values().all(is_well)).then_some(*next)
+    (is_complete && filled.values().all(is_healthy)).then_some(*next)
 }
 
 #[cfg(test)]
@@ -41,8 +43,8 @@ mod tests {
     use crate::state::Kind;
     use crate::testing::{World, job};
 
-    /// Three of one group that are well.
-    fn three() -> (World, BTreeSet<AllocId>) {
+    /// Returns a world with one group of three healthy allocations.
+    fn three_healthy() -> (World, BTreeSet<AllocId>) {
         let mut world = World::new(3);
         world.put(job("web", 3));
         world.settle_healthy();
@@ -51,31 +53,31 @@ mod tests {
     }
 
     #[test]
-    fn one_has_its_turn_and_the_next_when_that_was_replaced_and_is_well() {
-        let (mut world, mut stale) = three();
-        let mut turns = Vec::new();
+    fn template_restarts_run_one_at_a_time() {
+        let (mut world, mut stale) = three_healthy();
+        let mut restarted = Vec::new();
         while !stale.is_empty() {
             let next = next_template_restarts(&world.state, &stale);
             assert_eq!(next.len(), 1, "one after another");
-            world.apply(Kind::RefreshAllocs(next.clone()));
-            assert!(next_template_restarts(&world.state, &stale).is_empty(), "it is on its way");
-            // It ends, and the next one begins.
+            world.apply(Kind::RestartForTemplates(next.clone()));
+            assert!(next_template_restarts(&world.state, &stale).is_empty(), "a restart is in progress");
+            // The old allocation stops and its replacement starts.
             world.settle_healthy();
             world.settle_healthy();
             stale.remove(&next[0]);
-            turns.extend(next);
+            restarted.extend(next);
         }
-        assert_eq!(turns.len(), 3);
+        assert_eq!(restarted.len(), 3);
         let live = world.live("web");
-        assert!(live.len() == 3 && live.iter().all(|id| !turns.contains(id)), "all were replaced");
+        assert!(live.len() == 3 && live.iter().all(|id| !restarted.contains(id)), "all were replaced");
         assert!(
             schedule(&world.state, &[JobKey::new("default", "web")], world.state.now).plan.items.is_empty()
         );
     }
 
     #[test]
-    fn nobody_has_a_turn_while_one_of_the_group_is_missing() {
-        let (mut world, stale) = three();
+    fn template_restart_waits_until_group_is_complete() {
+        let (mut world, stale) = three_healthy();
         world.apply(Kind::ScaleJob { key: JobKey::new("default", "web"), group: String::new(), count: 4 });
         assert!(next_template_restarts(&world.state, &stale).is_empty());
         world.settle_healthy();
@@ -83,8 +85,8 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_meanwhile_needs_no_turn() {
-        let (mut world, stale) = three();
+    fn stopped_job_gets_no_template_restart() {
+        let (mut world, stale) = three_healthy();
         world.apply(Kind::StopJob { key: JobKey::new("default", "web"), purge: false });
         assert!(next_template_restarts(&world.state, &stale).is_empty());
     }

@@ -4,166 +4,169 @@ use proto::time::Timestamp;
 use proto::view::Waiting;
 
 use crate::format::node_name;
-use crate::scheduler::{NextReschedule, Shortage, advice, is_held, next_reschedule, with_progress};
-use crate::state::{Alloc, GroupState, JobRecord, Slot, State, Wait};
+use crate::scheduler::{
+    NextReschedule, Shortage, advice, has_unmet_dependency, next_reschedule, with_progress,
+};
+use crate::state::{Alloc, FailedSlot, GroupState, JobRecord, State, Wait};
 
-/// Nodes that one sentence names; the rest are counted.
+/// The maximum number of nodes named in one message. The rest are only counted.
 const NODES_NAMED: usize = 3;
 
-/// What comes of a slot.
+/// The next step for a failed slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextAttempt {
-    /// When, where that is known.
+    /// When the slot is rescheduled, if known.
     pub at: Option<Timestamp>,
-    what: &'static str,
-    how: String,
+    action: &'static str,
+    detail: String,
 }
 
 impl NextAttempt {
-    /// Returns whether nothing more comes unless a person does something.
-    pub fn is_last(&self) -> bool {
-        self.what == "not tried again"
+    /// Returns whether the slot stays failed until an operator intervenes.
+    pub fn is_final(&self) -> bool {
+        self.action == "will not be retried"
     }
 
-    /// Says it beside its time.
+    /// Formats the step without its time.
     pub fn without_time(&self) -> String {
-        format!("{}{}", self.what, self.how)
+        format!("{}{}", self.action, self.detail)
     }
 
-    /// Says it with its time and without advice, for a list.
-    pub fn in_short(&self) -> String {
+    /// Formats the step with its time but without advice, for lists.
+    pub fn summary(&self) -> String {
         let at = self.at.map_or(String::new(), |at| format!(" at {at}"));
-        format!("{}{at}", self.what)
+        format!("{}{at}", self.action)
     }
 
-    /// Says it with its time, if it has one.
+    /// Formats the step with its time, if known, and its advice.
     pub fn with_time(&self) -> String {
         let at = self.at.map_or(String::new(), |at| format!(" at {at}"));
-        format!("{}{at}{}", self.what, self.how)
+        format!("{}{at}{}", self.action, self.detail)
     }
 }
 
-/// What is to be said of the slots of a group that failed, and of what waits in it.
+/// Explains the failed and blocked slots of one group.
 pub struct RescheduleInfo<'s> {
     state: &'s State,
     record: &'s JobRecord,
     name: &'s str,
-    memory: &'s GroupState,
-    per_node: bool,
-    /// Only where something failed and is not given up.
-    outlook: Option<NextReschedule>,
+    group_state: &'s GroupState,
+    is_system: bool,
+    /// Set only if a failed slot is still due for rescheduling.
+    prediction: Option<NextReschedule>,
 }
 
 impl<'s> RescheduleInfo<'s> {
-    /// Looks at a group; none when nothing is remembered of it.
-    pub fn of(state: &'s State, record: &'s JobRecord, name: &'s str) -> Option<Self> {
-        let memory = record.group(name)?;
-        let due = memory.failed.values().any(|slot| slot.due.is_some());
-        let per_node = record.current().job.groups.get(name).is_some_and(|group| group.kind.is_per_node());
-        let outlook = (due && !record.stopped).then(|| match per_node {
-            // Where the next one goes is no question.
-            true => NextReschedule::Open,
+    /// Returns `None` if the job has no state for this group.
+    pub fn new(state: &'s State, record: &'s JobRecord, name: &'s str) -> Option<Self> {
+        let group_state = record.group(name)?;
+        let due = group_state.failed.values().any(|slot| slot.due.is_some());
+        let is_system = record.current().job.groups.get(name).is_some_and(|group| group.kind.is_per_node());
+        let prediction = (due && !record.stopped).then(|| match is_system {
+            // A system allocation has a fixed node, so no search is needed.
+            true => NextReschedule::Feasible,
             false => next_reschedule(state, record, name),
         });
-        Some(Self { state, record, name, memory, per_node, outlook })
+        Some(Self { state, record, name, group_state, is_system, prediction })
     }
 
-    /// Says what comes of a slot that failed.
-    pub fn next(&self, index: u32, slot: &Slot) -> NextAttempt {
+    /// Returns the next step for a failed slot.
+    pub fn next(&self, index: u32, slot: &FailedSlot) -> NextAttempt {
         let job = &self.record.key;
-        let (at, what, how) = match (slot.due, &self.outlook) {
+        let (at, action, detail) = match (slot.due, &self.prediction) {
             (None, _) => {
                 let name = format!("{}.{}.{index}", job.name, self.name);
-                let how = format!(": once the cause is gone, `minijob restart {name}`");
-                (None, "not tried again", how)
+                let how = format!(": fix the cause, then run `minijob restart {name}`");
+                (None, "will not be retried", how)
             }
-            (Some(_), _) if self.per_node && self.memory.avoid.contains(&slot.node) => {
+            (Some(_), _) if self.is_system && self.group_state.avoid.contains(&slot.node) => {
                 let how = format!(
-                    ": {}; mend the cause, then `minijob restart {job}`, or run the mended file",
-                    self.left_out()
+                    ": {}; fix the cause, then run `minijob restart {job}` or submit a corrected job file",
+                    self.excluded_nodes()
                 );
-                (None, "not tried again", how)
+                (None, "will not be retried", how)
             }
-            (Some(_), Some(NextReschedule::LeftOut)) => {
+            (Some(_), Some(NextReschedule::AllNodesExcluded)) => {
                 let how = format!(
-                    ": {}, and there is no other node; mend the cause, then `minijob restart {job}`, or run the mended file",
-                    self.left_out()
+                    ": {}, and there is no other node; fix the cause, then run `minijob restart {job}` or submit a corrected job file",
+                    self.excluded_nodes()
                 );
-                (None, "not tried again", how)
+                (None, "will not be retried", how)
             }
-            (Some(_), Some(NextReschedule::Full(why))) => {
-                (None, "placed anew", format!(" as soon as a node can take it: {why}"))
+            (Some(_), Some(NextReschedule::Blocked(reason))) => {
+                (None, "rescheduling", format!(" as soon as a node is available: {reason}"))
             }
-            (due, _) if self.memory.avoid.contains(&slot.node) => {
-                (due, "placed anew", format!(" on another node: {}", self.left_out()))
+            (due, _) if self.group_state.avoid.contains(&slot.node) => {
+                (due, "rescheduling", format!(" on another node: {}", self.excluded_nodes()))
             }
-            (due, _) => (due, "placed anew", String::new()),
+            (due, _) => (due, "rescheduling", String::new()),
         };
-        NextAttempt { at, what, how }
+        NextAttempt { at, action, detail }
     }
 
-    /// Returns when servers next place something of it anew.
+    /// Returns the earliest time at which a failed slot is rescheduled, if a node can take it.
     pub fn next_at(&self) -> Option<Timestamp> {
-        let open = matches!(self.outlook, Some(NextReschedule::Open));
-        let is_tried = |slot: &&Slot| !(self.per_node && self.memory.avoid.contains(&slot.node));
-        self.memory.failed.values().filter(is_tried).filter_map(|slot| slot.due).min().filter(|_| open)
+        let open = matches!(self.prediction, Some(NextReschedule::Feasible));
+        let is_tried = |slot: &&FailedSlot| !(self.is_system && self.group_state.avoid.contains(&slot.node));
+        self.group_state.failed.values().filter(is_tried).filter_map(|slot| slot.due).min().filter(|_| open)
     }
 
-    /// Returns the same with what would help. Cost: one look at every node where anything waits.
-    pub fn waiting_advised(&self) -> Option<Waiting> {
+    /// Like `waiting`, but with advice. Scans all nodes if any allocation is unplaced.
+    pub fn waiting_with_advice(&self) -> Option<Waiting> {
         let waiting = self.waiting()?;
         Some(Waiting { advice: advice(self.state, self.record, self.name), ..waiting })
     }
 
-    /// Returns what waits for a place, what failed and will find none included. What no node may start does not wait: it is told
-    /// with its failure.
+    /// Returns the unplaced allocations, including failed ones for which no node is available. If every node
+    /// is excluded, the slots are reported as failures instead.
     pub fn waiting(&self) -> Option<Waiting> {
-        let failed = self.memory.failed.values().filter(|slot| slot.due.is_some()).count();
-        match (&self.memory.wait, &self.outlook) {
-            (_, Some(NextReschedule::LeftOut)) => None,
-            (None, Some(NextReschedule::Full(why))) => {
+        let failed = self.group_state.failed.values().filter(|slot| slot.due.is_some()).count();
+        match (&self.group_state.wait, &self.prediction) {
+            (_, Some(NextReschedule::AllNodesExcluded)) => None,
+            (None, Some(NextReschedule::Blocked(reason))) => {
                 let count = u32::try_from(failed).unwrap_or(u32::MAX);
-                Some(Waiting { count, why: why.clone(), advice: String::new() })
+                Some(Waiting { count, message: reason.clone(), advice: String::new() })
             }
             (wait, _) => wait.as_ref().map(|wait| waiting(self.state, self.record, self.name, wait)),
         }
     }
 
-    /// Returns whether something of it waits for other work, not for a node.
-    pub fn is_held(&self) -> bool {
-        self.memory.wait.is_some() && is_held(self.state, self.record, self.name)
+    /// Returns whether the group is blocked by a dependency rather than by capacity.
+    pub fn is_blocked_by_dependency(&self) -> bool {
+        self.group_state.wait.is_some() && has_unmet_dependency(self.state, self.record, self.name)
     }
 
-    /// `n1 is left out for this version`.
-    fn left_out(&self) -> String {
-        let known = self.memory.avoid.iter().filter(|id| self.state.nodes.get(id).is_some());
+    /// Formats the excluded nodes, such as `n1 is excluded for this version`.
+    fn excluded_nodes(&self) -> String {
+        let known = self.group_state.avoid.iter().filter(|id| self.state.nodes.get(id).is_some());
         let mut names: Vec<String> = known.map(|id| node_name(self.state, *id).into_owned()).collect();
         names.sort_unstable();
         let verb = if names.len() == 1 { "is" } else { "are" };
         let more = names.len().saturating_sub(NODES_NAMED);
         names.truncate(NODES_NAMED);
         let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-        format!("{}{more} {verb} left out for this version", names.join(", "))
+        format!("{}{more} {verb} excluded for this version", names.join(", "))
     }
 }
 
-/// Says what waits and why, with how far what it waits for is.
+/// Converts a stored wait to its API view, adding the current progress of the dependencies.
 pub fn waiting(state: &State, record: &JobRecord, group: &str, wait: &Wait) -> Waiting {
-    let why = with_progress(state, record, group, &wait.why);
-    Waiting { count: wait.count, why, advice: String::new() }
+    let message = with_progress(state, record, group, &wait.message);
+    Waiting { count: wait.count, message, advice: String::new() }
 }
 
-/// Shows what has no place.
+/// Converts a shortage to its API view.
 pub fn shortage(shortage: Shortage) -> Waiting {
-    let Shortage { count, why, advice } = shortage;
-    Waiting { count, why, advice }
+    let Shortage { count, message, advice } = shortage;
+    Waiting { count, message, advice }
 }
 
-/// Says what comes after an allocation that failed, with the time; empty where it did not fail, or something has come since.
-pub fn after_failure(alloc: &Alloc, prospect: Option<&RescheduleInfo<'_>>) -> String {
-    let slot = prospect.and_then(|prospect| {
-        let slot = prospect.memory.failed.get(&alloc.index).filter(|slot| slot.last == alloc.id)?;
-        Some((prospect, slot)).filter(|_| !prospect.record.stopped)
+/// Describes the next step after a failed allocation. Returns an empty string if it did not fail, was already
+/// replaced, or its job is stopped.
+pub fn after_failure(alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> String {
+    let slot = reschedule.and_then(|reschedule| {
+        let slot = reschedule.group_state.failed.get(&alloc.index).filter(|slot| slot.last == alloc.id)?;
+        Some((reschedule, slot)).filter(|_| !reschedule.record.stopped)
     });
-    slot.map_or(String::new(), |(prospect, slot)| prospect.next(alloc.index, slot).with_time())
+    slot.map_or(String::new(), |(reschedule, slot)| reschedule.next(alloc.index, slot).with_time())
 }

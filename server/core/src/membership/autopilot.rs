@@ -7,44 +7,42 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Automatic removal leaves at least this many voters, so that the cluster can survive another failure.
-const VOTERS_LEAST: usize = 3;
+const MIN_VOTERS: usize = 3;
 
-/// A server, as the one that leads sees it.
+/// A server's status as the leader observes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// Which.
+pub struct ServerHealth {
     pub id: u64,
-    /// Whether it decides with the others.
-    pub votes: bool,
-    /// Whether it answers at this moment.
-    pub answers: bool,
+    pub is_voter: bool,
+    pub is_reachable: bool,
 }
 
-/// For how long servers have not answered. A leader begins with an empty one: it knows nothing of what others have seen.
+/// Tracks how long each server has been unreachable. A new leader starts with an empty tracker.
 #[derive(Clone, Debug, Default)]
-pub struct Silences(BTreeMap<u64, Duration>);
+pub struct DowntimeTracker(BTreeMap<u64, Duration>);
 
-impl Silences {
-    /// Notes what was seen. `passed` is the time since the last look, and what is longer than `most` of it counts for nothing: a leader that stood still itself has
-    /// seen nobody be silent.
-    pub fn note(&mut self, servers: &[Seen], passed: Duration, most: Duration) {
-        let silent = |server: &&Seen| {
-            let before = self.0.get(&server.id).map(|before| *before + passed.min(most));
+impl DowntimeTracker {
+    /// Records an observation. `elapsed` is the time since the previous one. It is capped at `max_step`, so
+    /// that a stall of the leader itself does not count as downtime.
+    pub fn observe(&mut self, servers: &[ServerHealth], elapsed: Duration, max_step: Duration) {
+        let downtime = |server: &&ServerHealth| {
+            let before = self.0.get(&server.id).map(|before| *before + elapsed.min(max_step));
             (server.id, before.unwrap_or_default())
         };
-        self.0 = servers.iter().filter(|server| !server.answers).map(|server| silent(&server)).collect();
+        self.0 =
+            servers.iter().filter(|server| !server.is_reachable).map(|server| downtime(&server)).collect();
     }
 
-    /// Returns the server to remove, if there is one: silent for longer than `timeout`, while all others that vote answer, and are `VOTERS_LEAST` at least. Of
-    /// several the one that was silent for longest.
+    /// Returns the server that has been unreachable the longest, if that is at least `timeout`. Returns
+    /// `None` unless all other voters are reachable and number at least `MIN_VOTERS`.
     #[must_use]
-    pub fn gone(&self, servers: &[Seen], timeout: Duration) -> Option<u64> {
-        let silent = |server: &&Seen| self.0.get(&server.id).copied().unwrap_or_default();
-        let dead = servers.iter().filter(|server| !server.answers && silent(server) >= timeout);
-        let dead = dead.max_by_key(silent)?;
-        let mut rest = servers.iter().filter(|server| server.votes && server.id != dead.id);
-        let (count, all_answer) = (rest.clone().count(), rest.all(|server| server.answers));
-        (count >= VOTERS_LEAST && all_answer).then_some(dead.id)
+    pub fn server_to_remove(&self, servers: &[ServerHealth], timeout: Duration) -> Option<u64> {
+        let downtime = |server: &&ServerHealth| self.0.get(&server.id).copied().unwrap_or_default();
+        let dead = servers.iter().filter(|server| !server.is_reachable && downtime(server) >= timeout);
+        let dead = dead.max_by_key(downtime)?;
+        let mut rest = servers.iter().filter(|server| server.is_voter && server.id != dead.id);
+        let (count, all_reachable) = (rest.clone().count(), rest.all(|server| server.is_reachable));
+        (count >= MIN_VOTERS && all_reachable).then_some(dead.id)
     }
 }
 
@@ -54,57 +52,65 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Voters by whether they answer.
-    fn voters(answer: &[bool]) -> Vec<Seen> {
-        let seen = |(id, answers): (usize, &bool)| Seen { id: id as u64, votes: true, answers: *answers };
-        answer.iter().enumerate().map(seen).collect()
+    /// Creates one voter for each reachability flag.
+    fn voters(reachable: &[bool]) -> Vec<ServerHealth> {
+        let seen = |(id, is_reachable): (usize, &bool)| ServerHealth {
+            id: id as u64,
+            is_voter: true,
+            is_reachable: *is_reachable,
+        };
+        reachable.iter().enumerate().map(seen).collect()
     }
 
-    /// Looks once an hour, so often.
-    fn after(hours: u32, servers: &[Seen]) -> Silences {
-        let mut silences = Silences::default();
+    /// Observes `servers` once an hour for `hours` hours.
+    fn after(hours: u32, servers: &[ServerHealth]) -> DowntimeTracker {
+        let mut tracker = DowntimeTracker::default();
         for _ in 0..=hours {
-            silences.note(servers, HOUR, HOUR);
+            tracker.observe(servers, HOUR, HOUR);
         }
-        silences
+        tracker
     }
 
     #[test]
-    fn a_server_that_is_silent_for_longer_than_the_setting_says_is_removed_where_three_remain() {
+    fn dead_server_is_removed_after_timeout_if_three_remain() {
         let four = voters(&[true, true, true, false]);
-        assert_eq!(after(2, &four).gone(&four, 3 * HOUR), None, "not yet");
-        assert_eq!(after(3, &four).gone(&four, 3 * HOUR), Some(3));
+        assert_eq!(after(2, &four).server_to_remove(&four, 3 * HOUR), None, "not yet");
+        assert_eq!(after(3, &four).server_to_remove(&four, 3 * HOUR), Some(3));
         let three = voters(&[true, true, false]);
-        assert_eq!(after(99, &three).gone(&three, 3 * HOUR), None, "two could lose none");
+        assert_eq!(
+            after(99, &three).server_to_remove(&three, 3 * HOUR),
+            None,
+            "two voters could not survive a failure"
+        );
     }
 
     #[test]
-    fn nobody_is_removed_while_another_voter_is_away() {
+    fn no_removal_while_another_voter_is_unreachable() {
         let five = voters(&[true, true, true, false, false]);
-        assert_eq!(after(99, &five).gone(&five, HOUR), None);
+        assert_eq!(after(99, &five).server_to_remove(&five, HOUR), None);
         let six = voters(&[true, true, true, true, true, false]);
-        assert_eq!(after(99, &six).gone(&six, HOUR), Some(5));
+        assert_eq!(after(99, &six).server_to_remove(&six, HOUR), Some(5));
     }
 
     #[test]
-    fn one_that_only_learns_is_removed_too_and_does_not_count_among_those_that_remain() {
+    fn learner_is_removed_but_does_not_count_as_voter() {
         let mut four = voters(&[true, true, true, false]);
-        four[3].votes = false;
-        assert_eq!(after(5, &four).gone(&four, HOUR), Some(3));
+        four[3].is_voter = false;
+        assert_eq!(after(5, &four).server_to_remove(&four, HOUR), Some(3));
         let mut three = voters(&[true, true, true, false]);
-        three[2].votes = false;
-        assert_eq!(after(5, &three).gone(&three, HOUR), None, "two vote");
+        three[2].is_voter = false;
+        assert_eq!(after(5, &three).server_to_remove(&three, HOUR), None, "only two voters would remain");
     }
 
     #[test]
-    fn an_answer_ends_a_silence_and_a_leader_that_stood_still_has_seen_none() {
+    fn downtime_resets_on_contact_and_ignores_leader_stalls() {
         let (away, back) = (voters(&[true, true, true, false]), voters(&[true; 4]));
-        let mut silences = after(2, &away);
-        silences.note(&back, HOUR, HOUR);
-        silences.note(&away, HOUR, HOUR);
-        assert_eq!(silences.gone(&away, HOUR), None);
-        let mut silences = after(0, &away);
-        silences.note(&away, 99 * HOUR, HOUR);
-        assert_eq!(silences.gone(&away, 2 * HOUR), None);
+        let mut tracker = after(2, &away);
+        tracker.observe(&back, HOUR, HOUR);
+        tracker.observe(&away, HOUR, HOUR);
+        assert_eq!(tracker.server_to_remove(&away, HOUR), None);
+        let mut tracker = after(0, &away);
+        tracker.observe(&away, 99 * HOUR, HOUR);
+        assert_eq!(tracker.server_to_remove(&away, 2 * HOUR), None);
     }
 }

@@ -1,67 +1,66 @@
 //! Decides a server's next step for the cluster CA and for its own certificate.
 
-/// What there is.
+/// The state of the CA and of this server's certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools)]
-pub struct Facts {
-    /// This server leads.
-    pub leads: bool,
-    /// The state has a CA.
-    pub is_in_state: bool,
-    /// This server keeps one itself, from before the state could.
-    pub is_kept: bool,
-    /// It believes the state's CA, and shows a certificate.
+pub struct PkiStatus {
+    pub is_leader: bool,
+    /// The replicated state contains a CA.
+    pub has_cluster_ca: bool,
+    /// This server has a CA on disk that it created before the state had one.
+    pub has_local_ca: bool,
+    /// This server trusts the state's CA and has a certificate.
     pub is_enrolled: bool,
-    /// Its certificate is to be renewed.
-    pub is_due: bool,
-    /// The state says what lets administrators in.
+    /// This server's certificate is due for renewal.
+    pub is_renewal_due: bool,
+    /// The replicated state contains the admin token.
     pub has_token: bool,
 }
 
-/// What to do.
+/// The next action for setting up the CA and this server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Nothing.
-    Rest,
-    /// Make a CA and keep it.
-    Make,
-    /// Put the CA that is kept into the state.
-    Put,
-    /// Make a certificate for this server, by the state's CA.
-    Issue,
-    /// Forget the CA that is kept: the state has one.
-    Forget,
-    /// Put the token that a cluster begins with into the state.
-    PutToken,
+pub enum PkiStep {
+    Idle,
+    /// Create a CA and save it on disk.
+    CreateCa,
+    /// Write the local CA to the replicated state.
+    StoreCa,
+    /// Issue this server's certificate with the state's CA.
+    IssueCertificate,
+    /// Delete the local CA, because the state has one.
+    RemoveLocalCa,
+    /// Write the initial admin token to the replicated state.
+    StoreToken,
 }
 
-/// Decides. Once the step is done the next call says the next one, at last [`Step::Rest`].
+/// Returns the next step. Call it after each step until it returns [`PkiStep::Idle`].
 ///
-/// The state's CA is the cluster's, whatever is kept beside it: two servers that made one each agree by that. Whoever leads puts what it
-/// keeps, and only who leads makes one, so that there is none without a state to keep it.
+/// Only the leader creates and stores a CA. The CA in the replicated state overrides any local one, so
+/// servers converge even if two of them created a CA.
 #[must_use]
-pub const fn decide(facts: Facts) -> Step {
-    match facts {
-        Facts { is_in_state: true, is_enrolled: false, .. }
-        | Facts { is_in_state: true, is_due: true, .. } => Step::Issue,
-        Facts { is_in_state: true, is_kept: true, .. } => Step::Forget,
-        Facts { is_in_state: true, leads: true, has_token: false, .. } => Step::PutToken,
-        Facts { is_in_state: false, leads: true, is_kept: true, .. } => Step::Put,
-        Facts { is_in_state: false, leads: true, is_kept: false, .. } => Step::Make,
-        _ => Step::Rest,
+pub const fn decide(status: PkiStatus) -> PkiStep {
+    match status {
+        PkiStatus { has_cluster_ca: true, is_enrolled: false, .. }
+        | PkiStatus { has_cluster_ca: true, is_renewal_due: true, .. } => PkiStep::IssueCertificate,
+        PkiStatus { has_cluster_ca: true, has_local_ca: true, .. } => PkiStep::RemoveLocalCa,
+        PkiStatus { has_cluster_ca: true, is_leader: true, has_token: false, .. } => PkiStep::StoreToken,
+        PkiStatus { has_cluster_ca: false, is_leader: true, has_local_ca: true, .. } => PkiStep::StoreCa,
+        PkiStatus { has_cluster_ca: false, is_leader: true, has_local_ca: false, .. } => PkiStep::CreateCa,
+        _ => PkiStep::Idle,
     }
 }
 
-/// Whether a leader seals the state's CA anew, by the marks of keys: `newest` is its own newest one, `sealed_with` the one that the CA is sealed
-/// with, none where it cannot open it; `servers` are those of all servers, none of one that does not answer.
+/// Returns whether the leader should re-encrypt the CA with its `newest` key. Keys are identified by
+/// fingerprint. `sealed_with` is the key that currently encrypts the CA, or `None` if the leader cannot
+/// decrypt it. `servers` has each server's keys, or `None` for an unreachable server.
 ///
-/// Not before all have the new key: one that has not could issue nothing any more, and one that is away comes back with the old key file. Every leader
-/// decides anew, so that one that ends in the middle leaves nothing behind: the CA is sealed with the one key or with the other.
+/// All servers must have the new key first, because a server without it could no longer issue certificates.
+/// The decision is stateless, so a leader change during a rotation is safe.
 #[must_use]
-pub fn seals_anew(newest: Option<u64>, sealed_with: Option<u64>, servers: &[Option<Vec<u64>>]) -> bool {
+pub fn should_reseal(newest: Option<u64>, sealed_with: Option<u64>, servers: &[Option<Vec<u64>>]) -> bool {
     let (Some(newest), Some(sealed_with)) = (newest, sealed_with) else { return false };
-    let knows = |keys: &Option<Vec<u64>>| keys.as_ref().is_some_and(|keys| keys.contains(&newest));
-    newest != sealed_with && servers.iter().all(knows)
+    let has_newest = |keys: &Option<Vec<u64>>| keys.as_ref().is_some_and(|keys| keys.contains(&newest));
+    newest != sealed_with && servers.iter().all(has_newest)
 }
 
 #[cfg(test)]
@@ -69,44 +68,66 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_makes_a_ca_once_and_ends_with_a_certificate_and_nothing_kept() {
-        let mut facts = Facts { leads: true, ..Facts::default() };
+    fn leader_creates_ca_once_and_removes_local_copy() {
+        let mut status = PkiStatus { is_leader: true, ..PkiStatus::default() };
         let mut steps = vec![];
         loop {
-            let step = decide(facts);
+            let step = decide(status);
             steps.push(step);
             match step {
-                Step::Make => facts.is_kept = true,
-                Step::Put => facts.is_in_state = true,
-                Step::Issue => (facts.is_enrolled, facts.is_due) = (true, false),
-                Step::Forget => facts.is_kept = false,
-                Step::PutToken => facts.has_token = true,
-                Step::Rest => break,
+                PkiStep::CreateCa => status.has_local_ca = true,
+                PkiStep::StoreCa => status.has_cluster_ca = true,
+                PkiStep::IssueCertificate => (status.is_enrolled, status.is_renewal_due) = (true, false),
+                PkiStep::RemoveLocalCa => status.has_local_ca = false,
+                PkiStep::StoreToken => status.has_token = true,
+                PkiStep::Idle => break,
             }
         }
-        assert_eq!(steps, [Step::Make, Step::Put, Step::Issue, Step::Forget, Step::PutToken, Step::Rest]);
-        facts.is_due = true;
-        assert_eq!(decide(facts), Step::Issue, "and renews it");
+        assert_eq!(
+            steps,
+            [
+                PkiStep::CreateCa,
+                PkiStep::StoreCa,
+                PkiStep::IssueCertificate,
+                PkiStep::RemoveLocalCa,
+                PkiStep::StoreToken,
+                PkiStep::Idle
+            ]
+        );
+        status.is_renewal_due = true;
+        assert_eq!(decide(status), PkiStep::IssueCertificate, "a due certificate is renewed");
     }
 
     #[test]
-    fn who_does_not_lead_makes_no_ca_and_takes_the_states() {
-        assert_eq!(decide(Facts::default()), Step::Rest);
-        assert_eq!(decide(Facts { is_kept: true, is_enrolled: true, ..Facts::default() }), Step::Rest);
-        assert_eq!(decide(Facts { is_in_state: true, is_kept: true, ..Facts::default() }), Step::Issue);
-        let all = Facts { is_in_state: true, is_enrolled: true, ..Facts::default() };
-        assert_eq!(decide(all), Step::Rest, "nor says what lets people in");
+    fn follower_creates_no_ca_and_uses_the_cluster_ca() {
+        assert_eq!(decide(PkiStatus::default()), PkiStep::Idle);
+        assert_eq!(
+            decide(PkiStatus { has_local_ca: true, is_enrolled: true, ..PkiStatus::default() }),
+            PkiStep::Idle
+        );
+        assert_eq!(
+            decide(PkiStatus { has_cluster_ca: true, has_local_ca: true, ..PkiStatus::default() }),
+            PkiStep::IssueCertificate
+        );
+        let all = PkiStatus { has_cluster_ca: true, is_enrolled: true, ..PkiStatus::default() };
+        assert_eq!(decide(all), PkiStep::Idle, "a follower does not store the token");
     }
 
     #[test]
-    fn the_ca_is_sealed_with_the_new_key_once_all_servers_have_it() {
+    fn ca_is_resealed_once_all_servers_have_new_key() {
         let (new, old) = (9, 7);
         let has = |keys: &[u64]| Some(keys.to_vec());
         let both = has(&[new, old]);
-        assert!(seals_anew(Some(new), Some(old), &[both.clone(), both.clone(), has(&[new])]));
-        assert!(!seals_anew(Some(new), Some(old), &[both.clone(), has(&[old])]), "one has not");
-        assert!(!seals_anew(Some(new), Some(old), &[both.clone(), None]), "one is away");
-        assert!(!seals_anew(Some(new), Some(new), std::slice::from_ref(&both)), "it is");
-        assert!(!seals_anew(Some(new), None, &[both]), "it cannot be opened here");
+        assert!(should_reseal(Some(new), Some(old), &[both.clone(), both.clone(), has(&[new])]));
+        assert!(
+            !should_reseal(Some(new), Some(old), &[both.clone(), has(&[old])]),
+            "one server lacks the new key"
+        );
+        assert!(!should_reseal(Some(new), Some(old), &[both.clone(), None]), "one server is unreachable");
+        assert!(
+            !should_reseal(Some(new), Some(new), std::slice::from_ref(&both)),
+            "already sealed with the new key"
+        );
+        assert!(!should_reseal(Some(new), None, &[both]), "the leader cannot decrypt the CA");
     }
 }

@@ -10,42 +10,44 @@ use std::collections::BTreeSet;
 pub const FREE_DISK_BYTES: u64 = 512 << 20;
 /// Free disk space that a server needs to take over leadership. The margin covers several minutes of a busy
 /// log.
-const ROOM_TO_LEAD_BYTES: u64 = FREE_DISK_BYTES + (64 << 20);
+const MIN_SUCCESSOR_FREE_BYTES: u64 = FREE_DISK_BYTES + (64 << 20);
 
-/// Whether a server with so many bytes of free disk takes writes. Where nobody can say how many there are it does.
+/// Returns whether a server with `free` bytes of disk space accepts writes. Returns true if the amount is
+/// unknown.
 #[must_use]
-pub fn takes_writes(free: Option<u64>) -> bool {
+pub fn accepts_writes(free: Option<u64>) -> bool {
     free.is_none_or(|free| free >= FREE_DISK_BYTES)
 }
 
-/// Returns who may lead in the place of the leader, by the free bytes of each; nobody while it takes writes itself. Whoever follows has more room
-/// than it takes to stay, so that the lead does not go to and fro between disks that are equally full.
+/// Returns the servers that can take over from the leader, given each server's free disk space. The result is
+/// empty while the leader accepts writes. A successor needs a margin above the write threshold, so that
+/// leadership does not bounce between equally full disks.
 #[must_use]
-pub fn heirs(leader: Option<u64>, others: &[(u64, Option<u64>)]) -> BTreeSet<u64> {
-    if takes_writes(leader) {
+pub fn successors(leader: Option<u64>, others: &[(u64, Option<u64>)]) -> BTreeSet<u64> {
+    if accepts_writes(leader) {
         return BTreeSet::new();
     }
-    let has_room = |free: &Option<u64>| free.is_some_and(|free| free >= ROOM_TO_LEAD_BYTES);
-    others.iter().filter(|(_, free)| has_room(free)).map(|(id, _)| *id).collect()
+    let has_space = |free: &Option<u64>| free.is_some_and(|free| free >= MIN_SUCCESSOR_FREE_BYTES);
+    others.iter().filter(|(_, free)| has_space(free)).map(|(id, _)| *id).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SHORT: Option<u64> = Some(FREE_DISK_BYTES - 1);
+    const LOW: Option<u64> = Some(FREE_DISK_BYTES - 1);
     const ENOUGH: Option<u64> = Some(FREE_DISK_BYTES);
-    const ROOM: Option<u64> = Some(ROOM_TO_LEAD_BYTES);
+    const AMPLE: Option<u64> = Some(MIN_SUCCESSOR_FREE_BYTES);
 
     #[test]
-    fn a_leader_without_room_is_followed_by_who_has_some() {
-        assert_eq!(heirs(SHORT, &[(2, SHORT), (3, ROOM)]), [3].into());
+    fn full_leader_transfers_to_server_with_space() {
+        assert_eq!(successors(LOW, &[(2, LOW), (3, AMPLE)]), [3].into());
     }
 
     #[test]
-    fn it_leads_on_while_it_takes_writes_or_no_other_has_more_room_than_it_needs() {
-        assert_eq!(heirs(ENOUGH, &[(2, ROOM)]), [].into());
-        assert_eq!(heirs(None, &[(2, ROOM)]), [].into(), "nobody knows how much it has");
-        assert_eq!(heirs(SHORT, &[(2, ENOUGH), (3, None)]), [].into(), "it would soon come back");
+    fn leader_stays_if_writable_or_no_server_has_margin() {
+        assert_eq!(successors(ENOUGH, &[(2, AMPLE)]), [].into());
+        assert_eq!(successors(None, &[(2, AMPLE)]), [].into(), "the leader's free space is unknown");
+        assert_eq!(successors(LOW, &[(2, ENOUGH), (3, None)]), [].into(), "leadership would soon move again");
     }
 }

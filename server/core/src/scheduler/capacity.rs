@@ -10,69 +10,68 @@ use super::filter::Request;
 use super::reservation::Reservations;
 use crate::state::{NodeTable, Nodes, RowIndex, State};
 
-/// The columns of the fleet, and the static ports that were given away.
+/// A copy of the node table, with the static ports and reservations that this decision has used.
 pub(super) struct ProposedCapacity<'s> {
     nodes: &'s Nodes,
-    pub(super) fleet: NodeTable,
+    pub(super) table: NodeTable,
     ports: BTreeSet<(NodeId, u16)>,
-    kept: Cow<'s, Reservations>,
+    reservations: Cow<'s, Reservations>,
 }
 
 impl<'s> ProposedCapacity<'s> {
-    pub(super) fn of(state: &'s State) -> Self {
-        let kept = Cow::Owned(Reservations::default());
-        Self { nodes: &state.nodes, fleet: state.nodes.fleet().clone(), ports: BTreeSet::new(), kept }
+    pub(super) fn new(state: &'s State) -> Self {
+        let reservations = Cow::Owned(Reservations::default());
+        Self { nodes: &state.nodes, table: state.nodes.table().clone(), ports: BTreeSet::new(), reservations }
     }
 
-    /// Looks at the same room, of which some is kept.
-    pub(super) fn keeping(state: &'s State, kept: &'s Reservations) -> Self {
-        Self { kept: Cow::Borrowed(kept), ..Self::of(state) }
+    /// Returns the state's capacity with existing reservations applied.
+    pub(super) fn with_reservations(state: &'s State, reservations: &'s Reservations) -> Self {
+        Self { reservations: Cow::Borrowed(reservations), ..Self::new(state) }
     }
 
-    /// Returns whether no room is kept.
-    pub(super) fn keeps_nothing(&self) -> bool {
-        self.kept.is_nothing()
+    /// Returns whether no node is reserved.
+    pub(super) fn has_no_reservations(&self) -> bool {
+        self.reservations.is_empty()
     }
 
-    /// Returns for whom a node's room is kept, if not for who asks.
-    pub(super) fn kept_from(&self, node: NodeId, ask: &Request) -> Option<&JobKey> {
-        self.kept.against(node, ask)
+    /// Returns the job whose reservation keeps `request` off the node, if any.
+    pub(super) fn blocking_reservation(&self, node: NodeId, request: &Request) -> Option<&JobKey> {
+        self.reservations.blocking(node, request)
     }
 
-    /// Returns whether a node's room is kept for who asks.
-    pub(super) fn is_kept_for(&self, node: NodeId, ask: &Request) -> bool {
-        self.kept.is_for(node, ask)
+    /// Returns whether the node is reserved for `request`.
+    pub(super) fn is_reserved_for(&self, node: NodeId, request: &Request) -> bool {
+        self.reservations.is_for(node, request)
     }
 
-    /// Returns whether something gives way on a node to somebody else than who asks.
-    pub(super) fn is_promised_to_another(&self, node: NodeId, ask: &Request) -> bool {
-        self.kept.is_promised_to_another(node, ask)
+    /// Returns whether allocations on the node are being preempted for a different group.
+    pub(super) fn is_preempting_for_other(&self, node: NodeId, request: &Request) -> bool {
+        self.reservations.is_preempting_for_other(node, request)
     }
 
-    /// Keeps a node where something gives way to who asks: whoever comes later in this decision finds it kept.
-    pub(super) fn keep(&mut self, node: NodeId, ask: &Request) {
-        self.kept.to_mut().keep(node, ask);
+    /// Reserves a node after a preemption. Later groups in the same decision see the reservation.
+    pub(super) fn reserve(&mut self, node: NodeId, request: &Request) {
+        self.reservations.to_mut().reserve(node, request);
     }
 
-    /// Returns what is kept now.
-    pub(super) fn into_kept(self) -> Reservations {
-        self.kept.into_owned()
+    pub(super) fn into_reservations(self) -> Reservations {
+        self.reservations.into_owned()
     }
 
-    /// Returns whether somebody has that port of a node.
-    pub(super) fn holds(&self, node: NodeId, port: u16) -> bool {
-        let held = self.nodes.get(&node).is_some_and(|record| record.ports.contains(port));
-        held || self.ports.contains(&(node, port))
+    /// Returns whether a port is in use on the node or was assigned by this decision.
+    pub(super) fn is_port_taken(&self, node: NodeId, port: u16) -> bool {
+        let in_use = self.nodes.get(&node).is_some_and(|record| record.ports.contains(port));
+        in_use || self.ports.contains(&(node, port))
     }
 
-    /// Returns whether this decision has given that port of a node away.
-    pub(super) fn has_given(&self, node: NodeId, port: u16) -> bool {
+    /// Returns whether this decision has assigned the port on the node.
+    pub(super) fn is_port_proposed(&self, node: NodeId, port: u16) -> bool {
         self.ports.contains(&(node, port))
     }
 
-    /// Takes room for one allocation.
-    pub(super) fn take(&mut self, seat: RowIndex, node: NodeId, ask: &Request) {
-        self.fleet.take(seat, ask.need);
-        self.ports.extend(ask.static_ports.iter().map(|port| (node, *port)));
+    /// Subtracts one allocation's resources and static ports from a node.
+    pub(super) fn take(&mut self, row_index: RowIndex, node: NodeId, request: &Request) {
+        self.table.take(row_index, request.need);
+        self.ports.extend(request.static_ports.iter().map(|port| (node, *port)));
     }
 }

@@ -6,83 +6,80 @@ use std::fmt;
 use proto::ids::{JobKey, NodeId};
 use proto::time::Timestamp;
 
-use super::reconcile::Want;
-use super::score::Taken;
+use super::reconcile::SlotRequest;
+use super::score::Selection;
 use crate::state::{DecidingScore, PlaceReason, Plan, RunnerUp};
 
-/// A decision and its reasons.
+/// The result of one scheduler run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// What to change; reign and number are unset.
+    /// The changes to apply. The leader epoch and sequence number are unset.
     pub plan: Plan,
-    /// Jobs that must be looked at again by then, whatever happens.
+    /// The time by which each job must be reevaluated even if nothing changes.
     pub wake_at: BTreeMap<JobKey, Timestamp>,
-    /// Jobs of which something has no place: to be looked at when a node gains room.
-    pub waiting: BTreeSet<JobKey>,
-    /// Whether the room of any node is kept from now on.
-    pub keeps_room: bool,
-    /// Why each placement is where it is.
-    pub placed: Vec<Placed>,
+    /// Jobs with unplaced allocations. They are reevaluated when a node gains capacity.
+    pub blocked: BTreeSet<JobKey>,
+    /// Whether any node is reserved after this decision.
+    pub has_reservations: bool,
+    /// The explanation of each placement.
+    pub placements: Vec<PlacementInfo>,
 }
 
-/// One placement and why it is where it is.
+/// One placement, with the reasons for choosing its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
-    /// The job.
+pub struct PlacementInfo {
     pub job: JobKey,
-    /// The group.
     pub group: String,
-    /// The slot.
     pub index: u32,
-    /// The node.
     pub node: NodeId,
-    /// Nodes that could have taken it.
+    /// The number of feasible nodes.
     pub feasible: usize,
-    /// Allocations of the group that the node had already.
-    pub copies: u32,
-    /// How full the node is afterwards, in thousandths.
+    /// The number of the group's allocations that were already on the node.
+    pub anti_affinity: u32,
+    /// The node's CPU utilization after the placement, in thousandths.
     pub cpu_permille: u32,
-    /// See `cpu_permille`.
+    /// The node's memory utilization after the placement, in thousandths.
     pub memory_permille: u32,
-    /// It replaces one that failed on the same node, because no other fits.
+    /// The previous allocation failed on this node, but no other node fits.
     pub same_node: bool,
-    /// It was restarted where it was.
+    /// The allocation was restarted on its previous node.
     pub preferred: bool,
-    /// Its data is there, so it could be nowhere else.
+    /// The slot's volumes are bound to this node.
     pub has_data: bool,
-    /// The node that would have been next.
+    /// The second-best node.
     pub runner_up: Option<RunnerUp>,
-    /// The best three with their scores, this one first; only where somebody asked for scores.
-    pub scores: Vec<Scored>,
+    /// The three best nodes with their scores, starting with the chosen one. Empty unless scores were
+    /// requested.
+    pub scores: Vec<NodeScore>,
 }
 
-/// How good a node is for an allocation, in the order in which nodes are compared.
+/// A node's scores for one allocation, in the order in which they are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scored {
-    /// The node.
+pub struct NodeScore {
     pub node: NodeId,
-    /// The weights of the affinities that hold there.
-    pub liking: i64,
-    /// What one more costs its spreads, in thousandths of their weights.
+    /// The sum of the weights of the matching affinities.
+    pub affinity: i64,
+    /// The spread cost of one more allocation, in thousandths of the spread weights.
     pub spread_cost: i64,
-    /// Allocations of the group in its failure domain, or on it where it names none.
+    /// The number of the group's allocations in the node's failure domain, or on the node if it has no
+    /// domain.
     pub in_domain: u32,
-    /// Allocations of the group on it.
-    pub copies: u32,
-    /// How full it would be, in thousandths.
+    /// The number of the group's allocations on the node.
+    pub anti_affinity: u32,
+    /// The CPU utilization after the placement, in thousandths.
     pub cpu_permille: u32,
-    /// See `cpu_permille`.
+    /// The memory utilization after the placement, in thousandths.
     pub memory_permille: u32,
-    /// In what the best is better; none: this is the best.
-    pub behind: Option<DecidingScore>,
+    /// The score on which this node lost to the best node. `None` for the best node.
+    pub lost_on: Option<DecidingScore>,
 }
 
-impl Placed {
+impl PlacementInfo {
     pub(super) fn new(
         job: &JobKey,
         group: &str,
-        want: &Want,
-        taken: &Taken,
+        slot_request: &SlotRequest,
+        taken: &Selection,
         use_permille: (u32, u32),
         feasible: usize,
     ) -> Self {
@@ -90,27 +87,27 @@ impl Placed {
         Self {
             job: job.clone(),
             group: group.to_owned(),
-            index: want.index,
+            index: slot_request.index,
             node: choice.node,
             feasible,
-            copies: choice.copies,
+            anti_affinity: choice.anti_affinity,
             cpu_permille: use_permille.0,
             memory_permille: use_permille.1,
-            same_node: want.avoid == Some(choice.node),
-            preferred: want.prefer == Some(choice.node),
-            has_data: want.has_data,
+            same_node: slot_request.avoid == Some(choice.node),
+            preferred: slot_request.prefer == Some(choice.node),
+            has_data: slot_request.has_data,
             runner_up: taken.runner_up,
             scores: Vec::new(),
         }
     }
 
-    /// Returns what is kept of it.
+    /// Returns the part of the explanation that is stored with the allocation.
     pub(super) fn reason(&self, nodes: usize) -> PlaceReason {
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         PlaceReason {
             nodes: count(nodes),
             feasible: count(self.feasible),
-            copies: self.copies,
+            anti_affinity: self.anti_affinity,
             preferred: self.preferred,
             same_node: self.same_node,
             has_data: self.has_data,
@@ -119,28 +116,28 @@ impl Placed {
     }
 }
 
-impl fmt::Display for Placed {
+impl fmt::Display for PlacementInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "place {}.{}.{} on {}: best of {} that fit; {} of the group there before; then {}% cpu, {}% memory in use",
+            "place {}.{}.{} on {}: best of {} feasible nodes; {} of the group already there; {}% cpu and {}% memory in use afterwards",
             self.job,
             self.group,
             self.index,
             self.node,
             self.feasible,
-            self.copies,
+            self.anti_affinity,
             self.cpu_permille / 10,
             self.memory_permille / 10
         )?;
         if self.preferred {
-            f.write_str("; it was there before")?;
+            f.write_str("; restarted on the same node")?;
         }
         if self.has_data {
-            f.write_str("; its data is there")?;
+            f.write_str("; its volumes are on this node")?;
         }
         if self.same_node {
-            f.write_str("; it failed there, and no other node fits")?;
+            f.write_str("; it failed on this node, but no other node fits")?;
         }
         Ok(())
     }

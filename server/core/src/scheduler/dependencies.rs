@@ -9,48 +9,51 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, JobKey, JobVersion};
 use proto::model::{AllocState, Condition, Dependency, Group};
 
-use super::system::{Wanted, wanted};
+use super::system::{DesiredSlots, desired_slots};
 use crate::state::{Alloc, JobRecord, State};
 
-/// A dependency that is not met, in words.
+/// The description of an unmet dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unmet {
-    /// What is waited for, as it is kept: the same until it is met, so that a wait is said once.
-    what: String,
-    /// How far that is, for who asks at this moment; empty where there is nothing to count.
-    how_far: String,
+    /// The message that is stored in the wait. It stays the same until the dependency is met, so the wait is
+    /// recorded only once.
+    message: String,
+    /// The current progress, computed on request. Empty if there is nothing to count.
+    progress: String,
 }
 
 impl Unmet {
-    fn of(what: impl Into<String>) -> Self {
-        Self { what: what.into(), how_far: String::new() }
+    fn new(what: impl Into<String>) -> Self {
+        Self { message: what.into(), progress: String::new() }
     }
 }
 
-/// Says for what a group waits, without what changes all the time; empty when nothing holds it back.
+/// Describes a group's unmet dependencies without their progress. Returns an empty string if all are met.
 ///
-/// Cost: a look at the allocations of every group that is waited for.
-pub(super) fn wait_of(state: &State, record: &JobRecord, group: &Group) -> String {
-    join(unmet(state, record, group).into_iter().map(|one| one.what))
+/// Scans the allocations of every group that it depends on.
+pub(super) fn wait_message(state: &State, record: &JobRecord, group: &Group) -> String {
+    join(unmet(state, record, group).into_iter().map(|item| item.message))
 }
 
-/// Adds to a wait that is kept how far what is waited for is by now.
+/// Inserts the current progress of each unmet dependency into a stored wait message.
 #[must_use]
-pub fn with_progress(state: &State, record: &JobRecord, group: &str, why: &str) -> String {
-    let Some(group) = record.current().job.groups.get(group) else { return why.to_owned() };
-    let open = unmet(state, record, group).into_iter().filter(|one| !one.how_far.is_empty());
-    open.fold(why.to_owned(), |why, one| why.replace(&one.what, &format!("{}: {}", one.what, one.how_far)))
+pub fn with_progress(state: &State, record: &JobRecord, group: &str, message: &str) -> String {
+    let Some(group) = record.current().job.groups.get(group) else { return message.to_owned() };
+    let open = unmet(state, record, group).into_iter().filter(|item| !item.progress.is_empty());
+    open.fold(message.to_owned(), |message, item| {
+        message.replace(&item.message, &format!("{}: {}", item.message, item.progress))
+    })
 }
 
-/// Returns whether a group may not begin now.
+/// Returns whether a group has an unmet dependency.
 #[must_use]
-pub fn is_held(state: &State, record: &JobRecord, group: &str) -> bool {
+pub fn has_unmet_dependency(state: &State, record: &JobRecord, group: &str) -> bool {
     let group = record.current().job.groups.get(group);
     group.is_some_and(|group| !unmet(state, record, group).is_empty())
 }
 
-/// Returns whether an allocation is of what a group of a job waits for, or has waited for.
-pub(super) fn is_on(job: &JobKey, group: &Group, alloc: &Alloc) -> bool {
+/// Returns whether `group` of `job` depends on the group that `alloc` belongs to.
+pub(super) fn depends_on_alloc(job: &JobKey, group: &Group, alloc: &Alloc) -> bool {
     group.depends_on.iter().any(|dependency| {
         let name = dependency.job.as_ref().unwrap_or(&job.name);
         let is_group = dependency.group.as_deref().is_none_or(|group| *group == *alloc.group);
@@ -58,21 +61,26 @@ pub(super) fn is_on(job: &JobKey, group: &Group, alloc: &Alloc) -> bool {
     })
 }
 
-/// Returns the slots of a group that have begun the present work and lost it with a node, or by a person's wish. Those that failed
-/// are remembered apart.
-pub(super) fn begun(state: &State, record: &JobRecord, group: &str, work: JobVersion) -> BTreeSet<u32> {
-    let all = record.live.iter().chain(&record.ended).filter_map(|id| state.allocs.get(*id));
-    let lost = all.filter(|alloc| alloc.lost && alloc.work == work && *alloc.group == *group);
-    let mut begun: BTreeSet<u32> = lost.map(|alloc| alloc.index).collect();
-    begun.extend(record.group(group).into_iter().flat_map(|memory| memory.restarts.keys()));
-    begun
+/// Returns the slots that already started this spec version and were then lost or restarted. Failed slots are
+/// tracked separately.
+pub(super) fn started_slots(
+    state: &State,
+    record: &JobRecord,
+    group: &str,
+    spec_version: JobVersion,
+) -> BTreeSet<u32> {
+    let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
+    let lost = all.filter(|alloc| alloc.lost && alloc.spec_version == spec_version && *alloc.group == *group);
+    let mut started: BTreeSet<u32> = lost.map(|alloc| alloc.index).collect();
+    started.extend(record.group(group).into_iter().flat_map(|memory| memory.restarts.keys()));
+    started
 }
 
 fn unmet(state: &State, record: &JobRecord, group: &Group) -> Vec<Unmet> {
-    group.depends_on.iter().flat_map(|dependency| of_dependency(state, record, dependency)).collect()
+    group.depends_on.iter().flat_map(|dependency| unmet_for_dependency(state, record, dependency)).collect()
 }
 
-fn of_dependency(state: &State, record: &JobRecord, dependency: &Dependency) -> Vec<Unmet> {
+fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependency) -> Vec<Unmet> {
     let other = match &dependency.job {
         None => Some(record),
         Some(name) => {
@@ -81,93 +89,95 @@ fn of_dependency(state: &State, record: &JobRecord, dependency: &Dependency) -> 
         }
     };
     let Some(other) = other else {
-        return vec![Unmet::of(format!("waits for {dependency}, which does not exist"))];
+        return vec![Unmet::new(format!("waiting for {dependency}, which does not exist"))];
     };
     let groups = &other.current().job.groups;
-    let meant: Vec<_> = groups
+    let selected: Vec<_> = groups
         .iter()
-        .filter(|(name, _)| dependency.group.as_ref().is_none_or(|meant| meant == *name))
+        .filter(|(name, _)| dependency.group.as_ref().is_none_or(|selected| selected == *name))
         .collect();
-    if meant.is_empty() {
-        return vec![Unmet::of(format!("waits for {dependency}, which does not exist"))];
+    if selected.is_empty() {
+        return vec![Unmet::new(format!("waiting for {dependency}, which does not exist"))];
     }
-    let open: Vec<Progress> = meant
+    let open: Vec<Progress> = selected
         .iter()
         .filter(|(_, group)| group.count > 0)
-        .map(|(name, _)| Progress::of(state, other, name, dependency.condition))
+        .map(|(name, _)| Progress::new(state, other, name, dependency.condition))
         .collect();
     if open.is_empty() {
-        return vec![Unmet::of(format!("waits for {dependency}, which is scaled to 0"))];
+        return vec![Unmet::new(format!("waiting for {dependency}, which is scaled to 0"))];
     }
-    // Work that is done stays done.
-    let is_over =
+    // A completed job still satisfies `completed` after it is stopped.
+    let is_stopped =
         other.stopped && !(dependency.condition == Condition::Completed && open.iter().all(Progress::is_met));
-    if is_over {
-        return vec![Unmet::of(format!("waits for {dependency}, which is stopped"))];
+    if is_stopped {
+        return vec![Unmet::new(format!("waiting for {dependency}, which is stopped"))];
     }
     let several = groups.len() > 1;
-    let told = |progress: &Progress| {
+    let describe = |progress: &Progress| {
         let group = Some(progress.group.clone()).filter(|_| dependency.group.is_some() || several);
-        progress.told(&Dependency { group, ..dependency.clone() })
+        progress.describe(&Dependency { group, ..dependency.clone() })
     };
-    open.iter().filter(|progress| !progress.is_met()).map(told).collect()
+    open.iter().filter(|progress| !progress.is_met()).map(describe).collect()
 }
 
-/// How many allocations of a group are as they must be.
+/// How many allocations of a group meet a dependency condition.
 struct Progress {
     group: String,
-    wanted: usize,
+    desired: usize,
     ready: usize,
-    given_up: usize,
+    exhausted: usize,
 }
 
 impl Progress {
-    /// Counts the present work only: what is about to be replaced is not what is waited for.
-    fn of(state: &State, record: &JobRecord, name: &str, condition: Condition) -> Self {
-        let work = record.current().work.get(name);
+    /// Counts only the current spec version, because outdated allocations are about to be replaced.
+    fn new(state: &State, record: &JobRecord, name: &str, condition: Condition) -> Self {
+        let spec_version = record.current().spec_version.get(name);
         let is_ready = |alloc: &Alloc| match condition {
             Condition::Started => alloc.state == AllocState::Running,
             Condition::Healthy => alloc.healthy,
             Condition::Completed => false,
         };
         let filled = record.filled.get(name).into_iter().flat_map(|slots| slots.iter());
-        let one = |id: AllocId| state.allocs.get(id);
-        let counts = |alloc: &&Alloc| alloc.is_active() && Some(&alloc.work) == work && is_ready(alloc);
-        // What leaves a drained node is what it was until the one that fills its slot is.
+        let get_alloc = |id: AllocId| state.allocs.get(id);
+        let counts = |alloc: &&Alloc| {
+            alloc.is_active() && Some(&alloc.spec_version) == spec_version && is_ready(alloc)
+        };
+        // During a migration, the slot is ready if either of its allocations is.
         let is_slot_ready = |(index, id): &(&u32, &AllocId)| {
-            let old = record.leaving_of(name, **index);
-            [Some(**id), old].into_iter().flatten().filter_map(one).any(|alloc| counts(&alloc))
+            let old = record.migrating_from(name, **index);
+            [Some(**id), old].into_iter().flatten().filter_map(get_alloc).any(|alloc| counts(&alloc))
         };
         let memory = record.group(name);
-        let Wanted { slots, done } = wanted(state, record, name);
-        let given_up =
+        let DesiredSlots { slots, done } = desired_slots(state, record, name);
+        let exhausted =
             memory.map_or(0, |memory| memory.failed.values().filter(|slot| slot.due.is_none()).count());
         let ready = filled.filter(is_slot_ready).count() + done as usize;
-        Self { group: name.to_owned(), wanted: slots as usize, ready, given_up }
+        Self { group: name.to_owned(), desired: slots as usize, ready, exhausted }
     }
 
     const fn is_met(&self) -> bool {
-        self.ready >= self.wanted
+        self.ready >= self.desired
     }
 
-    fn told(&self, dependency: &Dependency) -> Unmet {
-        let Self { wanted, ready, given_up, .. } = self;
-        let verb = if *wanted == 1 || *ready == 1 { "is" } else { "are" };
-        let failed = match given_up {
+    fn describe(&self, dependency: &Dependency) -> Unmet {
+        let Self { desired, ready, exhausted, .. } = self;
+        let verb = if *desired == 1 || *ready == 1 { "is" } else { "are" };
+        let failed = match exhausted {
             0 => String::new(),
-            1 => ", 1 has failed for good".to_owned(),
-            more => format!(", {more} have failed for good"),
+            1 => ", 1 has failed permanently".to_owned(),
+            more => format!(", {more} have failed permanently"),
         };
         Unmet {
-            what: format!("waits for {dependency} to be {}", dependency.condition.word()),
-            how_far: format!("{ready} of {wanted} {verb}{failed}"),
+            message: format!("waiting for {dependency} to be {}", dependency.condition.as_str()),
+            progress: format!("{ready} of {desired} {verb}{failed}"),
         }
     }
 }
 
 fn join(parts: impl Iterator<Item = String>) -> String {
     let mut parts: Vec<String> = parts.collect();
-    // A job named with and without a group says some things twice.
+    // Depending on both a job and one of its groups can produce duplicate messages.
     let mut seen = BTreeSet::new();
     parts.retain(|part| seen.insert(part.clone()));
     parts.join("; ")

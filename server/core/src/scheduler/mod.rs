@@ -7,7 +7,6 @@ mod dependencies;
 mod dry_run;
 mod explain;
 mod filter;
-mod memory;
 mod place;
 mod place_system;
 pub mod plan_split;
@@ -17,20 +16,21 @@ mod queue;
 mod reconcile;
 mod reservation;
 mod runs;
+mod scheduler_state;
 mod score;
 mod simulate_loss;
 mod system;
 
-pub use decision::{Decision, Placed, Scored};
-pub use dependencies::{is_held, with_progress};
+pub use decision::{Decision, NodeScore, PlacementInfo};
+pub use dependencies::{has_unmet_dependency, with_progress};
 pub use dry_run::{DryRun, GroupDryRun, dry_run};
 pub use explain::advice::{Shortage, advice};
 pub use explain::next_reschedule::{NextReschedule, next_reschedule};
-pub use memory::Memory;
 pub use precedence::Precedence;
 pub use queue::SchedulingQueue;
+pub use scheduler_state::SchedulerState;
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
-pub use system::{Wanted, wanted};
+pub use system::{DesiredSlots, desired_slots};
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,152 +43,165 @@ use crate::state::{JobRecord, PlanItem, PlanStop, PlanWait, State};
 use capacity::ProposedCapacity;
 use filter::Request;
 use filter::cache::FeasibilityCache;
-use place::{Outcome, find_places};
+use place::{PlacementResult, place_slots};
 use preemption::Preemptions;
-use reconcile::{GroupWork, Want, go_on, reconcile};
+use reconcile::{GroupDiff, SlotRequest, continue_system_update, reconcile};
 use runs::runs_of;
 
-/// Decides on the given jobs, in the given order, and remembers nothing; see [`schedule_with`].
+/// Schedules `jobs` in the given order without any state from earlier runs. See [`schedule_with`].
 #[must_use]
 pub fn schedule(state: &State, jobs: &[JobKey], now: Timestamp) -> Decision {
-    schedule_with(state, jobs, now, &mut Memory::default())
+    schedule_with(state, jobs, now, &mut SchedulerState::default())
 }
 
-/// Decides on the given jobs, in the given order, beside what is remembered: for whom room is kept.
+/// Schedules `jobs` in the given order, honoring and updating the reservations in `memory`.
 ///
-/// The plan's reign and number are left to the caller. Jobs that are gone are passed over. Same input, same decision. Cost: for
-/// each group that needs a place, one look at every node.
+/// The caller sets the plan's leader epoch and sequence number. Unknown jobs are skipped. The result is
+/// deterministic. Each group that needs a placement costs one scan of all nodes.
 #[must_use]
-pub fn schedule_with(state: &State, jobs: &[JobKey], now: Timestamp, memory: &mut Memory) -> Decision {
+pub fn schedule_with(
+    state: &State,
+    jobs: &[JobKey],
+    now: Timestamp,
+    memory: &mut SchedulerState,
+) -> Decision {
     schedule_scored(state, jobs, now, memory, 0)
 }
 
-/// Decides the same, and tells of the first so many placements of each group the best three nodes with their scores: one more look at
-/// every node that fits for each of them.
+/// Like `schedule_with`, but also records the three best nodes and their scores for the first `scores`
+/// placements of each group. Each of these costs one more pass over the candidates.
 #[must_use]
 pub fn schedule_scored(
     state: &State,
     jobs: &[JobKey],
     now: Timestamp,
-    memory: &mut Memory,
+    memory: &mut SchedulerState,
     scores: usize,
 ) -> Decision {
     let mut decision = Decision::default();
-    let Memory { answers, kept, fences } = &mut *memory;
-    let mut works: Vec<(&Arc<JobRecord>, GroupWork)> = Vec::new();
+    let SchedulerState { feasibility_cache: cache, reservations, fences } = &mut *memory;
+    let mut diffs: Vec<(&Arc<JobRecord>, GroupDiff)> = Vec::new();
     for record in jobs.iter().filter_map(|key| state.jobs.get(key)) {
-        works.extend(reconcile(state, record, now, fences, answers).into_iter().map(|work| (record, work)));
+        diffs.extend(reconcile(state, record, now, fences, cache).into_iter().map(|diff| (record, diff)));
     }
-    // Whatever ends, ends for everybody: also what is looked at later than who needs its room.
-    decision.plan.stops.extend(works.iter().flat_map(|(_, work)| &work.stop));
-    let mut given_way = Preemptions::beside(&decision.plan.stops);
-    kept.refresh(state);
-    let mut room = ProposedCapacity::keeping(state, kept);
-    for (record, work) in works {
-        decision.plan.updates.extend(&work.update);
-        if let Some(due) = work.wake_at {
+    // Collect all stops first, so that preemption also sees those of jobs later in the order.
+    decision.plan.stops.extend(diffs.iter().flat_map(|(_, diff)| &diff.stop));
+    let mut preemptions = Preemptions::new(&decision.plan.stops);
+    reservations.refresh(state);
+    let mut capacity = ProposedCapacity::with_reservations(state, reservations);
+    for (record, diff) in diffs {
+        decision.plan.updates.extend(&diff.update);
+        if let Some(due) = diff.wake_at {
             let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
             *at = due.min(*at);
         }
-        let lost = place_group(state, record, &work, &mut room, answers, scores, &mut decision);
-        if !lost.wants.is_empty() && state.settings.preemption {
-            given_way.make_room(state, record, &work, &lost, &mut room, answers);
+        let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
+        if !result.slots.is_empty() && state.settings.preemption {
+            preemptions.preempt_for(state, record, &diff, &result, &mut capacity, cache);
         }
-        if work.goes_on_later {
-            let stops = go_on(state, record, &work.group, lost.wants.len(), answers);
-            decision.plan.stops.extend(given_way.note(stops));
+        if diff.update_deferred {
+            let stops = continue_system_update(state, record, &diff.group, result.slots.len(), cache);
+            decision.plan.stops.extend(preemptions.add_stops(stops));
         }
     }
-    decision.plan.stops.extend(given_way.into_stops(state, &room));
-    let keeps = room.into_kept();
-    decision.keeps_room = !keeps.is_nothing();
-    memory.kept = keeps;
+    decision.plan.stops.extend(preemptions.into_stops(state, &capacity));
+    let remaining_reservations = capacity.into_reservations();
+    decision.has_reservations = !remaining_reservations.is_empty();
+    memory.reservations = remaining_reservations;
     decision
 }
 
-/// Returns whether something of a job that waits may fit on one of the nodes that gained room.
+/// Returns whether a blocked job may now fit on one of `freed_nodes`.
 #[must_use]
 pub fn may_fit(
     state: &State,
     key: &JobKey,
-    gained: &BTreeSet<NodeId>,
+    freed_nodes: &BTreeSet<NodeId>,
     now: Timestamp,
-    memory: &mut Memory,
+    memory: &mut SchedulerState,
 ) -> bool {
     let Some(record) = state.jobs.get(key) else { return false };
-    let Memory { answers, kept, fences } = memory;
-    let room = ProposedCapacity::keeping(state, kept);
-    let works = reconcile(state, record, now, fences, answers);
-    works.iter().filter(|work| !work.place.is_empty()).any(|work| {
-        let Some(ask) = Request::of(state, record, &work.group, answers) else { return false };
-        if place_system::may_fit(state, &ask, &room, &work.place, gained) {
+    let SchedulerState { feasibility_cache: cache, reservations, fences } = memory;
+    let capacity = ProposedCapacity::with_reservations(state, reservations);
+    let diffs = reconcile(state, record, now, fences, cache);
+    diffs.iter().filter(|diff| !diff.place.is_empty()).any(|diff| {
+        let Some(request) = Request::new(state, record, &diff.group, cache) else { return false };
+        if place_system::may_fit(state, &request, &capacity, &diff.place, freed_nodes) {
             return true;
         }
-        if work.place.iter().all(|want| want.only.is_some()) {
+        if diff.place.iter().all(|slot_request| slot_request.only.is_some()) {
             return false;
         }
-        let mut seats = gained.iter().filter_map(|id| room.fleet.seat(*id));
-        seats.any(|seat| ask.fits(state, seat, &room))
+        let mut row_indexes = freed_nodes.iter().filter_map(|id| capacity.table.index_of(*id));
+        row_indexes.any(|row_index| request.fits(state, row_index, &capacity))
     })
 }
 
-/// What became of the wants of a group that found no place.
-struct Lost {
-    wants: Vec<Want>,
-    /// Where the others went.
+/// The result of placing one group, as input for preemption.
+struct Unplaced {
+    slots: Vec<SlotRequest>,
+    /// The nodes that received the group's other allocations.
     placed: Vec<NodeId>,
 }
 
-/// Finds places for what a group lacks; what finds none is said in a wait.
+/// Places a group's missing allocations, and records a wait for those that cannot be placed.
 fn place_group(
     state: &State,
     record: &JobRecord,
-    work: &GroupWork,
-    room: &mut ProposedCapacity<'_>,
-    answers: &mut FeasibilityCache,
+    diff: &GroupDiff,
+    capacity: &mut ProposedCapacity<'_>,
+    cache: &mut FeasibilityCache,
     scores: usize,
     decision: &mut Decision,
-) -> Lost {
-    if !record.current().job.groups.contains_key(&work.group) {
-        return Lost { wants: Vec::new(), placed: Vec::new() };
+) -> Unplaced {
+    if !record.current().job.groups.contains_key(&diff.group) {
+        return Unplaced { slots: Vec::new(), placed: Vec::new() };
     }
     let key = record.key.as_ref();
-    let Outcome { placed, mut told, lost, why: no_room } =
-        find_places(state, record, work, room, answers, scores);
-    let left = u32::try_from(lost.len()).unwrap_or(u32::MAX);
-    // What has a fence ends before its slot begins anew: where it moves, finding a place is the reason to end it.
-    let (leaves, placed): (Vec<_>, Vec<_>) =
-        placed.into_iter().partition(|(_, index, _)| work.leave_first.contains_key(index));
-    told.truncate(placed.len());
-    let leaves = leaves.iter().filter_map(|(_, index, _)| work.leave_first.get(index));
-    let leaves = leaves.map(|old| PlanStop { alloc: *old, reason: StopReason::Drained });
-    decision.plan.stops.extend(leaves);
-    let no_room = match left as usize <= work.moves && left > 0 {
-        true => format!("its node is drained, and no other can take it: {no_room}"),
-        false => no_room,
+    let PlacementResult { placed, mut details, unplaced, message: capacity_message } =
+        place_slots(state, record, diff, capacity, cache, scores);
+    let unplaced_count = u32::try_from(unplaced.len()).unwrap_or(u32::MAX);
+    // A fenced allocation must stop before its replacement starts. When a migration finds a node, stop the
+    // old allocation instead of placing.
+    let (stops_first, placed): (Vec<_>, Vec<_>) =
+        placed.into_iter().partition(|(_, index, _)| diff.stop_first.contains_key(index));
+    details.truncate(placed.len());
+    let stops_first = stops_first.iter().filter_map(|(_, index, _)| diff.stop_first.get(index));
+    let stops_first = stops_first.map(|old| PlanStop { alloc: *old, reason: StopReason::Drained });
+    decision.plan.stops.extend(stops_first);
+    let capacity_message = match unplaced_count as usize <= diff.migrations && unplaced_count > 0 {
+        true => format!("its node is draining, and no other node can take it: {capacity_message}"),
+        false => capacity_message,
     };
-    let why = [work.waits_for.as_str(), &work.fenced, &work.braked, &no_room]
+    let reason = [diff.dependency_wait.as_str(), &diff.fence_wait, &diff.pause_wait, &capacity_message]
         .into_iter()
-        .filter(|why| !why.is_empty());
-    let why = why.collect::<Vec<_>>().join("; ");
-    decision.placed.extend(told);
-    let lost = Lost { wants: lost, placed: placed.iter().map(|(node, ..)| *node).collect() };
+        .filter(|reason| !reason.is_empty());
+    let message = reason.collect::<Vec<_>>().join("; ");
+    decision.placements.extend(details);
+    let lost = Unplaced { slots: unplaced, placed: placed.iter().map(|(node, ..)| *node).collect() };
     if !placed.is_empty() {
         let runs = runs_of(state, placed);
         let version = record.current().version;
-        decision.plan.items.push(PlanItem { job: key.clone(), version, group: work.group.clone(), runs });
+        decision.plan.items.push(PlanItem { job: key.clone(), version, group: diff.group.clone(), runs });
     }
-    if left > 0 {
-        decision.waiting.insert(key.clone());
+    if unplaced_count > 0 {
+        decision.blocked.insert(key.clone());
     }
-    // What is held back by other work is looked at again when that changes, not when a node gains room.
-    let left = left + work.held;
-    let before = record.group(&work.group).and_then(|group| group.wait.as_ref());
-    let unchanged = before.map_or(("", 0), |wait| (wait.why.as_str(), wait.count)) == (why.as_str(), left);
+    // Slots that are blocked for other reasons are reported too, but freed capacity does not wake them.
+    let unplaced_count = unplaced_count + diff.blocked;
+    let before = record.group(&diff.group).and_then(|group| group.wait.as_ref());
+    let unchanged = before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count))
+        == (message.as_str(), unplaced_count);
     if !unchanged && !record.stopped {
         let version = record.current().version;
-        let group = work.group.clone();
-        decision.plan.waits.push(PlanWait { job: key.clone(), version, group, count: left, why });
+        let group = diff.group.clone();
+        decision.plan.waits.push(PlanWait {
+            job: key.clone(),
+            version,
+            group,
+            count: unplaced_count,
+            message,
+        });
     }
     lost
 }

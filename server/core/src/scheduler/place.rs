@@ -3,79 +3,88 @@
 use proto::ids::NodeId;
 
 use super::capacity::ProposedCapacity;
-use super::decision::Placed;
+use super::decision::PlacementInfo;
 use super::explain::volumes;
 use super::filter::cache::FeasibilityCache;
-use super::filter::{Request, others};
+use super::filter::{Request, group_allocs};
 use super::place_system;
-use super::reconcile::{GroupWork, Want};
-use super::score::{Candidates, Taken};
+use super::reconcile::{GroupDiff, SlotRequest};
+use super::score::{Candidates, Selection};
 use crate::state::{JobRecord, PlaceReason, State};
 
-/// What became of the wants of a group.
+/// The result of searching nodes for a group's open slots.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct PlacementResult {
     pub(super) placed: Vec<(NodeId, u32, PlaceReason)>,
-    pub(super) told: Vec<Placed>,
-    /// What found no place.
-    pub(super) lost: Vec<Want>,
-    /// Why; also where a group that runs once per node has none at all.
-    pub(super) why: String,
+    pub(super) details: Vec<PlacementInfo>,
+    /// The slots for which no node was found.
+    pub(super) unplaced: Vec<SlotRequest>,
+    /// Why those slots are unplaced, or why a system group has no eligible node.
+    pub(super) message: String,
 }
 
-/// Finds them, and takes their room.
-pub(super) fn find_places(
+/// Chooses a node for each open slot and subtracts the resources from `capacity`.
+pub(super) fn place_slots(
     state: &State,
     record: &JobRecord,
-    work: &GroupWork,
-    room: &mut ProposedCapacity<'_>,
-    answers: &mut FeasibilityCache,
+    diff: &GroupDiff,
+    capacity: &mut ProposedCapacity<'_>,
+    cache: &mut FeasibilityCache,
     scores: usize,
-) -> Outcome {
-    // Most looks find that nothing is lacking: then nothing is asked.
-    if work.place.is_empty() && !work.is_nowhere {
-        return Outcome::default();
+) -> PlacementResult {
+    // Usually no slot is open, so skip building the request.
+    if diff.place.is_empty() && !diff.has_no_nodes {
+        return PlacementResult::default();
     }
-    let Some(mut ask) = Request::of(state, record, &work.group, answers) else { return Outcome::default() };
-    if ask.spec().kind.is_per_node() {
-        return place_system::find_places(state, &ask, work, room);
+    let Some(mut request) = Request::new(state, record, &diff.group, cache) else {
+        return PlacementResult::default();
+    };
+    if request.spec().kind.is_per_node() {
+        return place_system::place_slots(state, &request, diff, capacity);
     }
-    let mut outcome = Outcome::default();
-    let present = others(state, record, &work.group);
-    let mut candidates = Candidates::collect(state, &ask, room, present, work.place.len());
-    for want in &work.place {
-        let scores = match outcome.told.len() < scores {
-            true => candidates.scores(&ask, room, want),
+    let mut outcome = PlacementResult::default();
+    let existing = group_allocs(state, record, &diff.group);
+    let mut candidates = Candidates::collect(state, &request, capacity, existing, diff.place.len());
+    for slot_request in &diff.place {
+        let scores = match outcome.details.len() < scores {
+            true => candidates.scores(&request, capacity, slot_request),
             false => Vec::new(),
         };
-        match candidates.take_best(&mut ask, room, want) {
+        match candidates.take_best(&mut request, capacity, slot_request) {
             Some(taken) => {
-                outcome.take(state, &ask, want, &taken, room, candidates.feasible());
-                outcome.told.last_mut().into_iter().for_each(|told| told.scores.clone_from(&scores));
+                outcome.record(state, &request, slot_request, &taken, capacity, candidates.feasible());
+                outcome.details.last_mut().into_iter().for_each(|details| details.scores.clone_from(&scores));
             }
-            None => outcome.lost.push(*want),
+            None => outcome.unplaced.push(*slot_request),
         }
     }
-    if !outcome.lost.is_empty() {
-        outcome.why = volumes::why_lost(state, &ask, room, &outcome.lost);
+    if !outcome.unplaced.is_empty() {
+        outcome.message = volumes::explain_unplaced_slots(state, &request, capacity, &outcome.unplaced);
     }
     outcome
 }
 
-impl Outcome {
-    /// Notes a place that was taken.
-    pub(super) fn take(
+impl PlacementResult {
+    /// Records a placement.
+    pub(super) fn record(
         &mut self,
         state: &State,
-        ask: &Request,
-        want: &Want,
-        taken: &Taken,
-        room: &ProposedCapacity<'_>,
+        request: &Request,
+        slot_request: &SlotRequest,
+        taken: &Selection,
+        capacity: &ProposedCapacity<'_>,
         feasible: usize,
     ) {
         let choice = taken.choice;
-        let one = Placed::new(&ask.job, &ask.group, want, taken, choice.use_permille(room), feasible);
-        self.placed.push((choice.node, want.index, one.reason(state.nodes.len())));
-        self.told.push(one);
+        let item = PlacementInfo::new(
+            &request.job,
+            &request.group,
+            slot_request,
+            taken,
+            choice.utilization_permille(capacity),
+            feasible,
+        );
+        self.placed.push((choice.node, slot_request.index, item.reason(state.nodes.len())));
+        self.details.push(item);
     }
 }

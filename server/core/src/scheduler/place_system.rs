@@ -7,58 +7,69 @@ use proto::ids::NodeId;
 use super::capacity::ProposedCapacity;
 use super::explain;
 use super::filter::Request;
-use super::place::Outcome;
-use super::reconcile::{GroupWork, Want};
-use super::score::{Choice, Taken};
+use super::place::PlacementResult;
+use super::reconcile::{GroupDiff, SlotRequest};
+use super::score::{Choice, Selection};
 use crate::state::State;
 
-/// Takes room on every node that a slot is for.
-pub(super) fn find_places(
+/// Places each open slot on its assigned node, if it fits.
+pub(super) fn place_slots(
     state: &State,
-    ask: &Request,
-    work: &GroupWork,
-    room: &mut ProposedCapacity<'_>,
-) -> Outcome {
-    let mut outcome = Outcome::default();
+    request: &Request,
+    diff: &GroupDiff,
+    capacity: &mut ProposedCapacity<'_>,
+) -> PlacementResult {
+    let mut outcome = PlacementResult::default();
     let mut full: BTreeSet<NodeId> = BTreeSet::new();
-    for want in &work.place {
-        let Some(node) = want.only else { continue };
-        match take(state, ask, room, node) {
+    for slot_request in &diff.place {
+        let Some(node) = slot_request.only else { continue };
+        match take(state, request, capacity, node) {
             Some(choice) => {
-                let taken = Taken { choice, runner_up: None };
-                outcome.take(state, ask, want, &taken, room, 1);
+                let taken = Selection { choice, runner_up: None };
+                outcome.record(state, request, slot_request, &taken, capacity, 1);
             }
             None => {
                 full.insert(node);
-                outcome.lost.push(*want);
+                outcome.unplaced.push(*slot_request);
             }
         }
     }
     if !full.is_empty() {
-        outcome.why = explain::why_not_on(state, ask, room, |node| full.contains(&node));
-    } else if work.is_nowhere {
-        outcome.why = explain::why_not(state, ask, room);
+        outcome.message = explain::explain_unplaced_on(state, request, capacity, |node| full.contains(&node));
+    } else if diff.has_no_nodes {
+        outcome.message = explain::explain_unplaced(state, request, capacity);
     }
     outcome
 }
 
-fn take(state: &State, ask: &Request, room: &mut ProposedCapacity<'_>, node: NodeId) -> Option<Choice> {
-    let seat = room.fleet.seat(node)?;
-    if !ask.fits(state, seat, room) {
+fn take(
+    state: &State,
+    request: &Request,
+    capacity: &mut ProposedCapacity<'_>,
+    node: NodeId,
+) -> Option<Choice> {
+    let row_index = capacity.table.index_of(node)?;
+    if !request.fits(state, row_index, capacity) {
         return None;
     }
-    room.take(seat, node, ask);
-    Some(Choice::only(node, seat))
+    capacity.take(row_index, node, request);
+    Some(Choice::only(node, row_index))
 }
 
-/// Returns whether one of these nodes now takes what is only for it, as what runs once per node is and what has its data there.
+/// Returns whether a slot that is tied to one of `freed_nodes` now fits there. This covers system allocations
+/// and slots with bound volumes.
 pub(super) fn may_fit(
     state: &State,
-    ask: &Request,
-    room: &ProposedCapacity<'_>,
-    wants: &[Want],
-    gained: &BTreeSet<NodeId>,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    slot_requests: &[SlotRequest],
+    freed_nodes: &BTreeSet<NodeId>,
 ) -> bool {
-    let nodes = wants.iter().filter_map(|want| want.only).filter(|node| gained.contains(node));
-    nodes.filter_map(|node| room.fleet.seat(node)).any(|seat| ask.fits(state, seat, room))
+    let nodes = slot_requests
+        .iter()
+        .filter_map(|slot_request| slot_request.only)
+        .filter(|node| freed_nodes.contains(node));
+    nodes
+        .filter_map(|node| capacity.table.index_of(node))
+        .any(|row_index| request.fits(state, row_index, capacity))
 }

@@ -3,18 +3,19 @@
 use crate::state::{Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait};
 
 // Upper bounds of the encoded size of each plan element, including its field names.
-const RUN_BYTES: usize = 190;
+const RUN_BYTES: usize = 207;
 const STOP_BYTES: usize = 48;
 const UPDATE_BYTES: usize = 40;
 /// The size of an item or a wait without its strings and runs.
 const HEAD_BYTES: usize = 80;
 
-/// Cuts a plan into parts of at most that many bytes as commands. Stops come first, so that what they free is free.
+/// Splits a plan into parts that encode to at most `max_bytes` each. Stops come first, before any placement.
 ///
-/// Reign and number are left to the caller. A part holds one element at least, whatever its size.
+/// The caller sets the leader epoch and sequence numbers. A part always holds at least one element, however
+/// large.
 #[must_use]
-pub fn split(plan: Plan, bytes_most: usize) -> Vec<Plan> {
-    let mut parts = Parts { done: Vec::new(), open: Plan::default(), bytes: 0, bytes_most };
+pub fn split(plan: Plan, max_bytes: usize) -> Vec<Plan> {
+    let mut parts = Parts { done: Vec::new(), open: Plan::default(), bytes: 0, max_bytes };
     for stop in plan.stops {
         parts.add_stop(stop);
     }
@@ -35,28 +36,28 @@ struct Parts {
     done: Vec<Plan>,
     open: Plan,
     bytes: usize,
-    bytes_most: usize,
+    max_bytes: usize,
 }
 
 impl Parts {
     fn add_stop(&mut self, stop: PlanStop) {
-        self.make_room(STOP_BYTES);
+        self.reserve(STOP_BYTES);
         self.open.stops.push(stop);
     }
 
     fn add_update(&mut self, update: PlanUpdate) {
-        self.make_room(UPDATE_BYTES);
+        self.reserve(UPDATE_BYTES);
         self.open.updates.push(update);
     }
 
     fn add_item(&mut self, item: &PlanItem) {
         let head = HEAD_BYTES + item.job.namespace.len() + item.job.name.len() + item.group.len();
         let empty = || PlanItem { runs: Vec::new(), ..item.clone() };
-        self.make_room(head + RUN_BYTES);
+        self.reserve(head + RUN_BYTES);
         self.bytes -= RUN_BYTES;
         self.open.items.push(empty());
         for run in &item.runs {
-            if self.make_room(RUN_BYTES) {
+            if self.reserve(RUN_BYTES) {
                 self.bytes += head;
                 self.open.items.push(empty());
             }
@@ -71,14 +72,15 @@ impl Parts {
     }
 
     fn add_wait(&mut self, wait: PlanWait) {
-        let texts = wait.job.namespace.len() + wait.job.name.len() + wait.group.len() + wait.why.len();
-        self.make_room(HEAD_BYTES + texts);
+        let texts = wait.job.namespace.len() + wait.job.name.len() + wait.group.len() + wait.message.len();
+        self.reserve(HEAD_BYTES + texts);
         self.open.waits.push(wait);
     }
 
-    /// Counts that many bytes, in a new part if the open one has no room for them; returns whether it is a new one.
-    fn make_room(&mut self, bytes: usize) -> bool {
-        let full = self.bytes + bytes > self.bytes_most && !self.open.is_empty();
+    /// Adds `bytes` to the open part, starting a new part first if they do not fit. Returns whether it
+    /// started a new part.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let full = self.bytes + bytes > self.max_bytes && !self.open.is_empty();
         if full {
             self.cut();
         }
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
     use crate::state::{Command, DecidingScore, Kind, PlaceReason, RunnerUp, encode_command};
 
-    const MOST: usize = 4096;
+    const MAX_BYTES: usize = 4096;
 
     fn plan() -> Plan {
         let run = |at: u32| PlanRun {
@@ -114,11 +116,14 @@ mod tests {
             reason: PlaceReason {
                 nodes: u32::MAX,
                 feasible: u32::MAX,
-                copies: u32::MAX,
+                anti_affinity: u32::MAX,
                 preferred: true,
                 same_node: true,
                 has_data: true,
-                runner_up: Some(RunnerUp { node: NodeId(u64::MAX), edge: DecidingScore::AntiAffinity }),
+                runner_up: Some(RunnerUp {
+                    node: NodeId(u64::MAX),
+                    deciding_score: DecidingScore::AntiAffinity,
+                }),
             },
         };
         let item = |name: &str| PlanItem {
@@ -134,7 +139,7 @@ mod tests {
             version: JobVersion(u64::MAX),
             group: at.to_string(),
             count: u32::MAX,
-            why: "no node has room".repeat(10),
+            message: "insufficient cpu".repeat(10),
         };
         Plan {
             items: vec![item("a"), item("b")],
@@ -148,16 +153,16 @@ mod tests {
     #[test]
     fn parts_fit_and_hold_everything_in_order() {
         let whole = plan();
-        let parts = split(whole.clone(), MOST);
+        let parts = split(whole.clone(), MAX_BYTES);
         assert!(parts.len() > 10, "{} parts", parts.len());
         let mut joined = Plan::default();
         for part in parts {
-            let command = Command::own(
+            let command = Command::internal(
                 Timestamp(u64::MAX),
-                Kind::ApplyPlan(Plan { reign: Revision(u64::MAX), seq: u64::MAX, ..part.clone() }),
+                Kind::ApplyPlan(Plan { leader_epoch: Revision(u64::MAX), seq: u64::MAX, ..part.clone() }),
             );
             let bytes = encode_command(&command).len();
-            assert!(bytes <= MOST + 128, "a part has {bytes} bytes");
+            assert!(bytes <= MAX_BYTES + 128, "a part has {bytes} bytes");
             assert!(part.items.iter().all(|item| !item.runs.is_empty()), "no item without runs");
             joined.stops.extend(part.stops);
             joined.updates.extend(part.updates);
@@ -173,9 +178,9 @@ mod tests {
     }
 
     #[test]
-    fn a_small_plan_stays_whole_and_an_empty_one_is_nothing() {
+    fn small_plan_is_not_split_and_empty_plan_vanishes() {
         let small = Plan { stops: plan().stops[..3].to_vec(), ..Plan::default() };
-        assert_eq!(split(small.clone(), MOST), vec![small]);
-        assert!(split(Plan::default(), MOST).is_empty());
+        assert_eq!(split(small.clone(), MAX_BYTES), vec![small]);
+        assert!(split(Plan::default(), MAX_BYTES).is_empty());
     }
 }

@@ -4,7 +4,7 @@ use proto::ids::Revision;
 
 use crate::state::JobRecord;
 
-/// A job's place in every queue; less comes first.
+/// A job's sort key in the scheduler's queues. Lower values come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Precedence {
     below_highest: u8,
@@ -12,10 +12,10 @@ pub struct Precedence {
 }
 
 impl Precedence {
-    /// The place of what is gone: looking at it costs nothing and takes it off the list.
+    /// The key of a deleted job. Processing it costs nothing and removes it from the queue.
     pub const FIRST: Self = Self { below_highest: 0, created: Revision(0) };
 
-    /// Returns the place of a job.
+    /// Returns the sort key of a job.
     #[must_use]
     pub fn of(record: &JobRecord) -> Self {
         Self { below_highest: u8::MAX - record.current().job.priority, created: record.created }

@@ -9,242 +9,257 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Desired, Resources, StopReason};
 
-use super::Lost;
+use super::Unplaced;
 use super::capacity::ProposedCapacity;
-use super::dependencies::is_on;
+use super::dependencies::depends_on_alloc;
 use super::filter::cache::FeasibilityCache;
 use super::filter::{FilterReason, Request};
-use super::reconcile::{GroupWork, Want, only_nodes};
+use super::reconcile::{GroupDiff, SlotRequest, only_nodes};
 use crate::state::{Alloc, JobRecord, NodeRecord, PlanStop, Row, State};
 
-/// Work gives way only to what has a priority that is higher by this.
-const STEP: u8 = 10;
-/// Allocations that make others give way in one decision, per group; the next ones when these are placed.
-const MOST: usize = 64;
+/// The minimum priority difference for preemption.
+const MIN_PRIORITY_DELTA: u8 = 10;
+/// The maximum number of slots per group that trigger preemption in one decision. The rest follow once these
+/// are placed.
+const MAX_SLOTS_PER_DECISION: usize = 64;
 
-/// What gives way to work of higher priority in one decision.
+/// The preemptions of one decision.
 pub(super) struct Preemptions {
-    promises: Vec<Promise>,
-    /// What this decision tells to end.
-    ends: BTreeSet<AllocId>,
+    planned: Vec<PlannedPreemption>,
+    /// The allocations that this decision stops.
+    stopping: BTreeSet<AllocId>,
 }
 
 impl Preemptions {
-    /// Nothing yet, beside what the decision tells to end for other reasons.
-    pub(super) fn beside(stops: &[PlanStop]) -> Self {
-        Self { promises: Vec::new(), ends: stops.iter().map(|stop| stop.alloc).collect() }
+    /// Starts with no preemptions, given the stops that the decision already has.
+    pub(super) fn new(stops: &[PlanStop]) -> Self {
+        Self { planned: Vec::new(), stopping: stops.iter().map(|stop| stop.alloc).collect() }
     }
 
-    /// Takes in what else the decision tells to end, and returns what of it has not given way already.
-    pub(super) fn note(&mut self, stops: Vec<PlanStop>) -> impl Iterator<Item = PlanStop> {
-        stops.into_iter().filter(|stop| self.ends.insert(stop.alloc))
+    /// Records further stops, and returns those that are not already stopped or preempted.
+    pub(super) fn add_stops(&mut self, stops: Vec<PlanStop>) -> impl Iterator<Item = PlanStop> {
+        stops.into_iter().filter(|stop| self.stopping.insert(stop.alloc))
     }
 
-    /// Lets others give way to what found no place, and keeps the nodes where they do.
-    pub(super) fn make_room(
+    /// Selects victims for a group's unplaced slots and reserves their nodes.
+    pub(super) fn preempt_for(
         &mut self,
         state: &State,
         record: &JobRecord,
-        work: &GroupWork,
-        lost: &Lost,
-        room: &mut ProposedCapacity<'_>,
-        answers: &mut FeasibilityCache,
+        diff: &GroupDiff,
+        unplaced: &Unplaced,
+        capacity: &mut ProposedCapacity<'_>,
+        cache: &mut FeasibilityCache,
     ) {
-        let Some(mut ask) = Request::of(state, record, &work.group, answers) else { return };
-        lost.placed.iter().for_each(|node| ask.demands.note_taken(state, *node));
-        // What may go anywhere comes first; the rest has its turn when that has found a place.
-        let only = only_nodes(&lost.wants);
-        let counts = |want: &&Want| only.is_some() || want.only.is_none();
-        let mut left = lost.wants.iter().filter(counts).count().min(MOST);
-        let (coming, offers) = self.look_around(state, &ask, only.as_ref(), room);
-        for (_, node, takes) in coming {
-            // What is coming beyond what is needed is not kept from others.
-            if left > 0 && claim(state, &mut ask, node, room) {
-                left = left.saturating_sub(takes);
+        let Some(mut request) = Request::new(state, record, &diff.group, cache) else { return };
+        unplaced.placed.iter().for_each(|node| request.constraints.record_placement(state, *node));
+        // Slots that can run anywhere go first. Slots that are tied to a node follow once those are placed.
+        let only = only_nodes(&unplaced.slots);
+        let counts = |slot_request: &&SlotRequest| only.is_some() || slot_request.only.is_none();
+        let mut remaining = unplaced.slots.iter().filter(counts).count().min(MAX_SLOTS_PER_DECISION);
+        let (freeing, options) = self.find_candidates(state, &request, only.as_ref(), capacity);
+        for (_, node, fit_count) in freeing {
+            // Reserve no more of the capacity that is being freed than the group needs.
+            if remaining > 0 && claim(state, &mut request, node, capacity) {
+                remaining = remaining.saturating_sub(fit_count);
             }
         }
-        for offer in offers {
-            if left > 0 && claim(state, &mut ask, offer.node, room) {
-                self.ends.extend(&offer.victims);
-                let Offer { node, victims, takes, .. } = offer;
-                self.promises.push(Promise {
-                    need: Portion::of(&ask),
+        for option in options {
+            if remaining > 0 && claim(state, &mut request, option.node, capacity) {
+                self.stopping.extend(&option.victims);
+                let PreemptionOption { node, victims, fit_count, .. } = option;
+                self.planned.push(PlannedPreemption {
+                    need: Footprint::new(&request),
                     node,
                     victims,
-                    takes: takes.min(left),
+                    fit_count: fit_count.min(remaining),
                 });
-                left = left.saturating_sub(takes);
+                remaining = remaining.saturating_sub(fit_count);
             }
         }
     }
 
-    /// Returns what has to give way now that all is known that ends: a rollout that goes on may have made room as well.
-    pub(super) fn into_stops(self, state: &State, room: &ProposedCapacity<'_>) -> Vec<PlanStop> {
+    /// Returns the final preemption stops. Victims are spared if later stops, such as those of a rolling
+    /// update, free enough capacity.
+    pub(super) fn into_stops(self, state: &State, capacity: &ProposedCapacity<'_>) -> Vec<PlanStop> {
         let mut stops = Vec::new();
-        for promise in &self.promises {
-            let (Some(node), Some(seat)) = (state.nodes.get(&promise.node), room.fleet.seat(promise.node))
+        for preemption in &self.planned {
+            let (Some(node), Some(row_index)) =
+                (state.nodes.get(&preemption.node), capacity.table.index_of(preemption.node))
             else {
                 continue;
             };
-            let ending = counted(state, node).filter(|alloc| self.ends(alloc));
-            let free = ending.fold(free_now(&room.fleet.row(seat)), |free, alloc| free.plus(alloc.resources));
+            let ending = resource_holders(state, node).filter(|alloc| self.is_stopping(alloc));
+            let free = ending
+                .fold(free_now(&capacity.table.row(row_index)), |free, alloc| free.plus(alloc.resources));
             let mut victims: Vec<&Alloc> =
-                promise.victims.iter().filter_map(|id| state.allocs.get(*id)).collect();
-            spare(&mut victims, free, |free| promise.need.times(free) >= promise.takes);
+                preemption.victims.iter().filter_map(|id| state.allocs.get(*id)).collect();
+            spare(&mut victims, free, |free| preemption.need.fit_count(free) >= preemption.fit_count);
             let stop = |alloc: &Alloc| PlanStop { alloc: alloc.id, reason: StopReason::Preempted };
             stops.extend(victims.into_iter().map(stop));
         }
         stops
     }
 
-    /// Returns where room comes anyway and for how many, what is kept for who asks first; and where something may give way, the best
-    /// first.
-    fn look_around(
+    /// Returns two lists. The first has the nodes where stopping allocations already free enough capacity,
+    /// with this group's reserved nodes first. The second has the preemption options, cheapest first.
+    fn find_candidates(
         &self,
         state: &State,
-        ask: &Request,
+        request: &Request,
         only: Option<&BTreeSet<NodeId>>,
-        room: &ProposedCapacity<'_>,
-    ) -> (Vec<(bool, NodeId, usize)>, Vec<Offer>) {
-        let (mut coming, mut offers) = (Vec::new(), Vec::new());
-        let is_meant = |row: &Row| only.is_none_or(|only| only.contains(&row.node));
-        for (seat, row) in room.fleet.all().filter(|(_, row)| is_meant(row)) {
-            let lacks = ask.obstacle(state, seat, &row, room);
-            if !matches!(lacks, Some(FilterReason::Cpu | FilterReason::Memory | FilterReason::Port(_)))
-                || room.kept_from(row.node, ask).is_some()
-                || room.is_promised_to_another(row.node, ask)
-                || !ask.ports_come_free(state, row.node, room, |alloc| self.ends(alloc))
+        capacity: &ProposedCapacity<'_>,
+    ) -> (Vec<(bool, NodeId, usize)>, Vec<PreemptionOption>) {
+        let (mut freeing, mut options) = (Vec::new(), Vec::new());
+        let is_selected = |row: &Row| only.is_none_or(|only| only.contains(&row.node));
+        for (row_index, row) in capacity.table.all().filter(|(_, row)| is_selected(row)) {
+            let reason = request.filter_reason(state, row_index, &row, capacity);
+            if !matches!(reason, Some(FilterReason::Cpu | FilterReason::Memory | FilterReason::Port(_)))
+                || capacity.blocking_reservation(row.node, request).is_some()
+                || capacity.is_preempting_for_other(row.node, request)
+                || !request.ports_will_be_free(state, row.node, capacity, |alloc| self.is_stopping(alloc))
             {
                 continue;
             }
             let Some(node) = state.nodes.get(&row.node) else { continue };
-            let on_node = OnNode::of(state, node, &row, ask, |alloc| self.ends(alloc));
-            match on_node.need.times(on_node.free_soon) {
-                0 => offers.extend(on_node.offer()),
-                takes => coming.push((!room.is_kept_for(row.node, ask), row.node, takes)),
+            let on_node = NodeCandidates::new(state, node, &row, request, |alloc| self.is_stopping(alloc));
+            match on_node.need.fit_count(on_node.free_soon) {
+                0 => options.extend(on_node.option()),
+                fit_count => {
+                    freeing.push((!capacity.is_reserved_for(row.node, request), row.node, fit_count))
+                }
             }
         }
-        coming.sort_unstable();
-        offers.sort_unstable();
-        (coming, offers)
+        freeing.sort_unstable();
+        options.sort_unstable();
+        (freeing, options)
     }
 
-    fn ends(&self, alloc: &Alloc) -> bool {
-        alloc.desired != Desired::Run || self.ends.contains(&alloc.id)
+    fn is_stopping(&self, alloc: &Alloc) -> bool {
+        alloc.desired != Desired::Run || self.stopping.contains(&alloc.id)
     }
 }
 
-/// Keeps a node for who asks; returns whether it is still one that would take it.
-fn claim(state: &State, ask: &mut Request, node: NodeId, room: &mut ProposedCapacity<'_>) -> bool {
-    let seat = room.fleet.seat(node);
-    // One place may rule out others.
-    let is_open = seat.is_some_and(|seat| ask.demands.against(state, room.fleet.class(seat), node).is_none());
+/// Reserves a node for `request` if it still meets the constraints, and returns whether it does.
+fn claim(state: &State, request: &mut Request, node: NodeId, capacity: &mut ProposedCapacity<'_>) -> bool {
+    let row_index = capacity.table.index_of(node);
+    // With `distinct`, one placement can rule out other nodes.
+    let is_open = row_index.is_some_and(|row_index| {
+        request.constraints.violation(state, capacity.table.class(row_index), node).is_none()
+    });
     if is_open {
-        ask.demands.note_taken(state, node);
-        room.keep(node, ask);
+        request.constraints.record_placement(state, node);
+        capacity.reserve(node, request);
     }
     is_open
 }
 
-/// What one of who asks needs.
-struct Portion {
+/// The resources that one allocation of the preempting group needs.
+struct Footprint {
     resources: Resources,
-    /// Of what must be apart, or runs once per node, or has a port, a node takes one however much room it has.
-    takes_one: bool,
+    /// A node takes at most one allocation, because of `distinct`, a static port or a system group.
+    one_per_node: bool,
 }
 
-impl Portion {
-    fn of(ask: &Request) -> Self {
-        let resources = Resources { cpu_millis: ask.need.cpu_millis, memory_bytes: ask.need.memory_bytes };
-        let takes_one =
-            ask.demands.is_exclusive() || ask.spec().kind.is_per_node() || !ask.static_ports.is_empty();
-        Self { resources, takes_one }
+impl Footprint {
+    fn new(request: &Request) -> Self {
+        let resources =
+            Resources { cpu_millis: request.need.cpu_millis, memory_bytes: request.need.memory_bytes };
+        let one_per_node = request.constraints.is_exclusive()
+            || request.spec().kind.is_per_node()
+            || !request.static_ports.is_empty();
+        Self { resources, one_per_node }
     }
 
-    /// Returns how many fit in so much.
-    fn times(&self, free: Resources) -> usize {
-        let times = |free: u64, asked: u64| free.checked_div(asked).unwrap_or(u64::MAX);
+    /// Returns how many allocations fit in `free`.
+    fn fit_count(&self, free: Resources) -> usize {
+        let times = |free: u64, requested: u64| free.checked_div(requested).unwrap_or(u64::MAX);
         let cpu = times(free.cpu_millis, self.resources.cpu_millis);
         let memory = times(free.memory_bytes, self.resources.memory_bytes);
         let all = usize::try_from(cpu.min(memory)).unwrap_or(usize::MAX);
-        if self.takes_one { all.min(1) } else { all }
+        if self.one_per_node { all.min(1) } else { all }
     }
 }
 
-/// A node that is kept for who asked, and what gives way there.
-struct Promise {
+/// A reserved node and the allocations to preempt on it.
+struct PlannedPreemption {
     node: NodeId,
-    need: Portion,
-    /// In the order in which they were chosen.
+    need: Footprint,
+    /// In selection order.
     victims: Vec<AllocId>,
-    /// For how many of those who ask it is kept.
-    takes: usize,
+    /// The number of slots that the node is reserved for.
+    fit_count: usize,
 }
 
-/// What it costs to make room on a node; less is better.
+/// A way to free capacity on one node. Options are ordered by cost, lowest first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Offer {
+struct PreemptionOption {
     highest_priority: u8,
     count: usize,
     node: NodeId,
     victims: Vec<AllocId>,
-    /// How many fit once these have ended.
-    takes: usize,
+    /// How many allocations fit after the victims have stopped.
+    fit_count: usize,
 }
 
-/// What runs on a node, by what becomes of it.
-struct OnNode<'s> {
+/// The capacity that is being freed on a node, and the allocations that could be preempted there.
+struct NodeCandidates<'s> {
     node: &'s NodeRecord,
-    need: Portion,
-    /// Free after what this decision has placed, or told to end.
+    need: Footprint,
+    /// The free capacity after this decision's placements and all pending stops.
     free_soon: Resources,
-    /// May give way, the lowest priority first, then the youngest.
-    weaker: Vec<(u8, &'s Alloc)>,
+    /// Ordered by lowest priority first, then by newest first.
+    preemptible: Vec<(u8, &'s Alloc)>,
 }
 
-impl<'s> OnNode<'s> {
-    fn of(
+impl<'s> NodeCandidates<'s> {
+    fn new(
         state: &'s State,
         node: &'s NodeRecord,
         row: &Row,
-        ask: &Request,
-        ends: impl Fn(&Alloc) -> bool,
+        request: &Request,
+        is_stopping: impl Fn(&Alloc) -> bool,
     ) -> Self {
-        let mut one = Self { node, need: Portion::of(ask), free_soon: free_now(row), weaker: Vec::new() };
-        for alloc in counted(state, node) {
+        let mut item =
+            Self { node, need: Footprint::new(request), free_soon: free_now(row), preemptible: Vec::new() };
+        for alloc in resource_holders(state, node) {
             let Some(record) = state.jobs.get(alloc.job.as_ref()) else { continue };
             let priority = record.current().job.priority;
-            if ends(alloc) {
-                one.free_soon = one.free_soon.plus(alloc.resources);
-            } else if priority.saturating_add(STEP) <= ask.priority() && !is_on(&ask.job, ask.spec(), alloc) {
-                one.weaker.push((priority, alloc));
+            if is_stopping(alloc) {
+                item.free_soon = item.free_soon.plus(alloc.resources);
+            } else if priority.saturating_add(MIN_PRIORITY_DELTA) <= request.priority()
+                && !depends_on_alloc(&request.job, request.spec(), alloc)
+            {
+                item.preemptible.push((priority, alloc));
             }
         }
-        one.weaker.sort_unstable_by_key(|(priority, alloc)| (*priority, std::cmp::Reverse(alloc.id)));
-        one
+        item.preemptible.sort_unstable_by_key(|(priority, alloc)| (*priority, std::cmp::Reverse(alloc.id)));
+        item
     }
 
-    /// Returns what has to give way here for one, if that is enough.
-    fn offer(&self) -> Option<Offer> {
-        let is_enough = |free| self.need.times(free) > 0;
+    /// Returns the victims whose preemption makes one allocation fit, or `None` if no set of victims is
+    /// enough.
+    fn option(&self) -> Option<PreemptionOption> {
+        let is_enough = |free| self.need.fit_count(free) > 0;
         let mut free = self.free_soon;
-        let mut weaker = self.weaker.iter();
+        let mut preemptible = self.preemptible.iter();
         let mut chosen: Vec<&Alloc> = Vec::new();
         while !is_enough(free) {
-            let (_, alloc) = weaker.next()?;
+            let (_, alloc) = preemptible.next()?;
             free = free.plus(alloc.resources);
             chosen.push(alloc);
         }
         let free = spare(&mut chosen, free, is_enough);
         let victims: Vec<AllocId> = chosen.iter().map(|alloc| alloc.id).collect();
-        let priorities = self.weaker.iter().filter(|(_, alloc)| victims.contains(&alloc.id));
+        let priorities = self.preemptible.iter().filter(|(_, alloc)| victims.contains(&alloc.id));
         let highest_priority = priorities.map(|(priority, _)| *priority).max()?;
-        let (count, node, takes) = (victims.len(), self.node.identity.id, self.need.times(free));
-        Some(Offer { highest_priority, count, node, victims, takes })
+        let (count, node, fit_count) = (victims.len(), self.node.identity.id, self.need.fit_count(free));
+        Some(PreemptionOption { highest_priority, count, node, victims, fit_count })
     }
 }
 
-/// Lets those stay of the chosen whose end is of no use, the last chosen first; returns what is free when the rest has ended.
+/// Removes unnecessary victims from `chosen`, last chosen first. Returns the free capacity after the
+/// remaining victims have stopped.
 fn spare(chosen: &mut Vec<&Alloc>, mut free: Resources, is_enough: impl Fn(Resources) -> bool) -> Resources {
     for number in (0..chosen.len()).rev() {
         let without = free.minus(chosen[number].resources);
@@ -256,12 +271,12 @@ fn spare(chosen: &mut Vec<&Alloc>, mut free: Resources, is_enough: impl Fn(Resou
     free
 }
 
-/// Returns what takes room on a node.
-fn counted<'s>(state: &'s State, node: &'s NodeRecord) -> impl Iterator<Item = &'s Alloc> {
-    node.allocs.iter().filter_map(|id| state.allocs.get(*id)).filter(|alloc| alloc.counted)
+/// Returns the allocations that hold resources on a node.
+fn resource_holders<'s>(state: &'s State, node: &'s NodeRecord) -> impl Iterator<Item = &'s Alloc> {
+    node.allocs.iter().filter_map(|id| state.allocs.get(*id)).filter(|alloc| alloc.holds_resources)
 }
 
-/// Returns what is free before anything ends.
+/// Returns a node's free capacity before any allocation stops.
 fn free_now(row: &Row) -> Resources {
     Resources { cpu_millis: row.cpu_millis.free, memory_bytes: row.memory_bytes.free }
 }

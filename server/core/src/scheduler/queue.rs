@@ -7,20 +7,22 @@ use std::time::Duration;
 use proto::ids::{JobKey, NodeId};
 use proto::time::Timestamp;
 
-use crate::scheduler::{Decision, Memory, Precedence, may_fit};
+use crate::scheduler::{Decision, Precedence, SchedulerState, may_fit};
 use crate::state::State;
 
-/// Refusals of one job in a row that are tried again at once: others write too, and the next snapshot shows it.
-const REFUSALS_AT_ONCE: u32 = 3;
-/// How long a job that is refused again and again is put off; doubles up to [`PUT_OFF_MOST`].
-const PUT_OFF: Duration = Duration::from_millis(100);
-const PUT_OFF_MOST: Duration = Duration::from_secs(5);
-/// Between two looks at everything that waits for room: what ends, ends in bursts.
-const ROOM_PAUSE: Duration = Duration::from_millis(50);
-/// Between two decisions about whose room is kept.
-const KEEP_PAUSE: Duration = Duration::from_secs(2);
+/// The number of consecutive plan rejections that a job retries immediately. A rejection usually means a
+/// concurrent write, which the next snapshot includes.
+const IMMEDIATE_RETRIES: u32 = 3;
+/// The initial delay after further rejections. It doubles up to [`MAX_BACKOFF`].
+const BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// The minimum interval between checks of the blocked jobs against freed capacity. Allocations tend to stop
+/// in bursts.
+const UNBLOCK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between updates of the node reservations.
+const RESERVATION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The jobs of one reign that are to be looked at, or wait for it.
+/// The jobs that are ready, delayed or blocked during one leader epoch.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     queue: BTreeSet<(Precedence, JobKey)>,
@@ -28,40 +30,43 @@ pub struct SchedulingQueue {
     timers: BTreeSet<(Timestamp, JobKey)>,
     due: BTreeMap<JobKey, Timestamp>,
     blocked: BTreeSet<JobKey>,
-    gained: BTreeSet<NodeId>,
-    room_looked_at: Timestamp,
-    /// When it was last decided for whom room is kept, and whether any is.
-    kept_looked_at: Timestamp,
-    keeps: bool,
-    /// Jobs that wait since room was kept, maybe for that: they are looked at again when it is not kept any more.
-    beside: BTreeSet<JobKey>,
-    refusals: BTreeMap<JobKey, u32>,
+    freed_nodes: BTreeSet<NodeId>,
+    unblock_checked_at: Timestamp,
+    /// When the reservations were last updated.
+    reservations_updated_at: Timestamp,
+    has_reservations: bool,
+    /// Jobs that became blocked while a node was reserved. They are reevaluated when a reservation is
+    /// released.
+    blocked_during_reservation: BTreeSet<JobKey>,
+    rejections: BTreeMap<JobKey, u32>,
 }
 
 impl SchedulingQueue {
-    /// Takes in what changed.
+    /// Enqueues the changed jobs, with a backoff for those that are rejected repeatedly, and records the
+    /// nodes that gained capacity.
     pub fn enqueue_changed(
         &mut self,
         state: &State,
         jobs: BTreeSet<JobKey>,
-        gained: BTreeSet<NodeId>,
+        freed_nodes: BTreeSet<NodeId>,
         now: Timestamp,
     ) {
         for job in jobs {
-            match self.refusals.get(&job) {
-                Some(times) if *times > REFUSALS_AT_ONCE => {
-                    let doublings = (times - REFUSALS_AT_ONCE - 1).min(10);
-                    let wait = (PUT_OFF * 2u32.pow(doublings)).min(PUT_OFF_MOST);
+            match self.rejections.get(&job) {
+                Some(times) if *times > IMMEDIATE_RETRIES => {
+                    let doublings = (times - IMMEDIATE_RETRIES - 1).min(10);
+                    let wait = (BACKOFF * 2u32.pow(doublings)).min(MAX_BACKOFF);
                     self.set_timer(&job, now.plus(wait));
                 }
                 _ => self.enqueue(state, job),
             }
         }
-        self.gained.extend(gained);
+        self.freed_nodes.extend(freed_nodes);
     }
 
-    /// Puts jobs in the queue whose time has come, and those that may fit where room was gained; decides for whom room is kept.
-    pub fn enqueue_due(&mut self, state: &State, now: Timestamp, memory: &mut Memory) {
+    /// Enqueues the jobs whose timer has fired and the blocked jobs that may now fit. Also updates the
+    /// reservations periodically.
+    pub fn enqueue_due(&mut self, state: &State, now: Timestamp, memory: &mut SchedulerState) {
         while let Some((at, _)) = self.timers.first()
             && *at <= now
         {
@@ -70,44 +75,51 @@ impl SchedulingQueue {
                 self.enqueue(state, job);
             }
         }
-        // A decision keeps room, too, for whom it makes others give way.
-        self.keeps = memory.keeps_room();
-        let waits = !self.blocked.is_empty() || self.keeps;
-        if waits && now >= self.kept_looked_at.plus(KEEP_PAUSE) {
-            self.kept_looked_at = now;
-            let released = memory.keep_room(state, &self.blocked, now);
-            self.keeps = memory.keeps_room();
+        // A decision can also reserve nodes, when it preempts.
+        self.has_reservations = memory.has_reservations();
+        let waits = !self.blocked.is_empty() || self.has_reservations;
+        if waits && now >= self.reservations_updated_at.plus(RESERVATION_INTERVAL) {
+            self.reservations_updated_at = now;
+            let released = memory.update_reservations(state, &self.blocked, now);
+            self.has_reservations = memory.has_reservations();
             if !released.is_empty() {
-                std::mem::take(&mut self.beside).into_iter().for_each(|job| self.enqueue(state, job));
+                std::mem::take(&mut self.blocked_during_reservation)
+                    .into_iter()
+                    .for_each(|job| self.enqueue(state, job));
             }
-            // What was gained there meanwhile was refused to all others.
-            self.gained.extend(released);
+            // Other jobs could not use the capacity that was freed on these nodes while they were reserved.
+            self.freed_nodes.extend(released);
         }
         if self.blocked.is_empty() {
-            self.gained.clear();
+            self.freed_nodes.clear();
         }
-        if self.gained.is_empty() || now < self.room_looked_at.plus(ROOM_PAUSE) {
+        if self.freed_nodes.is_empty() || now < self.unblock_checked_at.plus(UNBLOCK_INTERVAL) {
             return;
         }
-        self.room_looked_at = now;
-        let gained = std::mem::take(&mut self.gained);
-        let fit: Vec<JobKey> =
-            self.blocked.iter().filter(|job| may_fit(state, job, &gained, now, memory)).cloned().collect();
+        self.unblock_checked_at = now;
+        let freed_nodes = std::mem::take(&mut self.freed_nodes);
+        let fit: Vec<JobKey> = self
+            .blocked
+            .iter()
+            .filter(|job| may_fit(state, job, &freed_nodes, now, memory))
+            .cloned()
+            .collect();
         fit.into_iter().for_each(|job| self.enqueue(state, job));
     }
 
-    /// Returns when [`SchedulingQueue::enqueue_due`] has something to do though nothing changes.
+    /// Returns when [`SchedulingQueue::enqueue_due`] must next be called if nothing changes.
     pub fn next_due(&self) -> Option<Timestamp> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let room = (!self.gained.is_empty()).then(|| self.room_looked_at.plus(ROOM_PAUSE));
-        let kept = self.keeps.then(|| self.kept_looked_at.plus(KEEP_PAUSE));
-        [timer, room, kept].into_iter().flatten().min()
+        let unblock = (!self.freed_nodes.is_empty()).then(|| self.unblock_checked_at.plus(UNBLOCK_INTERVAL));
+        let reservations =
+            self.has_reservations.then(|| self.reservations_updated_at.plus(RESERVATION_INTERVAL));
+        [timer, unblock, reservations].into_iter().flatten().min()
     }
 
-    /// Takes the jobs to look at next; none when there is nothing to do.
-    pub fn take(&mut self, most: usize) -> Vec<JobKey> {
+    /// Removes and returns up to `limit` jobs in scheduling order.
+    pub fn take(&mut self, limit: usize) -> Vec<JobKey> {
         let mut jobs = Vec::new();
-        while jobs.len() < most
+        while jobs.len() < limit
             && let Some((_, job)) = self.queue.pop_first()
         {
             self.queued.remove(&job);
@@ -116,39 +128,40 @@ impl SchedulingQueue {
         jobs
     }
 
-    /// Remembers what a decision says about when to look at its jobs again.
-    pub fn settle(&mut self, jobs: &[JobKey], decision: &Decision) {
+    /// Updates the timers and the blocked set from a decision about `jobs`.
+    pub fn record_decision(&mut self, jobs: &[JobKey], decision: &Decision) {
         for job in jobs {
             self.clear_timer(job);
             if let Some(at) = decision.wake_at.get(job) {
                 self.set_timer(job, *at);
             }
-            if decision.waiting.contains(job) {
+            if decision.blocked.contains(job) {
                 self.blocked.insert(job.clone());
-                if self.keeps || decision.keeps_room {
-                    self.beside.insert(job.clone());
+                if self.has_reservations || decision.has_reservations {
+                    self.blocked_during_reservation.insert(job.clone());
                 }
             } else {
                 self.blocked.remove(job);
-                self.beside.remove(job);
+                self.blocked_during_reservation.remove(job);
             }
         }
     }
 
-    /// Remembers which jobs of a plan were refused: a job that is refused for ever must not fill the log with attempts.
-    pub fn note_refusals(&mut self, jobs: &[JobKey], refused: &BTreeSet<JobKey>) {
+    /// Counts consecutive plan rejections per job, so that a job that is always rejected cannot flood the
+    /// log.
+    pub fn record_rejections(&mut self, jobs: &[JobKey], rejected: &BTreeSet<JobKey>) {
         for job in jobs {
-            if refused.contains(job) {
-                *self.refusals.entry(job.clone()).or_default() += 1;
+            if rejected.contains(job) {
+                *self.rejections.entry(job.clone()).or_default() += 1;
             } else {
-                self.refusals.remove(job);
+                self.rejections.remove(job);
             }
         }
     }
 
     fn enqueue(&mut self, state: &State, job: JobKey) {
         if self.queued.insert(job.clone()) {
-            // A job that is gone is looked at first: that costs nothing and takes it off the desk.
+            // A deleted job goes first, because processing it costs nothing and clears its queue state.
             let precedence = state.jobs.get(&job).map_or(Precedence::FIRST, |record| Precedence::of(record));
             self.queue.insert((precedence, job));
         }
@@ -186,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_come_by_priority_and_then_by_age_and_only_once() {
+    fn jobs_are_deduplicated_and_ordered_by_priority_then_age() {
         let mut world = World::new(0);
         for name in ["b", "a"] {
             world.put(job(name, 1));
@@ -204,52 +217,52 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_rings_once_when_its_time_has_come() {
+    fn timer_fires_once_when_due() {
         let world = world();
         let mut queue = SchedulingQueue::default();
         let wake_at = BTreeMap::from([(key("young"), Timestamp(1000))]);
-        queue.settle(&[key("young")], &Decision { wake_at, ..Decision::default() });
+        queue.record_decision(&[key("young")], &Decision { wake_at, ..Decision::default() });
         assert_eq!(queue.next_due(), Some(Timestamp(1000)));
-        queue.enqueue_due(&world.state, Timestamp(999), &mut Memory::default());
+        queue.enqueue_due(&world.state, Timestamp(999), &mut SchedulerState::default());
         assert!(queue.take(9).is_empty());
-        queue.enqueue_due(&world.state, Timestamp(1000), &mut Memory::default());
+        queue.enqueue_due(&world.state, Timestamp(1000), &mut SchedulerState::default());
         assert_eq!(queue.take(9), [key("young")]);
         assert_eq!(queue.next_due(), None);
     }
 
     #[test]
-    fn a_job_that_waits_for_room_is_looked_at_when_a_node_gains_some() {
+    fn blocked_job_is_enqueued_when_a_node_gains_capacity() {
         let mut world = World::new(0);
         world.put(job("waits", 1));
         let mut queue = SchedulingQueue::default();
-        let waiting = BTreeSet::from([key("waits")]);
-        queue.settle(&[key("waits")], &Decision { waiting, ..Decision::default() });
-        queue.enqueue_due(&world.state, Timestamp(500), &mut Memory::default());
-        assert!(queue.take(9).is_empty(), "nothing gained room");
+        let blocked = BTreeSet::from([key("waits")]);
+        queue.record_decision(&[key("waits")], &Decision { blocked, ..Decision::default() });
+        queue.enqueue_due(&world.state, Timestamp(500), &mut SchedulerState::default());
+        assert!(queue.take(9).is_empty(), "no node gained capacity");
         let identity = crate::testing::node_identity(1);
         let node = identity.id;
-        world.apply(crate::state::Kind::RegisterNode { identity, held: vec![], seen: None });
+        world.apply(crate::state::Kind::RegisterNode { identity, reported: vec![], seen: None });
         queue.enqueue_changed(&world.state, BTreeSet::new(), BTreeSet::from([node]), Timestamp(500));
-        queue.enqueue_due(&world.state, Timestamp(500), &mut Memory::default());
+        queue.enqueue_due(&world.state, Timestamp(500), &mut SchedulerState::default());
         assert_eq!(queue.take(9), [key("waits")]);
     }
 
     #[test]
-    fn a_job_that_is_refused_again_and_again_is_put_off() {
+    fn repeatedly_rejected_job_backs_off() {
         let world = world();
         let mut queue = SchedulingQueue::default();
         let jobs = BTreeSet::from([key("young")]);
-        for _ in 0..REFUSALS_AT_ONCE {
-            queue.note_refusals(&[key("young")], &jobs);
+        for _ in 0..IMMEDIATE_RETRIES {
+            queue.record_rejections(&[key("young")], &jobs);
             queue.enqueue_changed(&world.state, jobs.clone(), BTreeSet::new(), Timestamp(0));
-            assert_eq!(queue.take(9), [key("young")], "tried again at once");
+            assert_eq!(queue.take(9), [key("young")], "retried immediately");
         }
-        queue.note_refusals(&[key("young")], &jobs);
+        queue.record_rejections(&[key("young")], &jobs);
         queue.enqueue_changed(&world.state, jobs.clone(), BTreeSet::new(), Timestamp(0));
         assert!(queue.take(9).is_empty());
         assert_eq!(queue.next_due(), Some(Timestamp(100)));
-        queue.note_refusals(&[key("young")], &BTreeSet::new());
+        queue.record_rejections(&[key("young")], &BTreeSet::new());
         queue.enqueue_changed(&world.state, jobs, BTreeSet::new(), Timestamp(0));
-        assert_eq!(queue.take(9), [key("young")], "forgiven");
+        assert_eq!(queue.take(9), [key("young")], "the backoff is reset");
     }
 }

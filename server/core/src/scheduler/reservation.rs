@@ -14,206 +14,226 @@ use proto::time::Timestamp;
 
 use super::capacity::ProposedCapacity;
 use super::filter::{FilterReason, Request};
-use super::memory::Memory;
 use super::precedence::Precedence;
-use super::reconcile::{GroupWork, only_nodes, reconcile};
+use super::reconcile::{GroupDiff, only_nodes, reconcile};
+use super::scheduler_state::SchedulerState;
 use crate::fence::Fences;
 use crate::state::{Alloc, JobRecord, Row, State};
 
-/// For what has waited this long room is kept.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// One node, and one more for so many: what is kept may stay idle for a while.
-const NODES_PER_KEPT: usize = 50;
-/// Jobs looked at in one go; others have their turn when these have found a place.
-const JOBS_LOOKED_AT: usize = 100;
+/// How long a group must be blocked before a node is reserved for it.
+const RESERVE_AFTER: Duration = Duration::from_secs(30);
+/// One node may be reserved, plus one more per this many nodes. The limit exists because reserved capacity
+/// stays idle.
+const NODES_PER_RESERVATION: usize = 50;
+/// The maximum number of jobs considered per update. The others follow once these are placed.
+const MAX_JOBS_CONSIDERED: usize = 100;
 
-/// The nodes that are kept, and for which group.
+/// The reserved nodes, each with the group that it is reserved for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reservations {
-    nodes: BTreeMap<NodeId, Keeper>,
+    nodes: BTreeMap<NodeId, Reservation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Keeper {
+struct Reservation {
     job: Arc<JobKey>,
     group: String,
     precedence: Precedence,
-    /// Something was told to give way to it there.
-    is_promised: bool,
+    /// Allocations on the node were preempted for this group.
+    is_preemption: bool,
 }
 
 impl Reservations {
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Takes in what has become of the priorities of those for whom nodes are kept.
+    /// Updates each reservation with its job's current priority.
     pub(super) fn refresh(&mut self, state: &State) {
-        for keeper in self.nodes.values_mut() {
-            if let Some(record) = state.jobs.get(&keeper.job) {
-                keeper.precedence = Precedence::of(record);
+        for reservation in self.nodes.values_mut() {
+            if let Some(record) = state.jobs.get(&reservation.job) {
+                reservation.precedence = Precedence::of(record);
             }
         }
     }
 
-    /// Keeps a node where something gives way to who asks.
-    pub(super) fn keep(&mut self, node: NodeId, ask: &Request) {
-        self.nodes.insert(node, Keeper::of(ask, true));
+    /// Reserves a node on which allocations are preempted for `request`.
+    pub(super) fn reserve(&mut self, node: NodeId, request: &Request) {
+        self.nodes.insert(node, Reservation::new(request, true));
     }
 
-    /// Returns whether a node is kept for who asks.
-    pub(super) fn is_for(&self, node: NodeId, ask: &Request) -> bool {
-        self.nodes.get(&node).is_some_and(|keeper| keeper.is(ask))
+    /// Returns whether the node is reserved for `request`.
+    pub(super) fn is_for(&self, node: NodeId, request: &Request) -> bool {
+        self.nodes.get(&node).is_some_and(|reservation| reservation.is_for(request))
     }
 
-    /// Returns whether something gives way on a node to somebody else than who asks.
-    pub(super) fn is_promised_to_another(&self, node: NodeId, ask: &Request) -> bool {
-        self.nodes.get(&node).is_some_and(|keeper| keeper.is_promised && !keeper.is(ask))
+    /// Returns whether allocations on the node are being preempted for a different group.
+    pub(super) fn is_preempting_for_other(&self, node: NodeId, request: &Request) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|reservation| reservation.is_preemption && !reservation.is_for(request))
     }
 
-    /// Takes over what was promised and is not yet kept: something there is still to end.
-    fn promised(&self, state: &State, waiting: &BTreeSet<JobKey>) -> Self {
-        let on_its_way = |node: &NodeId| {
+    /// Returns the preemption reservations whose job is still blocked and whose node still has stopping
+    /// allocations.
+    fn pending_preemptions(&self, state: &State, waiting: &BTreeSet<JobKey>) -> Self {
+        let has_stopping_allocs = |node: &NodeId| {
             let node = state.nodes.get(node);
             let allocs =
                 node.into_iter().flat_map(|node| &node.allocs).filter_map(|id| state.allocs.get(*id));
-            allocs.into_iter().any(|alloc| alloc.counted && alloc.desired != Desired::Run)
+            allocs.into_iter().any(|alloc| alloc.holds_resources && alloc.desired != Desired::Run)
         };
-        let holds = |(node, keeper): &(&NodeId, &Keeper)| {
-            keeper.is_promised && waiting.contains(&*keeper.job) && on_its_way(node)
+        let holds = |(node, reservation): &(&NodeId, &Reservation)| {
+            reservation.is_preemption && waiting.contains(&*reservation.job) && has_stopping_allocs(node)
         };
-        let nodes = self.nodes.iter().filter(holds).map(|(node, keeper)| (*node, keeper.clone()));
+        let nodes = self.nodes.iter().filter(holds).map(|(node, reservation)| (*node, reservation.clone()));
         Self { nodes: nodes.collect() }
     }
 
-    /// Returns for whom a node is kept, if that is not the one who asks and comes before it.
-    pub(super) fn against(&self, node: NodeId, ask: &Request) -> Option<&JobKey> {
-        let keeper = self.nodes.get(&node)?;
-        let comes_before = (ask.precedence, &ask.group) < (keeper.precedence, &keeper.group);
-        (!keeper.is(ask) && !comes_before).then_some(&*keeper.job)
+    /// Returns the job that the node is reserved for, unless `request` owns the reservation or takes
+    /// precedence over it.
+    pub(super) fn blocking(&self, node: NodeId, request: &Request) -> Option<&JobKey> {
+        let reservation = self.nodes.get(&node)?;
+        let comes_before =
+            (request.precedence, &request.group) < (reservation.precedence, &reservation.group);
+        (!reservation.is_for(request) && !comes_before).then_some(&*reservation.job)
     }
 }
 
-impl Keeper {
-    fn of(ask: &Request, is_promised: bool) -> Self {
-        Self { job: ask.job.clone(), group: ask.group.clone(), precedence: ask.precedence, is_promised }
+impl Reservation {
+    fn new(request: &Request, is_preemption: bool) -> Self {
+        Self {
+            job: request.job.clone(),
+            group: request.group.clone(),
+            precedence: request.precedence,
+            is_preemption,
+        }
     }
 
-    fn is(&self, ask: &Request) -> bool {
-        self.job == ask.job && self.group == ask.group
+    fn is_for(&self, request: &Request) -> bool {
+        self.job == request.job && self.group == request.group
     }
 }
 
-impl Memory {
-    /// Returns whether the room of any node is kept.
+impl SchedulerState {
+    /// Returns whether any node is reserved.
     #[must_use]
-    pub fn keeps_room(&self) -> bool {
-        !self.kept.is_nothing()
+    pub fn has_reservations(&self) -> bool {
+        !self.reservations.is_empty()
     }
 
-    /// Returns the nodes whose room is kept, and for which job and group.
-    pub fn kept(&self) -> impl Iterator<Item = (NodeId, &JobKey, &str)> {
-        self.kept.nodes.iter().map(|(node, keeper)| (*node, &*keeper.job, keeper.group.as_str()))
+    /// Returns the reserved nodes, each with its job and group.
+    pub fn reservations(&self) -> impl Iterator<Item = (NodeId, &JobKey, &str)> {
+        self.reservations
+            .nodes
+            .iter()
+            .map(|(node, reservation)| (*node, &*reservation.job, reservation.group.as_str()))
     }
 
-    /// Decides anew for which of the jobs that wait room is kept. Returns the nodes that are not kept any more: whoever waits may
-    /// take from them.
+    /// Recomputes the reservations for the blocked jobs, and returns the nodes that are no longer reserved.
     ///
-    /// Cost: for the first 100 jobs that have waited for 30 s one look at every node, and one at what runs on those that are large enough
-    /// for any of them.
-    pub fn keep_room(
+    /// Considers the first 100 jobs that have been blocked for 30 s. Each costs one scan of all nodes. The
+    /// allocations of a sufficiently large node are scanned once per call.
+    pub fn update_reservations(
         &mut self,
         state: &State,
         waiting: &BTreeSet<JobKey>,
         now: Timestamp,
     ) -> BTreeSet<NodeId> {
-        let mut long: Vec<&Arc<JobRecord>> = waiting
+        let mut starving: Vec<&Arc<JobRecord>> = waiting
             .iter()
             .filter_map(|key| state.jobs.get(key))
-            .filter(|record| record.groups.values().any(|group| waits_long(group.wait.as_ref(), now)))
+            .filter(|record| record.groups.values().any(|group| is_starving(group.wait.as_ref(), now)))
             .collect();
-        long.sort_by_key(|record| Precedence::of(record));
-        let most = 1 + state.nodes.len() / NODES_PER_KEPT;
-        let mut kept = self.kept.promised(state, waiting);
-        let mut coming = Coming::default();
-        let most = most + kept.nodes.len();
-        for record in long.into_iter().take(JOBS_LOOKED_AT) {
-            for work in reconcile(state, record, now, &Fences::default(), &mut self.answers) {
-                if kept.nodes.len() >= most {
+        starving.sort_by_key(|record| Precedence::of(record));
+        let limit = 1 + state.nodes.len() / NODES_PER_RESERVATION;
+        let mut reservations = self.reservations.pending_preemptions(state, waiting);
+        let mut future_capacity = FutureCapacity::default();
+        let limit = limit + reservations.nodes.len();
+        for record in starving.into_iter().take(MAX_JOBS_CONSIDERED) {
+            for diff in reconcile(state, record, now, &Fences::default(), &mut self.feasibility_cache) {
+                if reservations.nodes.len() >= limit {
                     break;
                 }
-                let wait = record.group(&work.group).and_then(|group| group.wait.as_ref());
-                if work.place.is_empty() || !waits_long(wait, now) {
+                let wait = record.group(&diff.group).and_then(|group| group.wait.as_ref());
+                if diff.place.is_empty() || !is_starving(wait, now) {
                     continue;
                 }
-                let Some(ask) = Request::of(state, record, &work.group, &mut self.answers) else { continue };
-                if let Some(node) = closest(state, &ask, &work, &kept, &mut coming) {
-                    kept.nodes.insert(node, Keeper::of(&ask, false));
+                let Some(request) = Request::new(state, record, &diff.group, &mut self.feasibility_cache)
+                else {
+                    continue;
+                };
+                if let Some(node) = closest(state, &request, &diff, &reservations, &mut future_capacity) {
+                    reservations.nodes.insert(node, Reservation::new(&request, false));
                 }
             }
         }
-        let before = std::mem::replace(&mut self.kept, kept);
-        before.nodes.into_keys().filter(|node| !self.kept.nodes.contains_key(node)).collect()
+        let before = std::mem::replace(&mut self.reservations, reservations);
+        before.nodes.into_keys().filter(|node| !self.reservations.nodes.contains_key(node)).collect()
     }
 }
 
-fn waits_long(wait: Option<&crate::state::Wait>, now: Timestamp) -> bool {
-    wait.is_some_and(|wait| wait.count > 0 && now.since(wait.since) >= PATIENCE)
+fn is_starving(wait: Option<&crate::state::Wait>, now: Timestamp) -> bool {
+    wait.is_some_and(|wait| wait.count > 0 && now.since(wait.since) >= RESERVE_AFTER)
 }
 
-/// Returns the node that lacks least of what will have enough.
+/// Returns the node with the smallest shortfall among those that will eventually have enough capacity.
 fn closest(
     state: &State,
-    ask: &Request,
-    work: &GroupWork,
-    kept: &Reservations,
-    coming: &mut Coming,
+    request: &Request,
+    diff: &GroupDiff,
+    reservations: &Reservations,
+    future_capacity: &mut FutureCapacity,
 ) -> Option<NodeId> {
-    let only = only_nodes(&work.place);
-    let need = Resources { cpu_millis: ask.need.cpu_millis, memory_bytes: ask.need.memory_bytes };
-    let room = ProposedCapacity::of(state);
-    // What no node is large enough for must cost next to nothing: it may wait for ever.
+    let only = only_nodes(&diff.place);
+    let need = Resources { cpu_millis: request.need.cpu_millis, memory_bytes: request.need.memory_bytes };
+    let capacity = ProposedCapacity::new(state);
+    // Filter by total size first. A job that is too large for every node may be blocked forever, so it must
+    // be cheap to check.
     let is_large =
-        |row: &Row| row.cpu_millis.all >= need.cpu_millis && row.memory_bytes.all >= need.memory_bytes;
-    let large = room.fleet.all().filter(|(_, row)| row.open && is_large(row));
-    let meant = large.filter(|(_, row)| only.as_ref().is_none_or(|only| only.contains(&row.node)));
-    let open = meant.filter(|(_, row)| !kept.nodes.contains_key(&row.node));
-    let lacking = open.filter(|(seat, row)| {
-        matches!(ask.obstacle(state, *seat, row, &room), Some(FilterReason::Cpu | FilterReason::Memory))
+        |row: &Row| row.cpu_millis.total >= need.cpu_millis && row.memory_bytes.total >= need.memory_bytes;
+    let large = capacity.table.all().filter(|(_, row)| row.schedulable && is_large(row));
+    let selected = large.filter(|(_, row)| only.as_ref().is_none_or(|only| only.contains(&row.node)));
+    let open = selected.filter(|(_, row)| !reservations.nodes.contains_key(&row.node));
+    let lacking = open.filter(|(row_index, row)| {
+        matches!(
+            request.filter_reason(state, *row_index, row, &capacity),
+            Some(FilterReason::Cpu | FilterReason::Memory)
+        )
     });
     let enough = lacking.filter(|(_, row)| {
-        need.fits(coming.on(state, row.node))
-            && ask.ports_come_free(state, row.node, &room, |alloc| ends(state, alloc))
+        need.fits(future_capacity.get(state, row.node))
+            && request.ports_will_be_free(state, row.node, &capacity, |alloc| will_exit(state, alloc))
     });
-    enough.map(|(_, row)| (lack(&row, ask), row.node)).min().map(|(_, node)| node)
+    enough.map(|(_, row)| (shortfall(&row, request), row.node)).min().map(|(_, node)| node)
 }
 
-/// What nodes have when all that ends of itself has ended; of each it is worked out once.
+/// Caches each node's free capacity after its batch and stopping allocations have exited.
 #[derive(Default)]
-struct Coming {
-    known: BTreeMap<NodeId, Resources>,
+struct FutureCapacity {
+    by_node: BTreeMap<NodeId, Resources>,
 }
 
-impl Coming {
-    fn on(&mut self, state: &State, id: NodeId) -> Resources {
-        *self.known.entry(id).or_insert_with(|| {
+impl FutureCapacity {
+    fn get(&mut self, state: &State, id: NodeId) -> Resources {
+        *self.by_node.entry(id).or_insert_with(|| {
             let Some(node) = state.nodes.get(&id) else { return Resources::default() };
             let allocs = node.allocs.iter().filter_map(|id| state.allocs.get(*id));
-            let ending = allocs.filter(|alloc| alloc.counted && ends(state, alloc));
+            let ending = allocs.filter(|alloc| alloc.holds_resources && will_exit(state, alloc));
             ending.fold(node.free(), |sum, alloc| sum.plus(alloc.resources))
         })
     }
 }
 
-fn ends(state: &State, alloc: &Alloc) -> bool {
+fn will_exit(state: &State, alloc: &Alloc) -> bool {
     let version = || state.jobs.get(alloc.job.as_ref())?.version(alloc.version);
     let group = || version()?.job.groups.get(&*alloc.group);
-    alloc.desired != Desired::Run || group().is_some_and(|group| group.kind.has_an_end())
+    alloc.desired != Desired::Run || group().is_some_and(|group| group.kind.is_batch())
 }
 
-/// How much of what is asked a node lacks, in thousandths of it.
-fn lack(row: &Row, ask: &Request) -> u64 {
-    let permille = |free: u64, asked: u64| asked.saturating_sub(free) * 1000 / asked.max(1);
-    let cpu = permille(row.cpu_millis.free, ask.need.cpu_millis);
-    cpu.max(permille(row.memory_bytes.free, ask.need.memory_bytes))
+/// Returns a node's largest shortfall, in thousandths of the request.
+fn shortfall(row: &Row, request: &Request) -> u64 {
+    let permille = |free: u64, requested: u64| requested.saturating_sub(free) * 1000 / requested.max(1);
+    let cpu = permille(row.cpu_millis.free, request.need.cpu_millis);
+    cpu.max(permille(row.memory_bytes.free, request.need.memory_bytes))
 }

@@ -4,12 +4,13 @@ use proto::ids::NodeId;
 
 use crate::state::{PlaceReason, PlanRun, State};
 
-/// Whether a placement has the reason that the next one of a run has: one more of the group is there.
+/// Returns whether `reason` continues the run, which means that it differs only by the run's own allocations
+/// on the node.
 fn is_next(run: &PlanRun, reason: &PlaceReason) -> bool {
-    *reason == PlaceReason { copies: run.reason.copies + run.count, ..run.reason }
+    *reason == PlaceReason { anti_affinity: run.reason.anti_affinity + run.count, ..run.reason }
 }
 
-/// Folds placements into runs: neighbouring slots on one node are one run.
+/// Merges placements of consecutive slots on the same node into runs.
 pub(super) fn runs_of(state: &State, mut placed: Vec<(NodeId, u32, PlaceReason)>) -> Vec<PlanRun> {
     placed.sort_unstable_by_key(|(node, index, _)| (*node, *index));
     let mut runs: Vec<PlanRun> = Vec::new();

@@ -8,26 +8,26 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Job, Liveness};
 use proto::time::Timestamp;
 
-use super::dry_run::{ROUNDS, end_what_stops};
+use super::dry_run::{ROUNDS, simulate_stops};
 use super::explain::advice::{Shortage, advice};
-use super::memory::Memory;
 use super::schedule_with;
-use crate::state::{Command, Kind, LivenessChange, Outcome, Plan, Refusal, State};
+use super::scheduler_state::SchedulerState;
+use crate::state::{Command, Kind, LivenessChange, Outcome, Plan, Rejection, State};
 
-/// What would become of everything if nodes were lost.
+/// The predicted effect of losing some nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// Jobs of which something would move or have no place, by name.
+    /// The jobs with allocations that would move or stay unplaced, by job and group.
     pub jobs: BTreeMap<JobKey, BTreeMap<String, GroupLoss>>,
 }
 
-/// What would become of one group.
+/// The predicted effect on one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLoss {
-    /// What would move: which slot, from where, to where.
+    /// The allocations that would move, as (slot, old node, new node).
     pub moves: Vec<(u32, NodeId, NodeId)>,
-    /// What would have no place that has one now.
-    pub without_place: Option<Shortage>,
+    /// The allocations that could not be placed again.
+    pub unplaced: Option<Shortage>,
 }
 
 impl Loss {
@@ -37,13 +37,10 @@ impl Loss {
         self.groups().map(|group| group.moves.len()).sum()
     }
 
-    /// Returns how many allocations would have no place.
+    /// Returns how many allocations could not be placed again.
     #[must_use]
-    pub fn without_place(&self) -> u64 {
-        self.groups()
-            .filter_map(|group| group.without_place.as_ref())
-            .map(|short| u64::from(short.count))
-            .sum()
+    pub fn unplaced(&self) -> u64 {
+        self.groups().filter_map(|group| group.unplaced.as_ref()).map(|short| u64::from(short.count)).sum()
     }
 
     fn groups(&self) -> impl Iterator<Item = &GroupLoss> {
@@ -51,33 +48,34 @@ impl Loss {
     }
 }
 
-/// Says what would become of everything if these nodes were lost now, after the jobs of `first` had been submitted. The state stays as
-/// it is; what waits for a place already is not counted.
+/// Predicts the effect of losing the nodes in `lost` after submitting the jobs in `first`, without changing
+/// the state.
 ///
-/// Cost: that of placing again all that runs on the nodes.
+/// Allocations that are already unplaced are not counted. The cost is that of rescheduling everything on
+/// those nodes.
 ///
 /// # Errors
-/// What the state would refuse of the jobs.
+/// Returns the rejection that submitting one of the jobs would get.
 pub fn simulate_loss(
     state: &State,
     first: Vec<Job>,
     lost: &BTreeSet<NodeId>,
     now: Timestamp,
-) -> Result<Loss, Refusal> {
-    let mut world = Played { state: state.clone(), now, memory: Memory::default() };
+) -> Result<Loss, Rejection> {
+    let mut world = Simulation { state: state.clone(), now, memory: SchedulerState::default() };
     for job in first {
         let put = Kind::PutJob { job: Box::new(job), expected: None, message: String::new() };
-        if let Outcome::Refused(refusal) = world.apply(put) {
-            return Err(refusal);
+        if let Outcome::Rejected(rejection) = world.apply(put) {
+            return Err(rejection);
         }
     }
     let keys: Vec<JobKey> = state_keys(&world.state);
-    world.go_on(&keys);
-    let waited = waits(&world.state);
+    world.settle(&keys);
+    let unplaced_before = waits(&world.state);
     let first_new = AllocId(world.state.next_id);
-    let hit = world.lose(lost);
-    world.go_on(&keys);
-    Ok(world.look_at(&hit, &waited, first_new))
+    let affected = world.lose(lost);
+    world.settle(&keys);
+    Ok(world.collect_loss(&affected, &unplaced_before, first_new))
 }
 
 fn state_keys(state: &State) -> Vec<JobKey> {
@@ -93,53 +91,53 @@ fn waits(state: &State) -> BTreeMap<(JobKey, String), u32> {
     waits.collect()
 }
 
-/// A copy of the state in which things happen at once.
-struct Played {
+/// A copy of the state in which agents react immediately.
+struct Simulation {
     state: State,
     now: Timestamp,
-    memory: Memory,
+    memory: SchedulerState,
 }
 
-impl Played {
+impl Simulation {
     fn apply(&mut self, kind: Kind) -> Outcome {
-        self.state.apply(Command::own(self.now, kind)).outcome
+        self.state.apply(Command::internal(self.now, kind)).outcome
     }
 
-    /// Decides and does what was decided until there is nothing to do.
-    fn go_on(&mut self, keys: &[JobKey]) {
+    /// Schedules and applies plans until nothing changes, for at most `ROUNDS` rounds.
+    fn settle(&mut self, keys: &[JobKey]) {
         for _ in 0..ROUNDS {
             let plan = schedule_with(&self.state, keys, self.now, &mut self.memory).plan;
-            let Some(reign) = self.state.reign.filter(|_| !plan.is_empty()) else { return };
-            let plan = Plan { reign: reign.reign, seq: self.state.last_plan_seq + 1, ..plan };
+            let Some(leader_epoch) = self.state.leader_epoch.filter(|_| !plan.is_empty()) else { return };
+            let plan = Plan { leader_epoch: leader_epoch.epoch, seq: self.state.last_plan_seq + 1, ..plan };
             let touched: BTreeSet<JobKey> = plan
                 .stops
                 .iter()
                 .filter_map(|stop| Some(self.state.allocs.get(stop.alloc)?.job.as_ref().clone()))
                 .collect();
             self.apply(Kind::ApplyPlan(plan));
-            touched.iter().for_each(|key| end_what_stops(&mut self.state, key, self.now));
+            touched.iter().for_each(|key| simulate_stops(&mut self.state, key, self.now));
         }
     }
 
-    /// Takes the nodes away, and returns where everything was that they ran.
+    /// Marks the nodes as down, and returns the node of each slot that was running on them.
     fn lose(&mut self, lost: &BTreeSet<NodeId>) -> BTreeMap<Slot, NodeId> {
-        let mut hit = BTreeMap::new();
+        let mut affected = BTreeMap::new();
         let mut changes = Vec::new();
         for (id, node) in self.state.nodes.iter().filter(|(id, _)| lost.contains(id)) {
             let here = node.allocs.iter().filter_map(|id| self.state.allocs.get(*id));
             for alloc in here.filter(|alloc| alloc.is_active()) {
-                hit.insert((alloc.job.as_ref().clone(), alloc.group.to_string(), alloc.index), *id);
+                affected.insert((alloc.job.as_ref().clone(), alloc.group.to_string(), alloc.index), *id);
             }
             changes.push(LivenessChange { node: *id, generation: node.generation, liveness: Liveness::Down });
         }
         self.apply(Kind::NodeLiveness(changes));
-        hit
+        affected
     }
 
-    fn look_at(
+    fn collect_loss(
         &self,
-        hit: &BTreeMap<Slot, NodeId>,
-        waited: &BTreeMap<(JobKey, String), u32>,
+        affected: &BTreeMap<Slot, NodeId>,
+        unplaced_before: &BTreeMap<(JobKey, String), u32>,
         first_new: AllocId,
     ) -> Loss {
         let mut loss = Loss::default();
@@ -148,17 +146,17 @@ impl Played {
             let live = record.live.iter().filter_map(|id| self.state.allocs.get(*id));
             for alloc in live.filter(|alloc| alloc.is_active() && alloc.id >= first_new) {
                 let slot = (key.clone(), alloc.group.to_string(), alloc.index);
-                let Some(from) = hit.get(&slot) else { continue };
+                let Some(from) = affected.get(&slot) else { continue };
                 groups.entry(slot.1).or_default().moves.push((alloc.index, *from, alloc.node));
             }
             for (name, group) in &record.groups {
                 let Some(wait) = &group.wait else { continue };
-                let before = waited.get(&(key.clone(), name.clone())).copied().unwrap_or(0);
+                let before = unplaced_before.get(&(key.clone(), name.clone())).copied().unwrap_or(0);
                 let count = wait.count.saturating_sub(before);
                 if count > 0 {
-                    let (why, advice) = (wait.why.clone(), advice(&self.state, record, name));
-                    groups.entry(name.clone()).or_default().without_place =
-                        Some(Shortage { count, why, advice });
+                    let (message, advice) = (wait.message.clone(), advice(&self.state, record, name));
+                    groups.entry(name.clone()).or_default().unplaced =
+                        Some(Shortage { count, message, advice });
                 }
             }
             groups.values_mut().for_each(|group| group.moves.sort_unstable());

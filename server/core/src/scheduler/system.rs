@@ -7,68 +7,71 @@ use super::filter::cache::FeasibilityCache;
 use super::filter::constraints::Constraints;
 use crate::state::{GroupState, JobRecord, State};
 
-/// A group that runs once per node, beside all nodes.
-pub(super) struct Everywhere<'s> {
+/// Evaluates the constraints of a system group against the nodes.
+pub(super) struct SystemGroup<'s> {
     state: &'s State,
-    demands: Constraints,
+    constraints: Constraints,
 }
 
-impl<'s> Everywhere<'s> {
-    /// Reads what the group asks of nodes.
-    pub(super) fn of(state: &'s State, group: &Group, answers: &mut FeasibilityCache) -> Self {
-        Self { state, demands: Constraints::of(state, group, std::iter::empty(), answers) }
+impl<'s> SystemGroup<'s> {
+    pub(super) fn new(state: &'s State, group: &Group, cache: &mut FeasibilityCache) -> Self {
+        Self { state, constraints: Constraints::new(state, group, std::iter::empty(), cache) }
     }
 
-    /// Returns whether a node is right for it, whatever room it has and whether it takes work.
-    pub(super) fn is_for(&self, node: NodeId) -> bool {
-        let fleet = self.state.nodes.fleet();
-        let seat = fleet.seat(node);
-        seat.is_some_and(|seat| self.demands.against(self.state, fleet.class(seat), node).is_none())
+    /// Returns whether a node meets the constraints, regardless of its capacity and eligibility.
+    pub(super) fn matches(&self, node: NodeId) -> bool {
+        let table = self.state.nodes.table();
+        let row_index = table.index_of(node);
+        row_index.is_some_and(|row_index| {
+            self.constraints.violation(self.state, table.class(row_index), node).is_none()
+        })
     }
 
-    /// Returns the nodes that are right for it and take work.
-    pub(super) fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let fleet = self.state.nodes.fleet();
-        let open = fleet.all().filter(|(_, row)| row.open);
-        let right = open
-            .filter(|(seat, row)| self.demands.against(self.state, fleet.class(*seat), row.node).is_none());
-        right.map(|(_, row)| row.node)
+    /// Returns the schedulable nodes that meet the constraints.
+    pub(super) fn eligible_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let table = self.state.nodes.table();
+        let open = table.all().filter(|(_, row)| row.schedulable);
+        let matching = open.filter(|(row_index, row)| {
+            self.constraints.violation(self.state, table.class(*row_index), row.node).is_none()
+        });
+        matching.map(|(_, row)| row.node)
     }
 }
 
-/// How many slots a group has, and of how many the work is done.
+/// The desired and completed slot counts of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// Slots wanted, those that are done included.
+pub struct DesiredSlots {
+    /// The number of desired slots, including completed ones.
     pub slots: u32,
-    /// Slots whose work is done.
+    /// The number of completed slots.
     pub done: u32,
 }
 
-/// Says how many of a group are wanted: its count, or one for every node that is up, right for it, and takes work or has it already.
+/// Returns a group's desired and completed slot counts, even if its job is stopped.
 ///
-/// A group of a stopped job is answered as if it ran. Cost: a look at every node where it runs once per node.
+/// A system group has one slot for each matching node that is schedulable, already runs the group, or is up
+/// and has completed it. Counting these scans all nodes.
 #[must_use]
-pub fn wanted(state: &State, record: &JobRecord, name: &str) -> Wanted {
-    let Some(group) = record.current().job.groups.get(name) else { return Wanted::default() };
+pub fn desired_slots(state: &State, record: &JobRecord, name: &str) -> DesiredSlots {
+    let Some(group) = record.current().job.groups.get(name) else { return DesiredSlots::default() };
     let nothing = GroupState::default();
     let memory = record.group(name).unwrap_or(&nothing);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     if !group.kind.is_per_node() {
-        return Wanted { slots: group.count, done: number(memory.done.len()) };
+        return DesiredSlots { slots: group.count, done: number(memory.done.len()) };
     }
-    let everywhere = Everywhere::of(state, group, &mut FeasibilityCache::default());
+    let system_group = SystemGroup::new(state, group, &mut FeasibilityCache::default());
     let filled = record.filled.get(name);
-    let mut wanted = Wanted::default();
-    for (_, row) in state.nodes.fleet().all() {
+    let mut desired = DesiredSlots::default();
+    for (_, row) in state.nodes.table().all() {
         let slot = memory.node_slots.slot_of(row.node);
         let is_up = || state.nodes.get(&row.node).is_some_and(|node| node.liveness == Liveness::Up);
         let is_done = slot.is_some_and(|slot| memory.done.contains(&slot)) && is_up();
-        let has_it = slot.is_some_and(|slot| filled.is_some_and(|filled| filled.contains_key(&slot)));
-        if (row.open || has_it || is_done) && everywhere.is_for(row.node) {
-            wanted.slots += 1;
-            wanted.done += u32::from(is_done);
+        let is_filled = slot.is_some_and(|slot| filled.is_some_and(|filled| filled.contains_key(&slot)));
+        if (row.schedulable || is_filled || is_done) && system_group.matches(row.node) {
+            desired.slots += 1;
+            desired.done += u32::from(is_done);
         }
     }
-    wanted
+    desired
 }

@@ -13,168 +13,155 @@ use serde::{Deserialize, Serialize};
 pub const MESSAGES_PER_CHANNEL: usize = 100;
 /// After this many messages a channel is rate limited and further alerts are batched. Non-critical alerts are
 /// limited after half as many.
-pub const MESSAGES_COUNTED: usize = 10;
+pub const RATE_LIMIT_MESSAGES: usize = 10;
 
-/// See the module.
+/// The alert configuration, the alerts, and the delivery state of their notifications.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Alerts {
-    /// What people have said: the text of their file.
+    /// The text of the alert configuration file.
     pub text: Arc<str>,
-    /// When they said so.
-    pub put: Revision,
-    /// What is secret in it, sealed, in base64.
+    /// The revision at which the configuration was last replaced.
+    pub config_revision: Revision,
+    /// The secrets of the configuration, encrypted and base64-encoded.
     pub secrets: Arc<BTreeMap<String, String>>,
-    /// The number of the latest alert.
-    pub last: u64,
-    /// The number of the latest message.
+    /// The id of the latest alert.
+    pub last_alert_id: u64,
+    /// The sequence number of the latest message.
     pub last_message: u64,
-    /// What lasts, by number.
+    /// Firing alerts, by id.
     pub open: OrdMap<u64, Arc<Alert>>,
-    /// What is over, the oldest first.
-    pub ended: Vector<Arc<Alert>>,
-    /// Of what nobody is told for a time.
+    /// Resolved alerts, oldest first.
+    pub resolved: Vector<Arc<Alert>>,
+    /// Subjects whose notifications are temporarily muted.
     pub mutes: Arc<Vec<Mute>>,
-    /// What each channel is to deliver.
+    /// The outbox of each channel, by channel name.
     pub channels: OrdMap<String, Outbox>,
 }
 
-/// The messages of a channel.
+/// The notification queue and delivery state of one channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Outbox {
-    /// Those that it has not taken yet, the oldest first.
+    /// Undelivered messages, oldest first.
     #[serde(default)]
     pub queue: Vec<Arc<Message>>,
-    /// How many were dropped since it took one last.
+    /// The number of messages dropped since the last successful delivery.
     #[serde(default)]
     pub dropped: u64,
-    /// When the latest were made, the oldest first.
+    /// The creation times of the most recent messages, oldest first. Used for rate limiting.
     #[serde(default)]
-    pub made: Vec<Timestamp>,
-    /// When it took one last.
+    pub recent_times: Vec<Timestamp>,
+    /// The time of the last successful delivery.
     #[serde(default)]
-    pub taken: Option<Timestamp>,
-    /// Since when it takes none, and why.
+    pub delivered_at: Option<Timestamp>,
+    /// If delivery is failing, the time of the first failure and the error.
     #[serde(default)]
     pub failing: Option<(Timestamp, String)>,
 }
 
-/// What can be changed.
+/// An update to the alerting state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AlertChange {
-    /// Other channels and rules.
+    /// Replaces the channels and rules.
     Put {
-        /// The text of the file.
+        /// The text of the alert configuration file.
         text: String,
-        /// What is secret in it, sealed, in base64.
+        /// The secrets of the configuration, encrypted and base64-encoded.
         secrets: BTreeMap<String, String>,
-        /// The channels that it names.
+        /// The names of the configured channels.
         channels: BTreeSet<String>,
-        /// Refused unless the present ones were put then.
+        /// If set, the change is rejected unless the current configuration has this revision.
         expected: Option<u64>,
     },
-    /// What the leader has decided: alerts as they are now, and messages.
-    Tell {
-        /// The alerts; one that has ended is kept among those that are over.
+    /// Stores updated alerts and queues their notifications.
+    Notify {
+        /// The updated alerts. Resolved ones move to the history.
         alerts: Vec<Alert>,
-        /// The messages, each with its channels.
+        /// The messages, each with the channels to deliver it to.
         messages: Vec<(BTreeSet<String>, Message)>,
-        /// The number of the latest message.
+        /// The sequence number of the latest message after this change.
         last_message: u64,
-        /// What it was when this was decided: a decision that comes twice is one.
-        after: u64,
+        /// The latest message sequence number that the leader saw. Prevents a duplicate of this change from
+        /// being applied.
+        expected_last_message: u64,
     },
-    /// A channel refuses a message for good, and takes others.
-    Refused {
-        /// Which.
+    /// Drops a message that an otherwise working channel rejected permanently.
+    Rejected {
         channel: String,
         /// The message's id.
         message: String,
     },
-    /// A channel has taken a message.
-    Taken {
-        /// Which.
+    /// Records that a message was delivered.
+    Delivered {
         channel: String,
         /// The message's id.
         message: String,
-        /// What the channel calls it, or empty.
+        /// The id that the receiver assigned to the message, or empty.
         reference: String,
     },
-    /// A channel takes none.
-    Failing {
-        /// Which.
-        channel: String,
-        /// Why.
-        why: String,
-    },
-    /// Somebody knows of an alert.
+    /// Records that delivery to a channel is failing.
+    Failing { channel: String, message: String },
+    /// Acknowledges an alert.
     Acknowledge {
-        /// Its number.
         alert: u64,
-        /// Who, where it is not who sends this.
+        /// The user who acknowledged the alert, if different from the command's actor.
         by: Option<String>,
     },
-    /// Nobody is told of something for a time; or again from now on.
+    /// Mutes or unmutes the notifications for a subject.
     Mute {
         /// `job default/web`, `node n2`, or `*`.
         subject: String,
-        /// Until when; none: it is told again.
+        /// The end of the mute. `None` unmutes the subject.
         until: Option<Timestamp>,
-        /// Who, where it is not who sends this.
+        /// The user who requested the change, if different from the command's actor.
         by: Option<String>,
     },
 }
 
-/// A part of it in a snapshot.
+/// One snapshot record of the alerting state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AlertPart {
-    /// All that there is one of.
+    /// The configuration, counters and mutes. See [`Alerts`] for the fields.
     Head {
-        /// See [`Alerts`].
         text: String,
-        /// See [`Alerts`].
-        put: u64,
-        /// See [`Alerts`].
+        config_revision: u64,
         secrets: BTreeMap<String, String>,
-        /// See [`Alerts`].
-        last: u64,
-        /// See [`Alerts`].
+        last_alert_id: u64,
         last_message: u64,
-        /// See [`Alerts`].
         mutes: Vec<Mute>,
     },
-    /// One that lasts, or is over.
+    /// A firing or resolved alert.
     Alert(Arc<Alert>),
-    /// A channel.
+    /// A channel's name and outbox.
     Channel(String, Outbox),
 }
 
 impl Alerts {
-    /// Returns all of it, part by part; nothing where nobody ever said who is to be told.
+    /// Splits the alerting state into snapshot records. Returns no records if alerting was never used.
     pub fn parts(&self) -> impl Iterator<Item = AlertPart> + '_ {
-        let head = (self.put > Revision(0) || !self.mutes.is_empty()).then(|| AlertPart::Head {
+        let head = (self.config_revision > Revision(0) || !self.mutes.is_empty()).then(|| AlertPart::Head {
             text: self.text.to_string(),
-            put: self.put.0,
+            config_revision: self.config_revision.0,
             secrets: self.secrets.as_ref().clone(),
-            last: self.last,
+            last_alert_id: self.last_alert_id,
             last_message: self.last_message,
             mutes: self.mutes.as_ref().clone(),
         });
-        let alerts = self.ended.iter().chain(self.open.values()).cloned().map(AlertPart::Alert);
+        let alerts = self.resolved.iter().chain(self.open.values()).cloned().map(AlertPart::Alert);
         let channels =
             self.channels.iter().map(|(name, outbox)| AlertPart::Channel(name.clone(), outbox.clone()));
         head.into_iter().chain(alerts).chain(channels)
     }
 
-    /// Takes in a part.
+    /// Loads one snapshot record.
     pub fn add(&mut self, part: AlertPart) {
         match part {
-            AlertPart::Head { text, put, secrets, last, last_message, mutes } => {
+            AlertPart::Head { text, config_revision, secrets, last_alert_id, last_message, mutes } => {
                 self.text = Arc::from(text);
-                self.put = Revision(put);
+                self.config_revision = Revision(config_revision);
                 (self.secrets, self.mutes) = (Arc::new(secrets), Arc::new(mutes));
-                (self.last, self.last_message) = (last, last_message);
+                (self.last_alert_id, self.last_message) = (last_alert_id, last_message);
             }
-            AlertPart::Alert(alert) if alert.ended.is_some() => self.ended.push_back(alert),
+            AlertPart::Alert(alert) if alert.ended.is_some() => self.resolved.push_back(alert),
             AlertPart::Alert(alert) => {
                 self.open.insert(alert.id, alert);
             }
@@ -184,7 +171,7 @@ impl Alerts {
         }
     }
 
-    /// Returns until when nobody is told of a subject; none: they are.
+    /// Returns the time until which `subject` is muted, or `None` if it is not muted.
     #[must_use]
     pub fn muted_until(&self, subject: &str, now: Timestamp) -> Option<Timestamp> {
         let mutes = self.mutes.iter().filter(|mute| mute.subject == subject || mute.subject == "*");

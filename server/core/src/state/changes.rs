@@ -9,105 +9,100 @@ use proto::model::Event;
 
 use super::{PlanRun, Touches};
 
-/// What [`super::State::apply`] answers.
+/// The result of [`super::State::apply`].
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// For who asked.
+    /// The response for the proposer.
     pub outcome: Outcome,
-    /// For who watches.
+    /// The changed objects, for watchers.
     pub changes: Changes,
 }
 
-/// The answer to who asked.
+/// The response to the proposer of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A write of a job, an allocation, a node or settings.
+    /// A job, an allocation, a node or the settings were written.
     Written {
         /// Whether anything changed.
         changed: bool,
-        /// The job's version afterwards; 0 where it was about no job.
+        /// The job's version after the write, or 0 if the write did not concern a job.
         version: JobVersion,
-        /// The revision that holds it.
+        /// The revision that contains the write.
         revision: Revision,
     },
-    /// A plan; what is not in `refused` was applied.
+    /// A plan was applied, except for the listed placements.
     Planned {
-        /// Runs that no longer fit.
-        refused: Vec<RefusedRun>,
+        /// Placements that are no longer valid.
+        rejected: Vec<RejectedRun>,
     },
-    /// A node's registration.
+    /// A node was registered.
     Registered {
-        /// Its number.
+        /// The generation of the new session.
         generation: Generation,
     },
-    /// Done, and there is nothing to say.
+    /// The command succeeded and has no result.
     Done,
-    /// Nothing changed.
-    Refused(Refusal),
+    /// The command was rejected and changed nothing.
+    Rejected(Rejection),
 }
 
-/// Why nothing changed.
+/// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// Which kind.
+pub struct Rejection {
     pub kind: ErrorKind,
-    /// A sentence for people.
+    /// A human-readable description.
     pub message: String,
-    /// The next step, or empty.
+    /// A suggested next step, or empty.
     pub hint: String,
 }
 
-impl Refusal {
-    /// Makes a refusal.
+impl Rejection {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), hint: String::new() }
     }
 
-    /// Adds the next step.
+    /// Adds a suggested next step.
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: hint.into(), ..self }
     }
 }
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Self {
-        Self::new(refusal.kind, refusal.message).hint(refusal.hint)
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        Self::new(rejection.kind, rejection.message).hint(rejection.hint)
     }
 }
 
-/// A run of a plan that was refused; its job stays dirty.
+/// A placement that was rejected when its plan was applied. The job stays dirty, so the scheduler tries
+/// again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RefusedRun {
-    /// The job.
+pub struct RejectedRun {
     pub job: JobKey,
-    /// The group.
     pub group: String,
-    /// The run.
     pub run: PlanRun,
-    /// Why.
-    pub why: &'static str,
+    pub messages: &'static str,
 }
 
-/// What changed, for who watches. Names only: a watcher reads the snapshot.
+/// The objects that a command changed. Only keys are listed; watchers read the values from a state snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
-    /// Jobs that the scheduler must look at.
+    /// Jobs that the scheduler must reevaluate.
     pub jobs: BTreeSet<JobKey>,
-    /// Nodes whose agent must be told something, and about what.
+    /// Nodes whose agents need an update, with the changed allocations.
     pub nodes: Touches,
-    /// Nodes that gained room or may take work again.
-    pub gained: BTreeSet<NodeId>,
-    /// Facts, in their order.
+    /// Nodes that gained free capacity or became schedulable.
+    pub freed_nodes: BTreeSet<NodeId>,
+    /// The recorded events, in order.
     pub events: Vec<Arc<Event>>,
 }
 
 impl Changes {
-    /// Adds what another command changed.
-    pub fn absorb(&mut self, other: Self) {
+    /// Merges the changes of another command into these.
+    pub fn merge(&mut self, other: Self) {
         self.jobs.extend(other.jobs);
-        self.nodes.absorb(other.nodes);
-        self.gained.extend(other.gained);
+        self.nodes.merge(other.nodes);
+        self.freed_nodes.extend(other.freed_nodes);
         self.events.extend(other.events);
     }
 }

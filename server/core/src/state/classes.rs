@@ -3,82 +3,82 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use jobspec::expr::Facts;
+use jobspec::expr::NodeAttributes;
 
-/// A kind of nodes; the number of one that has no node any more is given out again.
+/// The id of a node class. The id is reused after the last node has left the class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Class(u32);
 
 impl Class {
-    /// Returns its number, from 0.
+    /// Returns the id as a zero-based index.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 }
 
-/// The kinds that there are. A clone costs nothing.
+/// The current node classes. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub struct Classes {
-    by_facts: OrdMap<Arc<Facts>, Class>,
-    members: OrdMap<Class, (Arc<Facts>, u32)>,
+    by_attributes: OrdMap<Arc<NodeAttributes>, Class>,
+    members: OrdMap<Class, (Arc<NodeAttributes>, u32)>,
     vacant: OrdSet<Class>,
     epoch: u64,
 }
 
 impl Classes {
-    /// Returns the facts that nodes of a kind share; none: there is no such kind.
+    /// Returns the attributes that the nodes of `class` share, or `None` if the class does not exist.
     #[must_use]
-    pub fn facts(&self, class: Class) -> Option<&Arc<Facts>> {
-        self.members.get(&class).map(|(facts, _)| facts)
+    pub fn attributes(&self, class: Class) -> Option<&Arc<NodeAttributes>> {
+        self.members.get(&class).map(|(attributes, _)| attributes)
     }
 
-    /// Returns a number that changes whenever a kind comes or goes.
+    /// Returns a counter that changes whenever a class is added or removed.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Returns how many numbers have been given out: all kinds are below.
+    /// Returns an exclusive upper bound on the class indexes.
     #[must_use]
-    pub fn numbers(&self) -> usize {
+    pub fn index_bound(&self) -> usize {
         self.members.len() + self.vacant.len()
     }
 
-    /// Returns all kinds with their facts.
-    pub fn iter(&self) -> impl Iterator<Item = (Class, &Facts)> {
-        self.members.iter().map(|(class, (facts, _))| (*class, &**facts))
+    /// Returns all classes with their attributes.
+    pub fn iter(&self) -> impl Iterator<Item = (Class, &NodeAttributes)> {
+        self.members.iter().map(|(class, (attributes, _))| (*class, &**attributes))
     }
 
-    /// Counts a node in, and returns its kind.
-    pub(super) fn join(&mut self, facts: Facts) -> Class {
-        let known = self.by_facts.get(&facts).copied();
-        let class = known.unwrap_or_else(|| self.open(facts));
+    /// Adds a node to the class with these attributes, creating the class if needed.
+    pub(super) fn join(&mut self, attributes: NodeAttributes) -> Class {
+        let existing = self.by_attributes.get(&attributes).copied();
+        let class = existing.unwrap_or_else(|| self.create(attributes));
         if let Some((_, count)) = self.members.get_mut(&class) {
             *count += 1;
         }
         class
     }
 
-    /// Counts a node out; a kind without nodes is gone.
+    /// Removes a node from its class, and deletes the class if it is then empty.
     pub(super) fn leave(&mut self, class: Class) {
-        let Some((facts, count)) = self.members.get_mut(&class) else { return };
+        let Some((attributes, count)) = self.members.get_mut(&class) else { return };
         *count -= 1;
         if *count > 0 {
             return;
         }
-        let facts = facts.clone();
+        let attributes = attributes.clone();
         self.members.remove(&class);
-        self.by_facts.remove(&facts);
+        self.by_attributes.remove(&attributes);
         self.vacant.insert(class);
         self.epoch += 1;
     }
 
-    fn open(&mut self, facts: Facts) -> Class {
+    fn create(&mut self, attributes: NodeAttributes) -> Class {
         let class = self.vacant.remove_min().unwrap_or_else(|| Class(self.members.len() as u32));
-        let facts = Arc::new(facts);
-        self.by_facts.insert(facts.clone(), class);
-        self.members.insert(class, (facts, 0));
+        let attributes = Arc::new(attributes);
+        self.by_attributes.insert(attributes.clone(), class);
+        self.members.insert(class, (attributes, 0));
         self.epoch += 1;
         class
     }
@@ -86,29 +86,29 @@ impl Classes {
 
 #[cfg(test)]
 mod tests {
-    use jobspec::expr::Facts;
+    use jobspec::expr::NodeAttributes;
 
     use super::*;
     use crate::testing::node_identity;
 
-    fn facts(rack: &str) -> Facts {
+    fn rack_attributes(rack: &str) -> NodeAttributes {
         let mut identity = node_identity(1);
         identity.attributes.insert("meta.rack".into(), rack.into());
-        Facts::of_kind(&identity)
+        NodeAttributes::for_class(&identity)
     }
 
     #[test]
-    fn nodes_of_the_same_facts_are_of_one_kind_until_the_last_has_gone() {
+    fn class_is_shared_until_its_last_node_leaves() {
         let mut classes = Classes::default();
-        let (first, second) = (classes.join(facts("r1")), classes.join(facts("r1")));
-        let other = classes.join(facts("r2"));
+        let (first, second) = (classes.join(rack_attributes("r1")), classes.join(rack_attributes("r1")));
+        let other = classes.join(rack_attributes("r2"));
         assert!(first == second && first != other);
         let epoch = classes.epoch();
         classes.leave(first);
-        assert_eq!((classes.epoch(), classes.facts(first).is_some()), (epoch, true));
+        assert_eq!((classes.epoch(), classes.attributes(first).is_some()), (epoch, true));
         classes.leave(first);
-        assert!(classes.epoch() > epoch && classes.facts(first).is_none());
-        assert_eq!(classes.join(facts("r3")), first, "its number is given out again");
-        assert_eq!(classes.numbers(), 2);
+        assert!(classes.epoch() > epoch && classes.attributes(first).is_none());
+        assert_eq!(classes.join(rack_attributes("r3")), first, "the class id is reused");
+        assert_eq!(classes.index_bound(), 2);
     }
 }

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::ids::{
-    AllocId, Generation, Incarnation, JobKey, JobVersion, NodeId, Reign, RequestId, Revision, ServerId,
+    AllocId, ClusterEpoch, Generation, JobKey, JobVersion, LeaderEpoch, NodeId, RequestId, Revision, ServerId,
 };
 use proto::model::{
-    AllocStatus, Eligibility, HealthInterval, Job, Liveness, Neighbour, NodeIdentity, Resources, StopReason,
+    AllocStatus, Eligibility, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity, Resources,
+    StopReason,
 };
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{AlertChange, Authority, Denied, OperatorToken, SettingChange, Settings};
+use super::{AlertChange, Authority, OperatorToken, Revocation, SettingChange, Settings};
 use crate::state::codec::stored;
 use crate::state::images::{self, Digests};
 
@@ -21,23 +22,22 @@ use crate::state::images::{self, Digests};
 /// 256 KiB take 105 ms at 20 Mbit/s.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 
-/// One change, with who wants it and when.
+/// A replicated change, with its actor and timestamp.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
-    /// The leader's clock. State time is the largest seen so far.
+    /// The leader's clock when it proposed the command. State time is the maximum of these values.
     pub now: Timestamp,
-    /// Names a client's write; none for the servers' own.
+    /// The idempotency key of a client write. Unset for internal commands.
     pub request: RequestId,
-    /// Who: a token's name, or `server`.
+    /// The name of the client's token, or `server`.
     pub actor: String,
-    /// What.
     pub kind: Kind,
 }
 
 impl Command {
-    /// Makes a command of the servers' own.
+    /// Creates a command that is issued by the servers and has no request id.
     #[must_use]
-    pub fn own(now: Timestamp, kind: Kind) -> Self {
+    pub fn internal(now: Timestamp, kind: Kind) -> Self {
         Self { now, request: RequestId::default(), actor: "server".to_owned(), kind }
     }
 }
@@ -49,203 +49,166 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)]
 pub enum Kind {
-    /// A server begins to lead. Its revision becomes the reign.
-    BeginReign {
-        /// Who.
+    /// Starts a leader epoch, which is identified by this command's revision.
+    EstablishLeadership {
         server: ServerId,
-        /// New with every start of its process.
+        /// Changes each time the server process starts.
         boot_nonce: u64,
-        /// Names this life of the cluster, if it has no name yet.
-        incarnation: Incarnation,
+        /// The cluster epoch to use if the cluster does not have one yet.
+        cluster_epoch: ClusterEpoch,
     },
     /// Submits a job.
     PutJob {
-        /// What is asked for.
         #[serde(with = "stored")]
         job: Box<Job>,
-        /// Refused unless the job is at this version; 0: there must be none.
+        /// If set, the command is rejected unless the job is at this version. 0 requires that the job does
+        /// not exist.
         expected: Option<JobVersion>,
-        /// What the person said about it.
+        /// The user's description of the change.
         message: String,
     },
     /// Stops a job.
     StopJob {
-        /// Which.
         key: JobKey,
-        /// Also forget it.
+        /// Also remove the job once its allocations have stopped.
         purge: bool,
     },
-    /// Changes the count of one group: a new version.
+    /// Changes the count of one group, which creates a new job version.
     ScaleJob {
-        /// Which job.
         key: JobKey,
-        /// Which group; empty: the job's only one.
+        /// May be empty if the job has only one group.
         group: String,
-        /// How many.
         count: u32,
     },
-    /// Starts a stopped job again, as it was.
-    StartJob {
-        /// Which.
-        key: JobKey,
-    },
-    /// Makes the description of an earlier version a new one.
-    RevertJob {
-        /// Which job.
-        key: JobKey,
-        /// Which version.
-        to: JobVersion,
-    },
-    /// Replaces all of a job's work by the same: a new version.
+    /// Starts a stopped job with its current specification.
+    StartJob { key: JobKey },
+    /// Rolls back by copying an earlier version into a new version.
+    RevertJob { key: JobKey, to: JobVersion },
+    /// Creates a new version that replaces all allocations with identical ones.
     RestartJob {
-        /// Which.
         key: JobKey,
-        /// All allocations together, not one by one.
+        /// Replace all allocations at once instead of rolling.
         at_once: bool,
     },
-    /// Has a job run the newest of its images: a new version, unless it does.
+    /// Pins the job's images to new digests. Creates a new version if any digest changed.
     RenewImages {
-        /// Which.
         key: JobKey,
-        /// All allocations together, not one by one.
+        /// Replace all allocations at once instead of rolling.
         at_once: bool,
-        /// What they are now. An image that the job does not name any more changes nothing.
+        /// The current digests. Images that the job no longer uses are ignored.
         digests: Digests,
     },
-    /// Ends an allocation and begins its slot anew; of one that has ended, begins its slot anew.
-    RestartAlloc {
-        /// Which.
-        alloc: AllocId,
-    },
-    /// Ends allocations whose files would read otherwise now, and begins their slots anew; others are passed over.
-    RefreshAllocs(Vec<AllocId>),
-    /// All that a node runs beside the servers' work and looks at.
-    PutNeighbours {
-        /// Which node.
+    /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
+    RestartAlloc { alloc: AllocId },
+    /// Restarts allocations whose rendered templates changed. Allocations that are no longer active are
+    /// skipped.
+    RestartForTemplates(Vec<AllocId>),
+    /// Replaces the external services and node conditions that a node monitors.
+    PutMonitored {
         node: NodeId,
-        /// In which session it said so.
+        /// The session that sent the report.
         generation: Generation,
-        /// All of it.
         #[serde(with = "stored")]
-        all: Vec<Neighbour>,
+        resources: Vec<MonitoredResource>,
     },
-    /// How jobs are from now on.
-    NoteHealth(#[serde(with = "stored")] Vec<(JobKey, HealthInterval)>),
-    /// Changes who is told what, or how far they know.
+    /// Appends to the health history of jobs.
+    RecordJobHealth(#[serde(with = "stored")] Vec<(JobKey, HealthInterval)>),
+    /// Updates alert routing or the delivery state of notifications.
     ChangeAlerts(#[serde(with = "stored")] Box<AlertChange>),
-    /// Says where the data of slots is that nothing fills.
-    MoveData {
-        /// Of which job.
+    /// Changes or releases the volume bindings of slots that have no allocation.
+    RebindVolume {
         key: JobKey,
-        /// Of which group; none: of all.
+        /// `None` selects all groups.
         group: Option<String>,
-        /// Of which slot; none: of all.
+        /// `None` selects all slots.
         index: Option<u32>,
-        /// The node that has it; none: it is given up, and they may begin anywhere.
+        /// The node that now has the data. `None` releases the binding, so the slots can be placed anywhere.
         to: Option<NodeId>,
     },
     /// Places, stops and updates allocations.
     ApplyPlan(Plan),
-    /// An agent begins a session.
+    /// Starts a new agent session.
     RegisterNode {
-        /// What it says of itself.
+        /// The identity that the agent reported.
         #[serde(with = "stored")]
         identity: NodeIdentity,
-        /// What it has, ended or not, with what that takes.
+        /// The agent's allocations, including terminal ones, with their resources.
         #[serde(with = "stored")]
-        held: Vec<(Incarnation, AllocStatus, Resources)>,
-        /// The state that was told to the agent before it looked up what it has: refused if the node has registered since.
-        /// `None` skips the check.
+        reported: Vec<(ClusterEpoch, AllocStatus, Resources)>,
+        /// The revision that the agent was given before it listed its allocations. The command is rejected if
+        /// the node has registered since then. `None` skips the check.
         seen: Option<Revision>,
     },
-    /// Leases began or ran out.
+    /// Marks nodes as up or down after their leases started or expired.
     NodeLiveness(#[serde(with = "stored")] Vec<LivenessChange>),
-    /// A person cordons or uncordons a node.
-    NodeEligibility {
-        /// Which.
-        node: NodeId,
-        /// What it shall be.
-        eligibility: Eligibility,
-    },
-    /// A step of a node's drain.
-    DrainNode {
-        /// Which.
-        node: NodeId,
-        /// What.
-        step: DrainStep,
-    },
-    /// Forgets a node that is down.
-    PurgeNode {
-        /// Which.
-        node: NodeId,
-    },
-    /// An agent's reports.
+    /// Cordons or uncordons a node.
+    NodeEligibility { node: NodeId, eligibility: Eligibility },
+    /// Starts, advances or cancels a node drain.
+    DrainNode { node: NodeId, step: DrainStep },
+    /// Removes a node that is down.
+    PurgeNode { node: NodeId },
+    /// Records the allocation statuses that an agent reported.
     AllocStatus {
-        /// Whose.
         node: NodeId,
-        /// Of which session.
+        /// The session that sent the report.
         generation: Generation,
-        /// What it saw.
         #[serde(with = "stored")]
         statuses: Vec<AllocStatus>,
     },
-    /// Allocations that have run long enough.
-    PutHealth {
-        /// Which.
-        healthy: Vec<AllocId>,
-    },
+    /// Marks allocations as healthy after they have passed their checks for long enough.
+    PutHealth { healthy: Vec<AllocId> },
     /// Replaces the settings.
     PutSettings(#[serde(with = "stored")] Settings),
-    /// A person changes some settings; those that are not named stay as the command meets them.
+    /// Changes the listed settings and keeps all others.
     SetSettings(Vec<SettingChange>),
-    /// Forgets what nobody needs.
+    /// Garbage collects terminal and lost allocations.
     Gc(Gc),
-    /// Keeps the cluster's CA, the first time; later the same one, sealed anew.
+    /// Stores the cluster CA. Once a CA exists, only a re-encrypted copy of it is accepted.
     PutAuthority(Authority),
-    /// Throws a member out, or lets it in again.
-    DenyMember {
-        /// A server's or a node's id.
+    /// Revokes or reinstates a member.
+    RevokeMember {
+        /// The id of a server or a node.
         id: u64,
-        /// What is remembered of it; none: it is let in again.
-        denied: Option<Denied>,
+        /// The revocation record. `None` reinstates the member.
+        revoked: Option<Revocation>,
     },
-    /// Pulls the brake: what these nodes run is not replaced at once, should they be lost.
-    HoldLost(Vec<NodeId>),
-    /// Lets it go.
-    ReleaseLost,
+    /// Pauses rescheduling: if these nodes are lost, their allocations are not replaced immediately.
+    PauseRescheduling(Vec<NodeId>),
+    /// Ends the reschedule pause.
+    ResumeRescheduling,
     /// Raises the cluster version. A server that does not support the new version stops at this command.
     RaiseClusterVersion(u32),
-    /// Lets administrators in by this token from now on; the first one only where there is none.
+    /// Replaces the operator token. An initial token is stored only if no token exists.
     PutOperatorToken(OperatorToken),
-    /// A part of a snapshot that is to be restored. One that has come already changes nothing.
+    /// Stages one chunk of a backup for a restore. A duplicate chunk is ignored.
     RestoreChunk {
-        /// Names the parts of one snapshot.
+        /// Identifies the upload that the chunk belongs to.
         upload: u64,
-        /// Bytes before it; 0 begins anew and drops what was kept of another.
+        /// The byte offset of the chunk. Offset 0 of a new upload discards any other staged upload.
         offset: u64,
-        /// The part.
         #[serde(with = "stored")]
         data: Bytes,
     },
-    /// Makes what the parts hold the state, as a new life of the cluster.
+    /// Replaces the state with the staged backup and starts a new cluster epoch.
     Restore {
-        /// Names the parts.
+        /// Identifies the staged upload.
         upload: u64,
-        /// Bytes of all of them.
+        /// The total size of the upload.
         bytes: u64,
-        /// Names the new life.
-        incarnation: Incarnation,
-        /// Also over the jobs of another cluster.
+        /// The new cluster epoch.
+        cluster_epoch: ClusterEpoch,
+        /// Restore even if this overwrites the jobs of a different cluster.
         force: bool,
     },
 }
 
 impl Kind {
-    /// Returns what a client asked for: without what a server found out for it, which may be another thing when the client asks again.
+    /// Returns the command without the image digests that the server resolved, because they may differ when
+    /// the client retries.
     #[must_use]
-    pub fn as_asked(&self) -> Cow<'_, Self> {
+    pub fn without_digests(&self) -> Cow<'_, Self> {
         match self {
-            Self::PutJob { job, expected, message } if !images::known(job).is_empty() => {
+            Self::PutJob { job, expected, message } if !images::pinned_digests(job).is_empty() => {
                 let mut job = job.clone();
                 job.containers_mut().for_each(|container| container.digest = None);
                 Cow::Owned(Self::PutJob { job, expected: *expected, message: message.clone() })
@@ -259,168 +222,157 @@ impl Kind {
     }
 }
 
-/// What to forget. What may not be forgotten stays, without an error: somebody used it meanwhile.
+/// The objects to garbage collect. Objects that are in use again are skipped without an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gc {
-    /// Allocations that have ended, or are lost with their node.
+    /// Terminal or lost allocations.
     pub allocs: Vec<AllocId>,
 }
 
-/// A lease began or ran out.
+/// A change of a node's liveness after its lease started or expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessChange {
-    /// Whose.
     pub node: NodeId,
-    /// Of which session.
+    /// The session that the lease belongs to.
     pub generation: Generation,
-    /// What it is.
     pub liveness: Liveness,
 }
 
 /// A step of a node's drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainStep {
-    /// A person wants the node to be emptied, or changes the deadline.
+    /// Starts a drain, or changes the deadline of a running drain.
     Begin {
-        /// From now on; none: there is none.
+        /// The deadline, relative to the command's time. `None` means no deadline.
         #[serde(with = "stored")]
         deadline: Option<Duration>,
-        /// What the person said about it.
+        /// The operator's reason for the drain.
         message: String,
     },
-    /// A person wants its work to stay.
+    /// Cancels the drain and leaves the remaining allocations on the node.
     Cancel,
-    /// Does what is due by now; what that is the state itself says.
+    /// Performs the drain action that is due, as computed from the state.
     Advance,
 }
 
-/// A decision of the scheduler. Refused as a whole only if it comes from another reign or out of order.
+/// A set of scheduler decisions. The whole plan is rejected only if it is from another leader epoch or out of
+/// order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The reign it was made in.
-    pub reign: Reign,
-    /// Its number in that reign; grows.
+    /// The leader epoch in which the plan was made.
+    pub leader_epoch: LeaderEpoch,
+    /// A sequence number that increases within the leader epoch.
     pub seq: u64,
     /// Placements.
     pub items: Vec<PlanItem>,
-    /// Orders to end.
+    /// Allocations to stop.
     pub stops: Vec<PlanStop>,
-    /// Allocations that take over a newer version as they run.
+    /// Allocations to update in place.
     pub updates: Vec<PlanUpdate>,
-    /// Groups that wait, or wait no more.
+    /// Groups that became blocked or unblocked.
     pub waits: Vec<PlanWait>,
 }
 
 impl Plan {
-    /// Returns whether it would change nothing.
+    /// Returns whether the plan contains no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.items.is_empty() && self.stops.is_empty() && self.updates.is_empty() && self.waits.is_empty()
     }
 }
 
-/// Placements of one group of one job version.
+/// The placements for one group of one job version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanItem {
-    /// The job.
     pub job: JobKey,
-    /// The version that was placed; a newer one refuses every run.
+    /// The job version that was scheduled. All placements are rejected if the job has a newer version.
     pub version: JobVersion,
-    /// The group.
     pub group: String,
-    /// Where.
+    /// The placements, as runs of consecutive slots.
     pub runs: Vec<PlanRun>,
 }
 
-/// `count` allocations with the indexes `first_index`.. on one node; applied whole or refused whole.
+/// A placement of `count` consecutive slots on one node. It is applied or rejected as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRun {
-    /// Where.
     pub node: NodeId,
-    /// The registration that the decision saw.
+    /// The node generation that the scheduler saw.
     pub generation: Generation,
     /// The first slot.
     pub first_index: u32,
-    /// How many slots.
+    /// The number of slots.
     pub count: u32,
-    /// Why there.
+    /// Why the node was chosen.
     pub reason: PlaceReason,
 }
 
-/// Why a node was chosen, for people. All zero where nobody noted it.
+/// Explains to users why a node was chosen. All fields are zero if no reason was recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceReason {
-    /// Nodes that there were.
+    /// The number of nodes considered.
     pub nodes: u32,
-    /// Nodes that could have taken it.
+    /// The number of feasible nodes.
     pub feasible: u32,
-    /// Allocations of the group that the node had already.
-    pub copies: u32,
-    /// It was there before, and a person asked for a restart.
+    /// The number of the group's allocations that were already on the node.
+    pub anti_affinity: u32,
+    /// A user restarted the allocation, so its previous node was preferred.
     pub preferred: bool,
-    /// It failed there, and no other node fits.
+    /// The previous allocation failed on this node, but no other node fits.
     pub same_node: bool,
-    /// Its data is there, so it could be nowhere else.
+    /// The slot's volumes are bound to this node.
     pub has_data: bool,
-    /// The next best node; none: there was none, or nobody noted it.
+    /// The second-best node, if there was one and it was recorded.
     pub runner_up: Option<RunnerUp>,
 }
 
-/// The node that would have been next.
+/// The second-best node for a placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunnerUp {
-    /// Which.
     pub node: NodeId,
-    /// What decided.
-    pub edge: DecidingScore,
+    /// The score on which this node lost.
+    pub deciding_score: DecidingScore,
 }
 
-/// In what a node is better than the next.
+/// The first score on which the chosen node beat the runner-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DecidingScore {
-    /// Its job likes it more.
+    /// The node matches the job's affinities better.
     Affinity,
-    /// Its value has less of its share.
+    /// The node's spread value is further below its target.
     Spread,
-    /// Its failure domain has fewer of the group.
+    /// The node's failure domain has fewer allocations of the group.
     Domain,
-    /// It has fewer of the group.
+    /// The node has fewer allocations of the group.
     AntiAffinity,
-    /// It is filled better.
+    /// The node has a better bin-packing score.
     BinPack,
-    /// In nothing: it has the lower id.
+    /// All scores were equal, and the node has the lower id.
     Id,
 }
 
-/// An order to end.
+/// A request to stop an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanStop {
-    /// Which.
     pub alloc: AllocId,
-    /// Why.
     pub reason: StopReason,
 }
 
-/// An allocation takes over a newer version as it runs: its work is the same.
+/// An in-place update: the allocation moves to a newer job version without a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanUpdate {
-    /// Which.
     pub alloc: AllocId,
-    /// The version.
     pub version: JobVersion,
 }
 
-/// A group that cannot be placed, said once per cause; an empty `why` says that nothing waits any more.
+/// Reports that a group cannot be placed, once per cause. An empty `message` clears the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanWait {
-    /// The job.
     pub job: JobKey,
-    /// The version that was looked at.
+    /// The job version that was evaluated.
     pub version: JobVersion,
-    /// The group.
     pub group: String,
-    /// How many allocations.
+    /// The number of unplaced allocations.
     pub count: u32,
-    /// Why.
-    pub why: String,
+    /// The human-readable cause.
+    pub message: String,
 }

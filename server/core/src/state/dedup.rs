@@ -7,67 +7,67 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::RequestId;
 use proto::time::Timestamp;
 
-use super::{Outcome, Refusal};
+use super::{Outcome, Rejection};
 
 /// Maximum number of cached results: 15 minutes at 1,000 writes a second. A full cache rejects writes and
 /// never evicts early.
-const REQUESTS_KEPT: usize = 1_000_000;
+const MAX_ENTRIES: usize = 1_000_000;
 
-/// How long a result is kept: longer than any client tries again.
-pub const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
+/// How long a result is cached. This is longer than any client keeps retrying.
+pub const TTL: Duration = Duration::from_secs(15 * 60);
 
-/// The results of recent named writes.
+/// The results of recent writes that had a request id.
 #[derive(Clone, Debug, Default)]
 pub struct DedupCache {
-    results: OrdMap<RequestId, Result>,
+    results: OrdMap<RequestId, CachedResult>,
     by_age: OrdSet<(Timestamp, RequestId)>,
 }
 
-/// What became of a named write.
+/// The cached result of one write.
 #[derive(Clone, Debug)]
-pub struct Result {
-    /// When it was applied.
+pub struct CachedResult {
+    /// When the write was applied.
     pub at: Timestamp,
-    /// Of what was asked for: the same id with another body is a mistake of the client.
+    /// The hash of the command. Reusing a request id with a different command is a client error.
     pub body_hash: u64,
-    /// What it was answered.
     pub outcome: Outcome,
 }
 
 impl DedupCache {
-    /// Returns what to answer without applying: the earlier result, a conflict, or that the table is full.
+    /// Returns the cached outcome for `id`, or a rejection if the id was used for another command or the
+    /// cache is full. `None` means that the command must be applied.
     #[must_use]
-    pub fn answer(&self, id: RequestId, body_hash: u64) -> Option<Outcome> {
+    pub fn lookup(&self, id: RequestId, body_hash: u64) -> Option<Outcome> {
         if id.is_none() {
             return None;
         }
         match self.results.get(&id) {
-            Some(known) if known.body_hash == body_hash => Some(known.outcome.clone()),
+            Some(cached) if cached.body_hash == body_hash => Some(cached.outcome.clone()),
             Some(_) => {
                 let message = format!("request id {id} was used for another request");
-                Some(Outcome::Refused(Refusal::new(ErrorKind::Conflict, message)))
+                Some(Outcome::Rejected(Rejection::new(ErrorKind::Conflict, message)))
             }
-            None if self.results.len() >= REQUESTS_KEPT => {
+            None if self.results.len() >= MAX_ENTRIES => {
                 let message = "too many writes within 15 minutes: try again later";
-                Some(Outcome::Refused(Refusal::new(ErrorKind::Unavailable, message)))
+                Some(Outcome::Rejected(Rejection::new(ErrorKind::Unavailable, message)))
             }
             None => None,
         }
     }
 
-    /// Keeps the result of a named write; nothing happens for one without a name.
-    pub fn keep(&mut self, id: RequestId, result: Result) {
+    /// Caches the result of a write. Does nothing if the request id is unset.
+    pub fn insert(&mut self, id: RequestId, result: CachedResult) {
         if !id.is_none() {
             self.by_age.insert((result.at, id));
             self.results.insert(id, result);
         }
     }
 
-    /// Forgets what is too old, but never the latest `least`: a leader whose clock is ahead makes everything old at once, and who got no answer from the
-    /// one before asks again.
-    pub fn expire(&mut self, now: Timestamp, least: usize) {
+    /// Removes expired results, but keeps at least the `min_entries` newest. A new leader with a fast clock
+    /// would otherwise expire all results just as clients retry their unanswered writes.
+    pub fn expire(&mut self, now: Timestamp, min_entries: usize) {
         while let Some((at, id)) = self.by_age.get_min().copied() {
-            if now.since(at) <= KEPT_FOR || self.results.len() <= least {
+            if now.since(at) <= TTL || self.results.len() <= min_entries {
                 return;
             }
             self.by_age.remove(&(at, id));
@@ -75,8 +75,8 @@ impl DedupCache {
         }
     }
 
-    /// Returns all that is kept.
-    pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &Result)> {
+    /// Returns all cached results.
+    pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &CachedResult)> {
         self.results.iter()
     }
 }

@@ -6,28 +6,29 @@ use imbl::OrdSet;
 use proto::ids::JobKey;
 use proto::model::Job;
 
-/// Pairs of a job, which may not be there, and another that has a group which depends on it.
+/// The set of (dependency, dependent) job pairs. The dependency does not have to exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dependents {
     pairs: OrdSet<(JobKey, JobKey)>,
 }
 
 impl Dependents {
-    /// Returns the jobs that depend on a job, itself left out: what a job's groups want of each other it sees with its own changes.
+    /// Returns the other jobs that depend on `job`. Dependencies between the groups of one job are not
+    /// indexed, because any change to a job already marks it dirty.
     pub fn of<'a>(&'a self, job: &'a JobKey) -> impl Iterator<Item = &'a JobKey> {
         let first = (job.clone(), JobKey::new("", ""));
-        self.pairs.range(first..).take_while(move |(on, _)| on == job).map(|(_, who)| who)
+        self.pairs.range(first..).take_while(move |(on, _)| on == job).map(|(_, dependent)| dependent)
     }
 
-    /// Takes over what a job depends on instead of what it did; none: it is gone or new.
+    /// Replaces the dependencies of `before` with those of `after`. `before` is `None` for a new job, and
+    /// `after` is `None` for a removed job.
     pub(super) fn replace(&mut self, before: Option<&Job>, after: Option<&Job>) {
-        for (on, who) in before.into_iter().flat_map(pairs) {
-            self.pairs.remove(&(on, who));
+        for (on, dependent) in before.into_iter().flat_map(pairs) {
+            self.pairs.remove(&(on, dependent));
         }
         self.pairs.extend(after.into_iter().flat_map(pairs));
     }
 
-    /// Returns whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()

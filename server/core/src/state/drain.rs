@@ -6,82 +6,83 @@ use proto::time::Timestamp;
 
 use super::{Alloc, State};
 
-/// A drain of a node; kept when it is complete, until a person lets the node take work again.
+/// A node drain. The record stays after completion until an operator uncordons the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// Since when.
-    pub begun: Timestamp,
-    /// When what is left is told to end; none: it may take as long as it needs.
+    pub started_at: Timestamp,
+    /// When the remaining allocations are stopped. `None` means no deadline.
     pub deadline: Option<Timestamp>,
-    /// Who wanted it.
+    /// The user who started the drain.
     pub actor: String,
-    /// What they said about it.
+    /// The user's reason for the drain.
     pub message: String,
-    /// It took no new work before, and shall take none when the drain is cancelled.
+    /// The node was cordoned before the drain, and stays cordoned if the drain is canceled.
     pub was_cordoned: bool,
-    /// The agent asked for it because it ends: over when it is back.
+    /// The agent requested the drain at shutdown. The drain ends when the agent registers again.
     pub until_return: bool,
-    /// When nothing was left; none: something is.
-    pub complete: Option<Timestamp>,
-    /// The deadline has passed, and what was left was told to end.
+    /// When the last allocation left the node. `None` while allocations remain.
+    pub completed_at: Option<Timestamp>,
+    /// The deadline has passed, and the remaining allocations were asked to stop.
     pub overdue: bool,
 }
 
-/// What is to be done now about a node that is being drained.
+/// The next action for a draining node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Due {
-    /// These are told to end: the deadline has passed, or nothing is left but what can go nowhere else.
+pub enum DrainAction {
+    /// Stop these allocations, listed in id order. Either the deadline has passed or none of the remaining
+    /// allocations can migrate.
     Stop {
-        /// Which, in the order of their ids.
         allocs: Vec<AllocId>,
         /// The deadline has passed.
         overdue: bool,
     },
-    /// Nothing is left.
+    /// No allocations remain.
     Complete,
-    /// Nothing before then, unless something changes; none: nothing at all.
-    Later(Option<Timestamp>),
+    /// No action is needed before this time unless the state changes. `None` means no timer is needed.
+    Wait(Option<Timestamp>),
 }
 
 impl State {
-    /// Says what is due of a node that is being drained.
+    /// Returns the next action for a draining node.
     ///
-    /// The moves of what is replaced elsewhere first are the scheduler's; this is what remains: the deadline, what goes last - it runs
-    /// once per node, or its data is here -, and the end. A node that does not answer is left alone: what it runs is found out when it returns.
-    /// Cost: a look at the node's allocations.
+    /// The scheduler migrates the allocations that can move. This function handles the deadline, the
+    /// allocations that stop last (system allocations and those with local volumes), and completion. A node
+    /// that is down is skipped until it returns. The cost is linear in the node's allocations.
     #[must_use]
-    pub fn drain_due(&self, node: NodeId, now: Timestamp) -> Due {
-        let Some(record) = self.nodes.get(&node) else { return Due::Later(None) };
+    pub fn next_drain_action(&self, node: NodeId, now: Timestamp) -> DrainAction {
+        let Some(record) = self.nodes.get(&node) else { return DrainAction::Wait(None) };
         let Some(drain) = record.drain.as_ref().filter(|_| record.is_draining()) else {
-            return Due::Later(None);
+            return DrainAction::Wait(None);
         };
         if record.liveness != Liveness::Up {
-            return Due::Later(None);
+            return DrainAction::Wait(None);
         }
-        if record.taking == 0 {
-            return Due::Complete;
+        if record.alloc_count == 0 {
+            return DrainAction::Complete;
         }
-        let left = record.allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| alloc.counted);
-        let left: Vec<&Alloc> = left.collect();
+        let remaining =
+            record.allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| alloc.holds_resources);
+        let remaining: Vec<&Alloc> = remaining.collect();
         let overdue = drain.deadline.is_some_and(|at| at <= now);
-        if !overdue && !left.iter().all(|alloc| self.goes_last(alloc)) {
-            return Due::Later(drain.deadline);
+        if !overdue && !remaining.iter().all(|alloc| self.drains_last(alloc)) {
+            return DrainAction::Wait(drain.deadline);
         }
-        let wanted = left.iter().filter(|alloc| alloc.desired == Desired::Run && !alloc.has_ended());
-        let allocs: Vec<AllocId> = wanted.map(|alloc| alloc.id).collect();
+        let desired = remaining.iter().filter(|alloc| alloc.desired == Desired::Run && !alloc.is_terminal());
+        let allocs: Vec<AllocId> = desired.map(|alloc| alloc.id).collect();
         match allocs.is_empty() {
-            true => Due::Later(None),
-            false => Due::Stop { allocs, overdue },
+            true => DrainAction::Wait(None),
+            false => DrainAction::Stop { allocs, overdue },
         }
     }
 
-    /// Returns whether an allocation has no other place to go to: it runs once per node, or its data stays here. Who uses it has left by
-    /// then. What ends by itself may do so.
-    fn goes_last(&self, alloc: &Alloc) -> bool {
+    /// Returns whether an allocation stops last in a drain, after its consumers have left. This applies to
+    /// system allocations and to services with local volumes, which cannot migrate.
+    fn drains_last(&self, alloc: &Alloc) -> bool {
         let record = self.jobs.get(alloc.job.as_ref());
         let version = record.and_then(|record| record.version(alloc.version));
         let group = version.and_then(|version| version.job.groups.get(alloc.group.as_ref()));
-        group
-            .is_some_and(|group| group.kind.is_per_node() || (group.keeps_data() && !group.kind.has_an_end()))
+        group.is_some_and(|group| {
+            group.kind.is_per_node() || (group.has_local_data() && !group.kind.is_batch())
+        })
     }
 }

@@ -9,63 +9,62 @@ use proto::model::{Event, EventKind, Severity, Subject};
 use super::{Changes, State};
 
 /// Number of cluster-wide events that are retained.
-const EVENTS_OF_CLUSTER: usize = 1000;
+const MAX_CLUSTER_EVENTS: usize = 1000;
 
-/// The recent facts about one thing, oldest first.
+/// The recent events of one subject, oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Recent(Vector<Arc<Event>>);
+pub struct RecentEvents(Vector<Arc<Event>>);
 
-impl Recent {
-    /// Keeps an event, and forgets the oldest beyond `most`.
-    pub fn push(&mut self, event: Arc<Event>, most: usize) {
+impl RecentEvents {
+    /// Appends an event and drops the oldest events beyond `limit`.
+    pub fn push(&mut self, event: Arc<Event>, limit: usize) {
         self.0.push_back(event);
-        self.trim(most);
+        self.trim(limit);
     }
 
-    /// Forgets the oldest beyond `most`.
-    pub fn trim(&mut self, most: usize) {
-        while self.0.len() > most {
+    /// Drops the oldest events beyond `limit`.
+    pub fn trim(&mut self, limit: usize) {
+        while self.0.len() > limit {
             self.0.pop_front();
         }
     }
 
-    /// Returns them, oldest first.
+    /// Returns the events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         self.0.iter()
     }
 }
 
-/// The recent facts that are about no job: one about a node is kept with the node, the rest with the cluster. Those about a job are in its record, which
-/// changes with them anyway.
+/// The recent events of each node and of the cluster. Job events are stored in the job record, which the same
+/// commands modify anyway.
 #[derive(Clone, Debug, Default)]
 pub struct EventLog {
-    nodes: OrdMap<NodeId, Recent>,
-    cluster: Recent,
+    nodes: OrdMap<NodeId, RecentEvents>,
+    cluster: RecentEvents,
 }
 
 impl EventLog {
-    /// Returns what is kept of a node, oldest first.
+    /// Returns the retained events of a node, oldest first.
     pub fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Event>> {
-        self.nodes.get(&node).into_iter().flat_map(Recent::iter)
+        self.nodes.get(&node).into_iter().flat_map(RecentEvents::iter)
     }
 
-    /// Forgets a node's events.
-    pub fn forget_node(&mut self, node: NodeId) {
+    pub fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 
-    fn push(&mut self, event: Arc<Event>, most: usize) {
+    fn push(&mut self, event: Arc<Event>, limit: usize) {
         match event.subject.node {
             Some(node) if event.subject.job.is_none() => {
-                self.nodes.entry(node).or_default().push(event, most)
+                self.nodes.entry(node).or_default().push(event, limit)
             }
-            _ => self.cluster.push(event, EVENTS_OF_CLUSTER),
+            _ => self.cluster.push(event, MAX_CLUSTER_EVENTS),
         }
     }
 }
 
-/// A fact without its number and time; [`State::record`] adds them.
-pub(super) struct Fact {
+/// An event without its revision, ordinal and time, which [`State::record`] adds.
+pub(super) struct EventDraft {
     pub(super) kind: EventKind,
     pub(super) severity: Severity,
     pub(super) subject: Subject,
@@ -74,7 +73,7 @@ pub(super) struct Fact {
     pub(super) tail: String,
 }
 
-impl Fact {
+impl EventDraft {
     pub(super) fn info(kind: EventKind, subject: Subject, message: String) -> Self {
         Self { kind, severity: Severity::Info, subject, reason: "", message, tail: String::new() }
     }
@@ -93,18 +92,20 @@ impl Fact {
 }
 
 impl State {
-    /// Returns what is kept of a job, oldest first.
+    /// Returns the retained events of a job, oldest first.
     pub fn events_of_job(&self, key: &JobKey) -> impl Iterator<Item = &Arc<Event>> {
         self.jobs.get(key).into_iter().flat_map(|record| record.events.iter())
     }
 
-    /// Returns all events that are kept, subject by subject.
+    /// Returns all retained events, grouped by subject.
     pub fn all_events(&self) -> impl Iterator<Item = &Arc<Event>> {
         let of_jobs = self.jobs.iter().flat_map(|(_, record)| record.events.iter());
-        of_jobs.chain(self.events.nodes.values().flat_map(Recent::iter)).chain(self.events.cluster.iter())
+        of_jobs
+            .chain(self.events.nodes.values().flat_map(RecentEvents::iter))
+            .chain(self.events.cluster.iter())
     }
 
-    /// Returns all events that are kept from after a revision, in order.
+    /// Returns the retained events that are newer than `revision`, in order.
     #[must_use]
     pub fn events_after(&self, revision: Revision) -> Vec<Arc<Event>> {
         let newer = |event: &&Arc<Event>| event.revision > revision;
@@ -113,50 +114,52 @@ impl State {
         events
     }
 
-    /// Keeps an event with what it is about, and forgets the oldest of the same beyond `most`. One about a job that is gone is not kept: the next of its name
-    /// is another. That it is gone is an event of the cluster.
-    pub(super) fn keep_event(&mut self, event: Arc<Event>, most: usize) {
+    /// Stores an event with its subject, keeping at most `limit` events per job or node.
+    ///
+    /// Events of a removed job are dropped, so that a new job with the same name does not inherit them. The
+    /// purge event itself is stored as a cluster event.
+    pub(super) fn store_event(&mut self, event: Arc<Event>, limit: usize) {
         match event.subject.job_key().filter(|_| event.kind != EventKind::JobPurged) {
             Some(key) => {
                 if let Some(record) = self.jobs.get_mut(&key) {
-                    record.events.push(event, most);
+                    record.events.push(event, limit);
                 }
             }
-            None => self.events.push(event, most),
+            None => self.events.push(event, limit),
         }
     }
 
-    /// Forgets the oldest events of every job and node beyond `most`.
-    pub(super) fn trim_events(&mut self, most: usize) {
-        let long = self.jobs.iter().filter(|(_, record)| record.events.0.len() > most);
+    /// Trims the history of every job and node to `limit` events.
+    pub(super) fn trim_events(&mut self, limit: usize) {
+        let long = self.jobs.iter().filter(|(_, record)| record.events.0.len() > limit);
         let long: Vec<JobKey> = long.map(|(key, _)| key.clone()).collect();
         for key in long {
             if let Some(record) = self.jobs.get_mut(&key) {
-                record.events.trim(most);
+                record.events.trim(limit);
             }
         }
         let nodes: Vec<NodeId> = self.events.nodes.keys().copied().collect();
         for node in nodes {
             if let Some(recent) = self.events.nodes.get_mut(&node) {
-                recent.trim(most);
+                recent.trim(limit);
             }
         }
     }
 
-    /// Numbers a fact, keeps it and tells the watchers.
-    pub(super) fn record(&mut self, changes: &mut Changes, fact: Fact) {
+    /// Assigns an event its revision, ordinal and time, stores it, and adds it to `changes`.
+    pub(super) fn record(&mut self, changes: &mut Changes, draft: EventDraft) {
         let event = Arc::new(Event {
             revision: self.revision,
             ordinal: u32::try_from(changes.events.len()).unwrap_or(u32::MAX),
             time: self.now,
-            kind: fact.kind,
-            severity: fact.severity,
-            subject: fact.subject,
-            reason: fact.reason.to_owned(),
-            message: fact.message,
-            tail: fact.tail,
+            kind: draft.kind,
+            severity: draft.severity,
+            subject: draft.subject,
+            reason: draft.reason.to_owned(),
+            message: draft.message,
+            tail: draft.tail,
         });
-        self.keep_event(event.clone(), self.settings.events_per_subject);
+        self.store_event(event.clone(), self.settings.events_per_subject);
         changes.events.push(event);
     }
 }

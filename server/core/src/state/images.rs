@@ -7,70 +7,73 @@ use proto::model::{Auth, Container, Group, Job, Liveness};
 
 use super::{Alloc, State};
 
-/// What images are at their registries, `sha256:...`, by the names that jobs have for them.
+/// Registry digests (`sha256:...`), keyed by the image name in the job.
 pub type Digests = BTreeMap<String, String>;
 
-/// Returns the images whose tags are to mean one thing, with who pulls them where the job says so.
+/// Returns the images whose tags should be pinned to a digest, with their registry credentials.
 #[must_use]
-pub fn kept(job: &Job) -> BTreeMap<String, Option<Auth>> {
-    let kept = containers(job).filter(|container| container.is_kept());
-    kept.map(|container| (container.image.clone(), container.auth.clone())).collect()
+pub fn pinnable(job: &Job) -> BTreeMap<String, Option<Auth>> {
+    let pinnable = containers(job).filter(|container| container.is_pinnable());
+    pinnable.map(|container| (container.image.clone(), container.auth.clone())).collect()
 }
 
-/// Returns what a job knows of its images.
+/// Returns the digests that the job's images are pinned to.
 #[must_use]
-pub fn known(job: &Job) -> Digests {
-    containers(job).filter_map(|it| Some((it.image.clone(), it.digest.clone()?))).collect()
+pub fn pinned_digests(job: &Job) -> Digests {
+    containers(job)
+        .filter_map(|container| Some((container.image.clone(), container.digest.clone()?)))
+        .collect()
 }
 
-/// Returns all images of a job, with what it knows of them.
+/// Returns all images of a job, each with its digest if it is pinned.
 #[must_use]
 pub fn all(job: &Job) -> BTreeMap<String, Option<String>> {
     containers(job).map(|container| (container.image.clone(), container.digest.clone())).collect()
 }
 
-/// Has a job run exactly these. What it knows of others stays.
-pub fn record(job: &mut Job, digests: &Digests) {
-    for container in job.containers_mut().filter(|container| container.is_kept()) {
+/// Pins the job's images to `digests`. Images that are not listed keep their current digest.
+pub fn pin(job: &mut Job, digests: &Digests) {
+    for container in job.containers_mut().filter(|container| container.is_pinnable()) {
         if let Some(digest) = digests.get(&container.image) {
             container.digest = Some(digest.clone());
         }
     }
 }
 
-/// Takes over what the present version knows of images that a new description still names, and returns those that are new and not known: only these
-/// have to be asked for, so the same file again changes nothing.
-pub fn carry_over(present: Option<&Job>, job: &mut Job) -> BTreeMap<String, Option<Auth>> {
-    let mut new = kept(job);
-    if let Some(present) = present {
-        record(job, &known(present));
-        let before = kept(present);
+/// Copies the digests of the current version to `job`, and returns the newly added images that have no
+/// digest. Only these need a registry lookup, so resubmitting the same file changes nothing.
+pub fn carry_over(current: Option<&Job>, job: &mut Job) -> BTreeMap<String, Option<Auth>> {
+    let mut new = pinnable(job);
+    if let Some(current) = current {
+        pin(job, &pinned_digests(current));
+        let before = pinnable(current);
         new.retain(|image, _| !before.contains_key(image));
     }
-    let known = known(job);
-    new.retain(|image, _| !known.contains_key(image));
+    let pinned_digests = pinned_digests(job);
+    new.retain(|image, _| !pinned_digests.contains_key(image));
     new
 }
 
-/// Returns the nodes whose container engine answers; first those that run the job, because they know its registries.
+/// Returns up to `limit` nodes that are up and have Docker, for resolving image digests. Nodes that run the
+/// job come first, because they are known to reach its registries.
 #[must_use]
-pub fn askable(state: &State, job: &JobKey, most: usize) -> Vec<NodeId> {
-    let can = |id: &NodeId| {
+pub fn resolver_nodes(state: &State, job: &JobKey, limit: usize) -> Vec<NodeId> {
+    let has_docker = |id: &NodeId| {
         let node = state.nodes.get(id).filter(|node| node.liveness == Liveness::Up);
-        node.is_some_and(|node| node.identity.attributes.contains_key(Group::NEEDS_ENGINE))
+        node.is_some_and(|node| node.identity.attributes.contains_key(Group::DOCKER_CONSTRAINT))
     };
     let live = state.jobs.get(job).into_iter().flat_map(|record| &record.live);
-    let its = live.filter_map(|id| state.allocs.get(*id)).map(|alloc: &Alloc| alloc.node);
-    let mut found: Vec<NodeId> = Vec::new();
-    for node in its.chain(state.nodes.iter().map(|(id, _)| *id)).filter(can) {
-        if found.len() >= most {
+    let hosting = live.filter_map(|id| state.allocs.get(*id)).map(|alloc: &Alloc| alloc.node);
+    let mut violations: Vec<NodeId> = Vec::new();
+    for node in hosting.chain(state.nodes.iter().map(|(id, _)| *id)).filter(has_docker) {
+        if violations.len() >= limit {
             break;
         }
-        if !found.contains(&node) {
-            found.push(node);
+        if !violations.contains(&node) {
+            violations.push(node);
         }
     }
-    found
+    violations
 }
 
 fn containers(job: &Job) -> impl Iterator<Item = &Container> {
@@ -92,7 +95,7 @@ mod tests {
             let program = Program::Container(Box::new(container));
             (format!("t{number}"), Box::new(Task { program, ..Task::new("") }))
         });
-        job.groups.get_mut("web").expect("it").tasks = tasks.collect();
+        job.groups.get_mut("web").expect("the group exists").tasks = tasks.collect();
         job
     }
 
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_asked_for_once_and_only_where_it_decides() {
+    fn only_new_pinnable_tags_are_resolved() {
         let pinned = format!("web@sha256:{}", "0a".repeat(32));
         let mut first = job_of(&[
             ("web:1", Pull::Missing),
@@ -110,35 +113,35 @@ mod tests {
             ("own:1", Pull::Never),
         ]);
         assert_eq!(names(&carry_over(None, &mut first)), ["web:1"]);
-        record(&mut first, &[("web:1", "one"), ("new:1", "two")].map(|(a, b)| (a.into(), b.into())).into());
-        assert_eq!(known(&first), [("web:1".to_owned(), "one".to_owned())].into());
+        pin(&mut first, &[("web:1", "one"), ("new:1", "two")].map(|(a, b)| (a.into(), b.into())).into());
+        assert_eq!(pinned_digests(&first), [("web:1".to_owned(), "one".to_owned())].into());
 
         let mut again = job_of(&[("web:1", Pull::Missing), ("web:2", Pull::Missing)]);
         assert_eq!(names(&carry_over(Some(&first), &mut again)), ["web:2"]);
-        assert_eq!(known(&again), known(&first), "what is named again is the same");
+        assert_eq!(pinned_digests(&again), pinned_digests(&first), "an unchanged image keeps its digest");
     }
 
     #[test]
-    fn what_nobody_knew_is_not_asked_for_again() {
-        let present = job_of(&[("web:1", Pull::Missing)]);
-        assert!(carry_over(Some(&present), &mut present.clone()).is_empty());
+    fn unresolved_tag_is_not_resolved_again() {
+        let current = job_of(&[("web:1", Pull::Missing)]);
+        assert!(carry_over(Some(&current), &mut current.clone()).is_empty());
     }
 
     #[test]
-    fn who_runs_the_job_is_asked_first_and_nobody_without_an_engine() {
+    fn resolvers_need_docker_and_job_hosts_come_first() {
         let mut world = World::new(1);
         for number in 1..4 {
             let mut identity = node_identity(number);
-            identity.attributes.insert(Group::NEEDS_ENGINE.into(), "27.0".into());
-            world.apply(crate::state::Kind::RegisterNode { identity, held: vec![], seen: None });
+            identity.attributes.insert(Group::DOCKER_CONSTRAINT.into(), "27.0".into());
+            world.apply(crate::state::Kind::RegisterNode { identity, reported: vec![], seen: None });
         }
         let key = JobKey::new("default", "web");
-        assert_eq!(askable(&world.state, &key, 2), [world.node(1), world.node(2)]);
+        assert_eq!(resolver_nodes(&world.state, &key, 2), [world.node(1), world.node(2)]);
         world.put(job_of(&[("web:1", Pull::Missing)]));
         world.settle();
-        let its = world.alloc(world.live("web")[0]).node;
-        assert_eq!(askable(&world.state, &key, 9)[0], its);
+        let hosting = world.alloc(world.live("web")[0]).node;
+        assert_eq!(resolver_nodes(&world.state, &key, 9)[0], hosting);
         world.lose(world.node(1));
-        assert!(!askable(&world.state, &key, 9).contains(&world.node(1)));
+        assert!(!resolver_nodes(&world.state, &key, 9).contains(&world.node(1)));
     }
 }

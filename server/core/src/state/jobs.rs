@@ -1,4 +1,4 @@
-//! The jobs by their names.
+//! The job table, keyed by namespace and name.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -7,19 +7,20 @@ use proto::ids::JobKey;
 
 use super::{JobRecord, Table};
 
-/// All jobs, stopped ones too.
+/// All jobs, including stopped ones.
 #[derive(Clone, Debug, Default)]
 pub struct Jobs {
-    rows: Table<Place, JobRecord>,
+    rows: Table<PackedKey, JobRecord>,
 }
 
-/// A job's name as one piece of memory, in the order of [`JobKey`]: every search compares a dozen of them, and a change copies those of as many neighbours.
+/// A [`JobKey`] packed into one shared string with the same ordering. This makes the key comparisons of a
+/// lookup and the key copies of an update cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place(Arc<str>);
+struct PackedKey(Arc<str>);
 
-impl Place {
-    /// Neither part of a name holds the zero byte between them.
-    fn text(key: &JobKey) -> String {
+impl PackedKey {
+    /// Joins the namespace and the name with a NUL byte, which neither can contain.
+    fn encode(key: &JobKey) -> String {
         let mut text = String::with_capacity(key.namespace.len() + 1 + key.name.len());
         text.push_str(&key.namespace);
         text.push('\0');
@@ -28,46 +29,43 @@ impl Place {
     }
 }
 
-impl Borrow<str> for Place {
+impl Borrow<str> for PackedKey {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
 impl Jobs {
-    /// Returns the job of that name.
     #[must_use]
     pub fn get(&self, key: &JobKey) -> Option<&Arc<JobRecord>> {
-        self.rows.get(Place::text(key).as_str())
+        self.rows.get(PackedKey::encode(key).as_str())
     }
 
-    /// Returns the job of that name, to change it; snapshots keep it as it was.
+    /// Returns the job for modification. Existing snapshots keep the old record.
     pub fn get_mut(&mut self, key: &JobKey) -> Option<&mut JobRecord> {
-        self.rows.get_mut(Place::text(key).as_str())
+        self.rows.get_mut(PackedKey::encode(key).as_str())
     }
 
-    /// Puts a job, in place of the one of its name.
+    /// Inserts a job, replacing any job with the same key.
     pub fn insert(&mut self, record: JobRecord) {
-        self.rows.insert(Place(Place::text(&record.key).into()), record);
+        self.rows.insert(PackedKey(PackedKey::encode(&record.key).into()), record);
     }
 
-    /// Takes a job out; nothing happens when there is none.
+    /// Removes a job and returns it, if it existed.
     pub fn remove(&mut self, key: &JobKey) -> Option<Arc<JobRecord>> {
-        self.rows.remove(Place::text(key).as_str())
+        self.rows.remove(PackedKey::encode(key).as_str())
     }
 
-    /// Returns all jobs in the order of their names.
+    /// Returns all jobs in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&JobKey, &Arc<JobRecord>)> {
         self.rows.iter().map(|(_, record)| (&*record.key, record))
     }
 
-    /// Returns the number of jobs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns whether there are no jobs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()

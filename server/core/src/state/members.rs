@@ -6,30 +6,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::codec::stored;
 
-/// The cluster's CA. Its private key is sealed under the cluster's key, which the state does not have: neither log nor snapshot tells it.
+/// The cluster CA. Its private key is encrypted with the cluster key, which is never stored in the log or in
+/// snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// Certificate and private key, sealed.
+    /// The encrypted certificate and private key.
     pub sealed: Vec<u8>,
     /// The CAs that members trust (PEM).
     pub trust: String,
 }
 
-/// What lets administrators in: of their token only the hash, so that neither log nor snapshot tells it.
+/// The operator token. Only its hash is stored, so the log and snapshots do not reveal it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperatorToken {
     /// SHA-256 of the token.
     pub hash: TokenHash,
-    /// The one that a cluster begins with, which every server has in its data directory; no longer once a person has made another one.
-    pub first: bool,
+    /// Whether this is the initial token, which every server has in its data directory. False after a
+    /// rotation.
+    pub initial: bool,
 }
 
-/// A member that was thrown out. It is remembered until the last certificate made for it has expired.
+/// A revoked member. The record is kept until the member's last certificate has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Denied {
-    /// Its role and name, for people.
+pub struct Revocation {
+    /// The member's role and name, for display.
     pub name: String,
-    /// Until when.
+    /// When the record can be removed.
     #[serde(with = "stored")]
     pub until: Timestamp,
 }

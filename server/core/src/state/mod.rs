@@ -32,15 +32,16 @@ pub mod uptime;
 mod volume_bindings;
 
 pub use alerts::{AlertChange, AlertPart, Alerts, Outbox};
-pub use alerts::{MESSAGES_COUNTED, MESSAGES_PER_CHANNEL};
-pub use apply::DENIED_MAX;
-pub use apply::NEIGHBOURS_PER_NODE;
-pub use apply::stop_word;
-pub use changes::{Applied, Changes, Outcome, Refusal, RefusedRun};
+pub use alerts::{MESSAGES_PER_CHANNEL, RATE_LIMIT_MESSAGES};
+pub use apply::MAX_MONITORED_PER_NODE;
+pub use apply::MAX_REVOKED_MEMBERS;
+pub use apply::stop_reason_code;
+pub use changes::{Applied, Changes, Outcome, RejectedRun, Rejection};
 pub use classes::{Class, Classes};
 pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
 pub use codec::{
-    BadRecord, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot, write_snapshot,
+    RecordError, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot,
+    write_snapshot,
 };
 pub use command::COMMAND_BYTES_MAX;
 pub use command::{
@@ -49,21 +50,21 @@ pub use command::{
 };
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
-pub use drain::{Drain, Due};
-pub use events::{EventLog, Recent};
+pub use drain::{Drain, DrainAction};
+pub use events::{EventLog, RecentEvents};
 pub use invariants::Violation;
 pub use jobs::Jobs;
-pub use members::{Authority, Denied, OperatorToken};
+pub use members::{Authority, OperatorToken, Revocation};
 pub use node_slots::NodeSlots;
-pub use node_table::{Fit, Load, Need, NodeTable, Row, RowIndex, Score};
+pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowIndex, Score};
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
 pub use ports::Ports;
 pub use ports::{DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST};
 pub use records::MIN_HEALTHY_TIME;
-pub use records::{Alloc, GroupState, JobRecord, NodeRecord, Restarting, Slot, VersionRecord, Wait};
+pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
-pub use settings::{Allowed, Setting, SettingChange, SettingValue, Settings};
+pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings};
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;
 pub use table::{Pages, Table};
@@ -72,133 +73,137 @@ pub use volume_bindings::VolumeBindings;
 
 use std::sync::Arc;
 
-use proto::ids::{AllocId, Generation, Incarnation, JobKey, NodeId, Reign, Revision, ServerId};
+use proto::ids::{AllocId, ClusterEpoch, Generation, JobKey, LeaderEpoch, NodeId, Revision, ServerId};
 use proto::time::Timestamp;
 
 /// Everything that is replicated. All tables are persistent, so that `clone` is O(1) and readers never block the writer.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// Which life of the cluster this is; none before the first reign.
-    pub incarnation: Option<Incarnation>,
-    /// The life that this one was restored from.
-    pub previous_incarnation: Option<Incarnation>,
-    /// Lives that this one goes back to or has taken the place of, oldest first. Agents of all of them belong to it.
-    pub ancestors: imbl::Vector<Incarnation>,
-    /// When this life began by a restore.
-    pub restored: Option<Restored>,
-    /// What the servers call their cluster where a restore gave it another life; else it is the life's name.
-    pub servers: Option<Incarnation>,
-    /// Commands applied so far.
+    /// Identifies the cluster since its bootstrap or its last restore. `None` before the first leader is
+    /// established.
+    pub cluster_epoch: Option<ClusterEpoch>,
+    /// The cluster epoch of the backup that this state was restored from.
+    pub previous_cluster_epoch: Option<ClusterEpoch>,
+    /// Earlier cluster epochs that this one was restored from or replaced, oldest first. Agents from these
+    /// epochs are accepted.
+    pub ancestor_epochs: imbl::Vector<ClusterEpoch>,
+    /// The restore that started the current cluster epoch, if any.
+    pub restored: Option<RestorePoint>,
+    /// The cluster id that the servers use among themselves. Set by a restore; until then the id equals the
+    /// cluster epoch.
+    pub stable_id: Option<ClusterEpoch>,
+    /// The number of commands applied so far.
     pub revision: Revision,
-    /// The number of the next allocation.
+    /// The id of the next allocation.
     pub next_id: u64,
-    /// State time: never goes back, whatever the clocks of leaders do.
+    /// The latest timestamp of any applied command. It never decreases, even if a leader's clock goes back.
     pub now: Timestamp,
     /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
     pub cluster_version: u32,
-    /// Who leads, since which revision.
-    pub reign: Option<ReignRecord>,
-    /// The last plan of this reign that was applied, refused runs or not.
+    /// The current leader and the revision at which its leadership began.
+    pub leader_epoch: Option<LeaderEpochRecord>,
+    /// The sequence number of the last plan applied in this leader epoch, even if some of its placements were
+    /// rejected.
     pub last_plan_seq: u64,
-    /// What must agree across servers.
+    /// The cluster-wide settings.
     pub settings: Settings,
-    /// The cluster's CA; none where members have no certificates.
+    /// The cluster CA. `None` if the cluster does not use certificates.
     pub authority: Option<Arc<Authority>>,
-    /// Members that were thrown out, by id.
-    pub denied: imbl::OrdMap<u64, Denied>,
-    /// What was lost with many nodes at once and is held; none: whatever is lost is replaced at once.
-    pub brake: Option<Arc<ReschedulePause>>,
-    /// What lets administrators in; none in a cluster without a key, whose server has a token of its own.
+    /// Revoked members, by id.
+    pub revoked: imbl::OrdMap<u64, Revocation>,
+    /// The reschedule pause after a mass node loss. If `None`, lost allocations are replaced immediately.
+    pub reschedule_pause: Option<Arc<ReschedulePause>>,
+    /// The operator token. `None` without a cluster key, in which case the server uses a local token.
     pub operator_token: Option<OperatorToken>,
-    /// Jobs, stopped ones too.
+    /// All jobs, including stopped ones.
     pub jobs: Jobs,
-    /// The jobs of which some group runs once per node: every node that may take work concerns them.
-    pub per_node: imbl::OrdSet<JobKey>,
-    /// Nodes that ever registered.
+    /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
+    pub system_jobs: imbl::OrdSet<JobKey>,
+    /// All registered nodes that have not been purged.
     pub nodes: Nodes,
-    /// Which jobs wait for which other jobs.
+    /// The reverse index of job dependencies.
     pub dependents: Dependents,
-    /// Allocations, ended ones until they are collected.
+    /// All allocations, including terminal ones that have not been garbage collected.
     pub allocs: Pages<Alloc>,
-    /// Allocations that are well and not yet believed healthy, by the time since when they are.
-    pub settling: imbl::OrdSet<(Timestamp, AllocId)>,
-    /// The recent facts that are about no job.
+    /// Allocations that pass their checks but are not yet marked healthy, ordered by the time they started
+    /// passing.
+    pub stabilizing: imbl::OrdSet<(Timestamp, AllocId)>,
+    /// Recent node and cluster events. Job events are stored in the job records.
     pub events: EventLog,
-    /// Who is told of what goes wrong, and what they were told.
+    /// The alert configuration, open alerts and pending notifications.
     pub alerts: Alerts,
-    /// Writes that must not be applied twice.
-    pub requests: DedupCache,
-    /// What has come of a snapshot that is being restored.
+    /// The outcomes of recent writes, which make retries idempotent.
+    pub dedup: DedupCache,
+    /// The chunks received so far of a backup that is being restored.
     pub staging: Option<Staging>,
 }
 
-/// The beginning of a life by a restore.
+/// The time and revision of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restored {
-    /// When, as the state tells time.
+pub struct RestorePoint {
     pub at: Timestamp,
-    /// The revision of the restore.
     pub revision: Revision,
 }
 
-/// A server's time as leader.
+/// The server that leads during a leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReignRecord {
-    /// The revision at which it began.
-    pub reign: Reign,
-    /// Who leads.
+pub struct LeaderEpochRecord {
+    /// The revision at which the leader epoch began.
+    pub epoch: LeaderEpoch,
     pub server: ServerId,
-    /// New with every start of that server's process.
+    /// Changes each time the server process starts.
     pub boot_nonce: u64,
 }
 
 impl Default for State {
     fn default() -> Self {
         Self {
-            incarnation: None,
-            previous_incarnation: None,
-            ancestors: imbl::Vector::new(),
+            cluster_epoch: None,
+            previous_cluster_epoch: None,
+            ancestor_epochs: imbl::Vector::new(),
             restored: None,
-            servers: None,
+            stable_id: None,
             revision: Revision(0),
             next_id: 1,
             now: Timestamp(0),
             cluster_version: 1,
-            reign: None,
+            leader_epoch: None,
             last_plan_seq: 0,
             settings: Settings::default(),
             authority: None,
-            denied: imbl::OrdMap::default(),
-            brake: None,
+            revoked: imbl::OrdMap::default(),
+            reschedule_pause: None,
             operator_token: None,
             jobs: Jobs::default(),
-            per_node: imbl::OrdSet::default(),
+            system_jobs: imbl::OrdSet::default(),
             dependents: Dependents::default(),
             nodes: Nodes::default(),
             allocs: Pages::default(),
-            settling: imbl::OrdSet::default(),
+            stabilizing: imbl::OrdSet::default(),
             events: EventLog::default(),
             alerts: Alerts::default(),
-            requests: DedupCache::default(),
+            dedup: DedupCache::default(),
             staging: None,
         }
     }
 }
 
 impl State {
-    /// Returns what the servers call their cluster: the same for as long as they are one, whatever is restored.
+    /// Returns the cluster id that the servers use among themselves. Unlike the cluster epoch, it does not
+    /// change on restore.
     #[must_use]
-    pub fn cluster_id(&self) -> Option<Incarnation> {
-        self.servers.or(self.incarnation)
+    pub fn cluster_id(&self) -> Option<ClusterEpoch> {
+        self.stable_id.or(self.cluster_epoch)
     }
 
-    /// Returns whether this life goes back to that one, or has taken its place: who belonged to that one belongs to this one.
+    /// Returns whether this state was restored from the given cluster epoch or replaced it. Agents from such
+    /// an epoch belong to this cluster.
     #[must_use]
-    pub fn descends_from(&self, incarnation: Incarnation) -> bool {
-        self.previous_incarnation == Some(incarnation) || self.ancestors.contains(&incarnation)
+    pub fn descends_from(&self, epoch: ClusterEpoch) -> bool {
+        self.previous_cluster_epoch == Some(epoch) || self.ancestor_epochs.contains(&epoch)
     }
 
-    /// Returns whether a session of that node with that generation is the present one.
+    /// Returns whether `generation` identifies the node's current session.
     #[must_use]
     pub fn is_current(&self, node: NodeId, generation: Generation) -> bool {
         self.nodes.get(&node).is_some_and(|record| record.generation == generation)

@@ -3,7 +3,7 @@
 use imbl::OrdMap;
 use proto::ids::NodeId;
 
-/// A slot for each node that ever ran something of the group, and a node for each such slot.
+/// A one-to-one mapping between the slots of a system group and the nodes that have run the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeSlots {
     of_node: OrdMap<NodeId, u32>,
@@ -23,12 +23,12 @@ impl NodeSlots {
         self.of_slot.get(&slot).copied()
     }
 
-    /// Returns the pairs by node.
+    /// Returns all assignments in node id order.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, u32)> + '_ {
         self.of_node.iter().map(|(node, slot)| (*node, *slot))
     }
 
-    /// Returns whether the pair stands, or neither of the two is given.
+    /// Returns whether `slot` is already assigned to `node`, or both are unassigned.
     #[must_use]
     pub fn accepts(&self, node: NodeId, slot: u32) -> bool {
         match self.slot_of(node) {
@@ -37,8 +37,8 @@ impl NodeSlots {
         }
     }
 
-    /// Gives a slot to a node. What either had before is forgotten.
-    pub(super) fn give(&mut self, node: NodeId, slot: u32) {
+    /// Assigns `slot` to `node`, replacing any previous assignment of either.
+    pub(super) fn assign(&mut self, node: NodeId, slot: u32) {
         if let Some(before) = self.of_node.insert(node, slot).filter(|before| *before != slot) {
             self.of_slot.remove(&before);
         }
@@ -47,8 +47,8 @@ impl NodeSlots {
         }
     }
 
-    /// Forgets a node; returns the slot that is free now.
-    pub(super) fn forget(&mut self, node: NodeId) -> Option<u32> {
+    /// Removes a node and returns the slot that it had.
+    pub(super) fn remove(&mut self, node: NodeId) -> Option<u32> {
         let slot = self.of_node.remove(&node)?;
         self.of_slot.remove(&slot);
         Some(slot)
@@ -58,7 +58,7 @@ impl NodeSlots {
 impl FromIterator<(NodeId, u32)> for NodeSlots {
     fn from_iter<I: IntoIterator<Item = (NodeId, u32)>>(pairs: I) -> Self {
         let mut slots = Self::default();
-        pairs.into_iter().for_each(|(node, slot)| slots.give(node, slot));
+        pairs.into_iter().for_each(|(node, slot)| slots.assign(node, slot));
         slots
     }
 }
@@ -71,13 +71,13 @@ mod tests {
     fn a_node_keeps_its_slot_and_no_two_share_one() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut slots = NodeSlots::default();
-        slots.give(a, 0);
+        slots.assign(a, 0);
         assert!(slots.accepts(a, 0) && !slots.accepts(a, 1) && !slots.accepts(b, 0) && slots.accepts(b, 1));
-        slots.give(b, 0);
+        slots.assign(b, 0);
         assert_eq!((slots.slot_of(a), slots.node_of(0)), (None, Some(b)));
-        slots.give(b, 5);
+        slots.assign(b, 5);
         assert_eq!((slots.node_of(0), slots.iter().collect::<Vec<_>>()), (None, vec![(b, 5)]));
-        assert_eq!((slots.forget(b), slots.forget(b)), (Some(5), None));
+        assert_eq!((slots.remove(b), slots.remove(b)), (Some(5), None));
         assert_eq!(slots, NodeSlots::default());
     }
 }

@@ -3,102 +3,107 @@
 use proto::error::Kind as ErrorKind;
 use proto::model::{Auth, Container, ImageName, Job, Program};
 
-use super::Refusal;
+use super::Rejection;
 
-/// What stands for a password that differs from the one before.
-const ANOTHER: &str = "(hidden, another one)";
+/// The placeholder for a password that differs from the previous version.
+const HIDDEN_CHANGED: &str = "(hidden, changed)";
 
-/// Returns a job as people may see it: without its passwords.
+/// Returns a copy of the job with its registry passwords redacted.
 #[must_use]
-pub fn hidden(job: &Job) -> Job {
-    hidden_beside(job, None)
+pub fn redact(job: &Job) -> Job {
+    redact_for_diff(job, None)
 }
 
-/// Returns a job as people may see it beside an earlier description: a password is hidden, and that it is another one is not.
+/// Redacts the job for a diff against `before`. A changed password gets a different placeholder, so the diff
+/// shows the change.
 #[must_use]
-pub fn hidden_beside(job: &Job, before: Option<&Job>) -> Job {
+pub fn redact_for_diff(job: &Job, before: Option<&Job>) -> Job {
     let mut job = job.clone();
     for (group, task, _, auth) in auths_mut(&mut job) {
-        let was = before.and_then(|before| container(before, &group, &task)?.auth.as_ref());
-        let is_another = was.is_some_and(|was| was.password != auth.password);
-        auth.password = if is_another { ANOTHER } else { Auth::HIDDEN }.to_owned();
+        let previous = before.and_then(|before| container(before, &group, &task)?.auth.as_ref());
+        let is_changed = previous.is_some_and(|previous| previous.password != auth.password);
+        auth.password = if is_changed { HIDDEN_CHANGED } else { Auth::HIDDEN }.to_owned();
     }
     job
 }
 
-/// Returns whether a job has come back as it was shown.
+/// Returns whether the job contains a redacted password.
 #[must_use]
-pub fn has_hidden(job: &Job) -> bool {
+pub fn has_redacted(job: &Job) -> bool {
     let tasks = job.groups.values().flat_map(|group| group.tasks.values());
-    let mut auths = tasks.filter_map(|task| of_program(&task.program)?.auth.as_ref());
+    let mut auths = tasks.filter_map(|task| as_container(&task.program)?.auth.as_ref());
     auths.any(|auth| auth.password == Auth::HIDDEN)
 }
 
-/// Fills in the passwords of a job that comes back as it was shown, from its present description. Whoever may submit a job need not know its passwords,
-/// so one is kept only for who it was for: the same name at the same registry.
+/// Replaces the redacted passwords in a submitted job with those of its current version.
+///
+/// A password is reused only for the same username at the same registry. Otherwise a submitter who does not
+/// know the password could send it to another registry.
 ///
 /// # Errors
-/// Invalid when there is none to keep.
-pub fn kept(mut job: Job, present: Option<&Job>) -> Result<Job, Refusal> {
+/// Returns an `Invalid` rejection if the current version has no unambiguous matching password.
+pub fn unredact(mut job: Job, current: Option<&Job>) -> Result<Job, Rejection> {
     let key = job.key.clone();
     for (group, task, image, auth) in auths_mut(&mut job) {
         if auth.password != Auth::HIDDEN {
             continue;
         }
         let registry = registry(&image);
-        let Some(password) = present.and_then(|job| known(job, (&group, &task), registry.as_deref(), auth))
+        let Some(password) =
+            current.and_then(|job| stored_password(job, (&group, &task), registry.as_deref(), auth))
         else {
             let (at, name) = (registry.unwrap_or(image), &auth.username);
             let message = format!(
-                "task `{task}` has `{}` for its password, and job `{key}` has none yet of `{name}` at {at}",
+                "task `{task}` has the placeholder password `{}`, but job `{key}` has no stored password for `{name}` at {at}",
                 Auth::HIDDEN
             );
-            let hint = "write the password itself, `password: \"${var.password}\"` for one that --var gives; or leave `auth` out where the nodes have their own";
-            return Err(Refusal::new(ErrorKind::Invalid, message).hint(hint));
+            let hint = "write the password in the job file, or use `password: \"${var.password}\"` with --var; omit `auth` if the nodes have their own credentials";
+            return Err(Rejection::new(ErrorKind::Invalid, message).hint(hint));
         };
         auth.password = password;
     }
     Ok(job)
 }
 
-/// Returns the password that a job has for somebody at a registry: that of the same task, else the only one.
-fn known(
+/// Returns the job's password for a username and registry. Prefers the same task; otherwise all matching
+/// tasks must agree.
+fn stored_password(
     job: &Job,
     (group, task): (&str, &str),
-    registry_asked: Option<&str>,
-    asked: &Auth,
+    target_registry: Option<&str>,
+    target: &Auth,
 ) -> Option<String> {
     let fits = |container: &Container| {
-        let auth = container.auth.as_ref().filter(|auth| auth.username == asked.username)?;
-        (registry_asked.is_some() && registry(&container.image).as_deref() == registry_asked)
+        let auth = container.auth.as_ref().filter(|auth| auth.username == target.username)?;
+        (target_registry.is_some() && registry(&container.image).as_deref() == target_registry)
             .then(|| auth.password.clone())
     };
     if let Some(password) = container(job, group, task).and_then(fits) {
         return Some(password);
     }
     let tasks = job.groups.values().flat_map(|group| group.tasks.values());
-    let mut all = tasks.filter_map(|task| fits(of_program(&task.program)?));
+    let mut all = tasks.filter_map(|task| fits(as_container(&task.program)?));
     let first = all.next()?;
     all.all(|other| other == first).then_some(first)
 }
 
-/// Returns where an image comes from; none: its name is none.
+/// Returns the registry of an image, or `None` if the image name is invalid.
 fn registry(image: &str) -> Option<String> {
     ImageName::parse(image).ok().map(|name| name.registry)
 }
 
 fn container<'a>(job: &'a Job, group: &str, task: &str) -> Option<&'a Container> {
-    of_program(&job.groups.get(group)?.tasks.get(task)?.program)
+    as_container(&job.groups.get(group)?.tasks.get(task)?.program)
 }
 
-fn of_program(program: &Program) -> Option<&Container> {
+fn as_container(program: &Program) -> Option<&Container> {
     match program {
         Program::Container(container) => Some(container),
         Program::Command(_) => None,
     }
 }
 
-/// Everybody whom images of a job are pulled as: group, task, image.
+/// Returns the group, task, image and credentials of every task that has registry credentials.
 fn auths_mut(job: &mut Job) -> impl Iterator<Item = (String, String, String, &mut Auth)> {
     job.groups.iter_mut().flat_map(|(group, spec)| {
         spec.tasks.iter_mut().filter_map(move |(task, spec)| match &mut spec.program {
@@ -117,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// A job of tasks, each with its image, user and password.
+    /// Builds a job from (task, image, username, password) tuples.
     fn job(tasks: &[(&str, &str, &str, &str)]) -> Job {
         let mut text = "name: shop\ntasks:\n".to_owned();
         for (name, image, username, password) in tasks {
@@ -128,49 +133,60 @@ mod tests {
     }
 
     fn password(job: &Job, task: &str) -> String {
-        let container = job.groups.values().find_map(|group| of_program(&group.tasks.get(task)?.program));
-        container.and_then(|container| container.auth.as_ref()).expect("it has one").password.clone()
+        let container = job.groups.values().find_map(|group| as_container(&group.tasks.get(task)?.program));
+        container
+            .and_then(|container| container.auth.as_ref())
+            .expect("the task has credentials")
+            .password
+            .clone()
     }
 
     const SHOP: (&str, &str, &str, &str) = ("web", "hub.local/shop:1", "ci", "sesame");
 
     #[test]
-    fn what_people_see_has_no_password_and_is_a_job_file_all_the_same() {
-        let shown = explain(&hidden(&job(&[SHOP])));
+    fn redacted_job_hides_password_and_round_trips() {
+        let shown = explain(&redact(&job(&[SHOP])));
         assert!(!shown.contains("sesame") && shown.contains("password: \"(hidden)\""), "{shown}");
         let back = parse("", &shown).expect("a job file").remove(0);
-        assert!(has_hidden(&back) && !has_hidden(&job(&[SHOP])));
-        assert_eq!(kept(back, Some(&job(&[SHOP]))), Ok(job(&[SHOP])));
+        assert!(has_redacted(&back) && !has_redacted(&job(&[SHOP])));
+        assert_eq!(unredact(back, Some(&job(&[SHOP]))), Ok(job(&[SHOP])));
     }
 
     #[test]
-    fn a_changed_file_keeps_the_password_for_whom_it_was_for() {
-        let present = job(&[SHOP]);
-        let newer = kept(job(&[("web", "hub.local/shop:2", "ci", Auth::HIDDEN)]), Some(&present));
+    fn password_is_kept_for_same_user_and_registry() {
+        let current = job(&[SHOP]);
+        let newer = unredact(job(&[("web", "hub.local/shop:2", "ci", Auth::HIDDEN)]), Some(&current));
         assert_eq!(newer.map(|job| password(&job, "web")), Ok("sesame".to_owned()));
-        let renamed = kept(job(&[("front", "hub.local/shop:1", "ci", Auth::HIDDEN)]), Some(&present));
+        let renamed = unredact(job(&[("front", "hub.local/shop:1", "ci", Auth::HIDDEN)]), Some(&current));
         assert_eq!(renamed.map(|job| password(&job, "front")), Ok("sesame".to_owned()));
-        let written = kept(job(&[("web", "hub.local/shop:1", "ci", "new")]), Some(&present));
+        let written = unredact(job(&[("web", "hub.local/shop:1", "ci", "new")]), Some(&current));
         assert_eq!(written.map(|job| password(&job, "web")), Ok("new".to_owned()));
     }
 
     #[test]
-    fn nobody_else_gets_it() {
-        let present = job(&[SHOP]);
+    fn password_is_not_reused_for_other_user_or_registry() {
+        let current = job(&[SHOP]);
         for (image, username) in [("evil.example/shop:1", "ci"), ("shop:1", "ci"), ("hub.local/shop:1", "me")]
         {
-            let refusal = kept(job(&[("web", image, username, Auth::HIDDEN)]), Some(&present));
-            let refusal = refusal.expect_err("it was not for them");
-            assert!(refusal.message.contains("has none yet") && refusal.hint.contains("write the password"));
+            let rejection = unredact(job(&[("web", image, username, Auth::HIDDEN)]), Some(&current));
+            let rejection = rejection.expect_err("the user or registry differs");
+            assert!(
+                rejection.message.contains("has no stored password")
+                    && rejection.hint.contains("write the password")
+            );
         }
-        assert!(kept(job(&[("web", "hub.local/shop:1", "ci", Auth::HIDDEN)]), None).is_err(), "a new job");
+        assert!(
+            unredact(job(&[("web", "hub.local/shop:1", "ci", Auth::HIDDEN)]), None).is_err(),
+            "a new job"
+        );
     }
 
     #[test]
-    fn of_two_that_fit_none_is_guessed() {
+    fn ambiguous_password_is_rejected() {
         let two = [SHOP, ("api", "hub.local/api:1", "ci", "other")];
-        let asked = |task: &str| kept(job(&[(task, "hub.local/x:1", "ci", Auth::HIDDEN)]), Some(&job(&two)));
-        assert_eq!(asked("api").map(|job| password(&job, "api")), Ok("other".to_owned()));
-        assert!(asked("new").is_err());
+        let submit =
+            |task: &str| unredact(job(&[(task, "hub.local/x:1", "ci", Auth::HIDDEN)]), Some(&job(&two)));
+        assert_eq!(submit("api").map(|job| password(&job, "api")), Ok("other".to_owned()));
+        assert!(submit("new").is_err());
     }
 }

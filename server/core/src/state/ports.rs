@@ -1,4 +1,4 @@
-//! The host ports of a node that are taken.
+//! The host ports in use on a node.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ pub const DYNAMIC_PORT_FIRST: u16 = 20_000;
 /// Last dynamic host port, inclusive.
 pub const DYNAMIC_PORT_LAST: u16 = 32_000;
 
-/// Taken ports; how many dynamic ones are left is known without counting.
+/// The set of used ports, with a running count of those in the dynamic range.
 #[derive(Clone, Default)]
 pub struct Ports {
     taken: OrdSet<u16>,
@@ -17,30 +17,30 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Takes a port; nothing happens when it is taken.
+    /// Marks a port as used. Does nothing if it already is.
     pub fn insert(&mut self, port: u16) {
         let new = self.taken.insert(port).is_none();
         self.dynamic += u32::from(new && is_dynamic(port));
     }
 
-    /// Gives a port back; nothing happens when it is free.
+    /// Frees a port. Does nothing if it is already free.
     pub fn remove(&mut self, port: u16) {
         let was_taken = self.taken.remove(&port).is_some();
         self.dynamic -= u32::from(was_taken && is_dynamic(port));
     }
 
-    /// Returns whether a port is taken.
+    /// Returns whether a port is in use.
     #[must_use]
     pub fn contains(&self, port: u16) -> bool {
         self.taken.contains(&port)
     }
 
-    /// Returns the taken ports in ascending order.
+    /// Returns the used ports in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         self.taken.iter().copied()
     }
 
-    /// Returns how many of the ports that the server picks are left.
+    /// Returns the number of free ports in the dynamic range.
     #[must_use]
     pub const fn free_dynamic(&self) -> u32 {
         (DYNAMIC_PORT_LAST - DYNAMIC_PORT_FIRST) as u32 + 1 - self.dynamic
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dynamic_ports_are_counted_once_and_others_never() {
+    fn only_dynamic_ports_are_counted_and_only_once() {
         let mut ports = Ports::default();
         let all = ports.free_dynamic();
         for port in [80, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, DYNAMIC_PORT_LAST + 1] {

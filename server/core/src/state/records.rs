@@ -7,12 +7,12 @@ use std::time::Duration;
 use imbl::OrdSet;
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::{
-    AllocState, Desired, Eligibility, HealthInterval, Job, Liveness, Neighbour, NodeIdentity, Port,
+    AllocState, Desired, Eligibility, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity, Port,
     Resources, TaskStatus,
 };
 use proto::time::Timestamp;
 
-use super::{Drain, NodeSlots, PlaceReason, Ports, Recent, VolumeBindings};
+use super::{Drain, NodeSlots, PlaceReason, Ports, RecentEvents, VolumeBindings};
 
 /// How long all tasks must run and pass their checks before the allocation counts as healthy.
 pub const MIN_HEALTHY_TIME: Duration = Duration::from_secs(1);
@@ -20,48 +20,47 @@ pub const MIN_HEALTHY_TIME: Duration = Duration::from_secs(1);
 /// A job and its history.
 #[derive(Clone, Debug)]
 pub struct JobRecord {
-    /// Its name.
     pub key: Arc<JobKey>,
-    /// A person stopped it: nothing of it is wanted.
+    /// A user stopped the job, so none of its allocations should run.
     pub stopped: bool,
-    /// It is removed when nothing of it runs.
+    /// Remove the job once all its allocations have stopped.
     pub purge: bool,
-    /// When it was first submitted.
+    /// When the job was first submitted.
     pub created_at: Timestamp,
-    /// The revision that made it.
+    /// The revision that created the job.
     pub created: Revision,
-    /// The last revision that changed its description.
+    /// The last revision that changed the job's specification.
     pub modified: Revision,
-    /// Oldest first, never empty; the last is the present one.
+    /// The retained versions, oldest first. Never empty; the last entry is the current version.
     pub versions: Vec<Arc<VersionRecord>>,
-    /// Allocations that have not ended.
+    /// Allocations that are not terminal.
     pub live: OrdSet<AllocId>,
-    /// Allocations that have ended and are kept.
-    pub ended: OrdSet<AllocId>,
-    /// For every slot the allocation that fills it: has not ended and is not lost.
+    /// Terminal allocations that have not been garbage collected.
+    pub terminal: OrdSet<AllocId>,
+    /// The occupant of each slot: an allocation that is neither terminal nor lost.
     pub filled: Slots,
-    /// For every slot whose allocation moves off a drained node the one that leaves: it runs until the one that fills the slot is
-    /// healthy, and fills it again should that one end.
-    pub leaving: Slots,
-    /// The allocations that are lost, by slot: one slot may have lost several, one after the other.
+    /// The old allocation of each slot that is migrating off a draining node. It runs until the new occupant
+    /// is healthy, and becomes the occupant again if the new one terminates.
+    pub migrating: Slots,
+    /// Lost allocations, by slot. One slot can have several after repeated node losses.
     pub lost: OrdSet<(Arc<str>, u32, AllocId)>,
-    /// What is remembered of a group beyond its allocations.
+    /// Per-group state that outlives individual allocations.
     pub groups: BTreeMap<String, Box<GroupState>>,
-    /// Where the data of its slots is.
-    pub homes: VolumeBindings,
-    /// How it was, the oldest first; the last is how it is, or was a moment ago.
+    /// The node that holds each slot's local volumes.
+    pub volume_bindings: VolumeBindings,
+    /// The health history, oldest first. The last entry may briefly lag behind the actual health.
     pub health: Arc<[HealthInterval]>,
-    /// The recent facts about it.
-    pub events: Recent,
-    /// The completion of a batch job was announced.
-    pub completion_announced: bool,
+    /// The job's recent events.
+    pub events: RecentEvents,
+    /// The completion event of a batch job has been recorded.
+    pub completion_recorded: bool,
 }
 
-/// For every group and slot an allocation.
+/// Maps a group name and a slot index to an allocation.
 pub type Slots = BTreeMap<Arc<str>, imbl::OrdMap<u32, AllocId>>;
 
-/// Takes an allocation out of its slot and returns whether it was there; another one there stays. A group without slots is not
-/// listed.
+/// Removes `id` from its slot and returns whether it was there. A different allocation in the slot is left
+/// alone. A group's entry is removed with its last slot.
 fn vacate(list: &mut Slots, group: &Arc<str>, index: u32, id: AllocId) -> bool {
     let Some(slots) = list.get_mut(group) else { return false };
     let found = slots.get(&index) == Some(&id);
@@ -77,190 +76,188 @@ fn vacate(list: &mut Slots, group: &Arc<str>, index: u32, id: AllocId) -> bool {
 /// One submitted version.
 #[derive(Clone, Debug)]
 pub struct VersionRecord {
-    /// Its number.
     pub version: JobVersion,
-    /// What was asked for.
+    /// The job specification.
     pub job: Arc<Job>,
-    /// When.
     pub at: Timestamp,
-    /// By whom.
+    /// The user who submitted the version.
     pub actor: String,
-    /// What they said about it.
+    /// The user's description of the change.
     pub message: String,
-    /// The revision that made it.
+    /// The revision that created the version.
     pub revision: Revision,
-    /// For every group the version in which its present work began: allocations of an older one are replaced.
-    pub work: BTreeMap<String, JobVersion>,
-    /// Allocations of older work give way together, not one by one.
+    /// For each group, the job version of its last destructive change. Allocations with an older spec version
+    /// are replaced.
+    pub spec_version: BTreeMap<String, JobVersion>,
+    /// Outdated allocations are replaced all at once instead of rolling.
     pub at_once: bool,
 }
 
-/// What is remembered of a group beyond its allocations, so that collecting these forgets nothing that matters.
+/// The state of a group that must survive the garbage collection of its allocations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// Slots whose work is done (batch).
+    /// Batch slots that completed successfully.
     pub done: OrdSet<u32>,
-    /// Slots that failed and wait for their replacement, or were given up.
-    pub failed: imbl::OrdMap<u32, Slot>,
-    /// Slots that begin anew because a person asked for it, until something is placed there.
+    /// Failed slots that await rescheduling or have exhausted their attempts.
+    pub failed: imbl::OrdMap<u32, FailedSlot>,
+    /// Slots that a user restarted and that have no new allocation yet.
     pub restarts: imbl::OrdMap<u32, Restarting>,
-    /// Of a group that runs once per node: the slots of the nodes.
+    /// For a system group, the slot assigned to each node.
     pub node_slots: NodeSlots,
-    /// Nodes on which this work can never start.
+    /// Nodes on which the current spec version failed to start with a permanent error.
     pub avoid: BTreeSet<NodeId>,
-    /// Why something of it cannot be placed.
+    /// Set while some allocations of the group cannot be placed.
     pub wait: Option<Wait>,
 }
 
 impl GroupState {
-    /// Returns whether work may begin in a slot: it is not done, and was not given up or told to wait after a failure.
+    /// Returns whether an allocation may be placed in the slot. This is false if the slot completed,
+    /// exhausted its attempts, or is waiting for its reschedule delay.
     #[must_use]
-    pub fn may_begin(&self, index: u32, now: Timestamp) -> bool {
+    pub fn can_place(&self, index: u32, now: Timestamp) -> bool {
         let waits = self.failed.get(&index).is_some_and(|slot| slot.due.is_none_or(|due| due > now));
         !waits && !self.done.contains(&index)
     }
 
-    /// Returns whether a group that runs once per node has done its work on all nodes that it was placed on, and waits for none.
-    pub(super) fn is_over(&self, filled: usize) -> bool {
+    /// Returns whether a system batch group has completed on every node it was placed on and has no pending
+    /// placements.
+    pub(super) fn is_complete(&self, filled: usize) -> bool {
         !self.done.is_empty() && filled == 0 && self.failed.is_empty() && self.wait.is_none()
     }
 
-    /// Forgets a node, and its slot where it has one.
-    pub(super) fn forget_node(&mut self, node: NodeId) {
+    /// Removes all state about a node, including that of its slot.
+    pub(super) fn remove_node(&mut self, node: NodeId) {
         self.avoid.remove(&node);
-        if let Some(slot) = self.node_slots.forget(node) {
+        if let Some(slot) = self.node_slots.remove(node) {
             self.done.remove(&slot);
             self.failed.remove(&slot);
             self.restarts.remove(&slot);
         }
     }
 
-    /// Begins new work: what became of the old says nothing of it. Nodes keep their slots.
-    pub(super) fn begin_work(&mut self) {
+    /// Resets the group for a new spec version. Nodes keep their slots.
+    pub(super) fn reset(&mut self) {
         *self = Self { node_slots: std::mem::take(&mut self.node_slots), ..Self::default() };
     }
 
-    /// Forgets what is remembered of slots beyond a count that became smaller, so that it takes no place from what is wanted:
-    /// the highest failed ones until, with `filled` others, they are no more than the count.
+    /// Drops slot state after a scale-down, so that stale entries do not count toward `count`. Failed slots
+    /// are dropped, highest index first, until the completed, filled and failed slots fit in `count`.
     pub(super) fn shrink(&mut self, count: u32, filled: usize) {
         self.done = self.done.iter().copied().filter(|index| *index < count).collect();
-        self.restarts = self.restarts.range(..count).map(|(index, one)| (*index, *one)).collect();
-        let wanted = (count as usize).saturating_sub(self.done.len() + filled);
-        while self.failed.len() > wanted {
+        self.restarts = self.restarts.range(..count).map(|(index, interval)| (*index, *interval)).collect();
+        let desired = (count as usize).saturating_sub(self.done.len() + filled);
+        while self.failed.len() > desired {
             let Some((highest, _)) = self.failed.get_max().cloned() else { return };
             self.failed.remove(&highest);
         }
     }
 }
 
-/// A slot of a group after a failure.
+/// The reschedule state of a slot whose allocation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slot {
+pub struct FailedSlot {
     /// The allocation that failed.
     pub last: AllocId,
-    /// Where.
     pub node: NodeId,
-    /// Replacements after failures so far.
+    /// How many times the slot has been rescheduled after a failure.
     pub replacements: u32,
-    /// When it failed.
     pub failed_at: Timestamp,
-    /// When it is replaced; none: given up.
+    /// When the slot is rescheduled. `None` if its attempts are exhausted.
     pub due: Option<Timestamp>,
 }
 
-/// A slot that begins anew because a person asked for it.
+/// A slot that a user restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restarting {
-    /// The allocation that ends, or had ended.
+    /// The allocation that is being replaced.
     pub last: AllocId,
-    /// Where: it is best begun there again.
+    /// The node of that allocation, which is preferred for the replacement.
     pub node: NodeId,
 }
 
-/// Work that has no place.
+/// The unplaced allocations of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// How many allocations.
+    /// The number of unplaced allocations.
     pub count: u32,
-    /// Why.
-    pub why: String,
-    /// Since when.
+    pub message: String,
     pub since: Timestamp,
 }
 
 impl JobRecord {
-    /// Returns the present version.
+    /// Returns the current version.
     ///
     /// # Panics
-    /// Never: a job is made with its first version, and the present one is not dropped.
+    /// Panics if `versions` is empty, which cannot happen because the current version is never dropped.
     #[must_use]
     pub fn current(&self) -> &Arc<VersionRecord> {
         self.versions.last().expect("a job has a version")
     }
 
-    /// Returns that version, if it is kept.
+    /// Returns the given version if it is still retained.
     #[must_use]
     pub fn version(&self, version: JobVersion) -> Option<&Arc<VersionRecord>> {
         self.versions.iter().rev().find(|record| record.version == version)
     }
 
-    /// Keeps in step what allocation fills a slot; to be called with every change of `lost` or of the state.
-    pub(super) fn note_slot(&mut self, alloc: &Alloc) {
+    /// Updates the slot indexes for `alloc`. Must be called whenever its state or its `lost` flag changes.
+    pub(super) fn sync_slot(&mut self, alloc: &Alloc) {
         let lost = (alloc.group.clone(), alloc.index, alloc.id);
-        if !alloc.has_ended() && alloc.lost {
+        if !alloc.is_terminal() && alloc.lost {
             self.lost.insert(lost);
         } else {
             self.lost.remove(&lost);
         }
-        if !alloc.has_ended() && !alloc.lost {
+        if !alloc.is_terminal() && !alloc.lost {
             self.fill(alloc);
         } else {
             self.vacate(alloc);
         }
     }
 
-    /// The youngest of a slot fills it; an older one beside it leaves.
+    /// Makes the newest allocation of a slot its occupant, and marks an older one as migrating.
     fn fill(&mut self, alloc: &Alloc) {
         let filled = self.filled.entry(alloc.group.clone()).or_default();
         let other = filled.insert(alloc.index, alloc.id).filter(|other| *other != alloc.id);
         let Some(other) = other else { return };
         filled.insert(alloc.index, other.max(alloc.id));
         let older = other.min(alloc.id);
-        self.leaving.entry(alloc.group.clone()).or_default().insert(alloc.index, older);
+        self.migrating.entry(alloc.group.clone()).or_default().insert(alloc.index, older);
     }
 
-    /// What leaves a slot fills it again when the one that was to take its place is gone.
+    /// Removes `alloc` from its slot. If it was the occupant, the slot's migrating allocation becomes the
+    /// occupant again.
     fn vacate(&mut self, alloc: &Alloc) {
         let (group, index) = (&alloc.group, alloc.index);
-        vacate(&mut self.leaving, group, index, alloc.id);
+        vacate(&mut self.migrating, group, index, alloc.id);
         if !vacate(&mut self.filled, group, index, alloc.id) {
             return;
         }
-        if let Some(stays) = self.leaving_of(group, index) {
-            vacate(&mut self.leaving, group, index, stays);
-            self.filled.entry(group.clone()).or_default().insert(index, stays);
+        if let Some(previous) = self.migrating_from(group, index) {
+            vacate(&mut self.migrating, group, index, previous);
+            self.filled.entry(group.clone()).or_default().insert(index, previous);
         }
     }
 
-    /// Returns the allocation that fills a slot.
+    /// Returns the allocation that occupies a slot.
     #[must_use]
-    pub fn filler_of(&self, group: &str, index: u32) -> Option<AllocId> {
+    pub fn occupant_of(&self, group: &str, index: u32) -> Option<AllocId> {
         self.filled.get(group)?.get(&index).copied()
     }
 
-    /// Returns the allocation of a slot that runs until the one that fills it is healthy.
+    /// Returns the slot's old allocation, which runs until the new occupant is healthy.
     #[must_use]
-    pub fn leaving_of(&self, group: &str, index: u32) -> Option<AllocId> {
-        self.leaving.get(group)?.get(&index).copied()
+    pub fn migrating_from(&self, group: &str, index: u32) -> Option<AllocId> {
+        self.migrating.get(group)?.get(&index).copied()
     }
 
-    /// Returns whether an allocation runs only until the one that fills its slot is healthy.
+    /// Returns whether `alloc` runs only until its replacement is healthy.
     #[must_use]
-    pub fn is_leaving(&self, alloc: &Alloc) -> bool {
-        self.leaving_of(&alloc.group, alloc.index) == Some(alloc.id)
+    pub fn is_migrating(&self, alloc: &Alloc) -> bool {
+        self.migrating_from(&alloc.group, alloc.index) == Some(alloc.id)
     }
 
-    /// Returns the youngest allocation of a slot that is lost.
+    /// Returns the newest lost allocation of a slot.
     #[must_use]
     pub fn lost_of(&self, group: &str, index: u32) -> Option<AllocId> {
         if self.lost.is_empty() {
@@ -271,67 +268,65 @@ impl JobRecord {
         self.lost.range(slot).next_back().map(|(_, _, id)| *id)
     }
 
-    /// Returns the name of a group as its allocations share it.
+    /// Returns the group name, sharing the string with the group's existing allocations if there are any.
     #[must_use]
     pub fn group_name(&self, name: &str) -> Arc<str> {
         self.filled.get_key_value(name).map_or_else(|| Arc::from(name), |(shared, _)| shared.clone())
     }
 
-    /// Forgets an allocation altogether.
-    pub(super) fn unlist(&mut self, alloc: &Alloc) {
+    /// Removes an allocation from all indexes of the job.
+    pub(super) fn remove_alloc(&mut self, alloc: &Alloc) {
         self.live.remove(&alloc.id);
-        self.ended.remove(&alloc.id);
+        self.terminal.remove(&alloc.id);
         self.vacate(alloc);
         self.lost.remove(&(alloc.group.clone(), alloc.index, alloc.id));
     }
 
-    /// Returns what is remembered of a group.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<&GroupState> {
         self.groups.get(name).map(|group| &**group)
     }
 }
 
-/// A machine with an agent.
+/// A registered node.
 #[derive(Clone, Debug)]
 pub struct NodeRecord {
-    /// What its agent says of it; shared, because a record is copied for every snapshot that it changes after.
+    /// The identity that the agent reported. It is in an `Arc` because the record is cloned on the first
+    /// write after each snapshot.
     pub identity: Arc<NodeIdentity>,
-    /// Grows with every registration.
+    /// Increases with every registration.
     pub generation: Generation,
-    /// Whether it answers.
     pub liveness: Liveness,
-    /// Whether it takes new work.
     pub eligibility: Eligibility,
-    /// Since when its liveness is what it is.
+    /// When `liveness` last changed.
     pub since: Timestamp,
-    /// When it first registered.
+    /// When the node first registered.
     pub registered_at: Timestamp,
-    /// Allocations that are counted.
-    pub taking: usize,
-    /// What counted allocations and foreign ones take.
+    /// The number of allocations that hold resources on the node.
+    pub alloc_count: usize,
+    /// The resources held by allocations, including orphans.
     pub used: Resources,
-    /// Host ports that are taken.
+    /// The host ports in use.
     pub ports: Ports,
-    /// Where the search for the next dynamic port begins, so that a port is not given out again at once.
+    /// Where the search for the next dynamic port starts, so that a freed port is not reused immediately.
     pub port_cursor: u16,
-    /// Allocations placed here that are not yet collected.
+    /// The node's allocations that have not been garbage collected.
     pub allocs: OrdSet<AllocId>,
-    /// What it runs that this state does not know.
-    pub foreign: BTreeMap<AllocId, Resources>,
-    /// What was taken when it registered last. It may be more than the node has: its agent keeps running what it runs, also on
-    /// a machine that was made smaller, or for servers that do not know it. Only placing more is ours to refuse.
-    pub brought: Resources,
-    /// When it registered last.
+    /// Allocations that the node runs but this state does not know, with their resources.
+    pub orphans: BTreeMap<AllocId, Resources>,
+    /// The usage at the last registration. It can exceed the capacity, because an agent keeps its allocations
+    /// running after its host shrinks or when the servers do not know them. The servers only reject further
+    /// placements.
+    pub usage_at_register: Resources,
+    /// The revision of the last registration.
     pub registered: Revision,
-    /// It is being emptied, or was; none: its work stays.
+    /// The running or completed drain, if any.
     pub drain: Option<Drain>,
-    /// What it runs beside the servers' work, as far as it looks at that.
-    pub neighbours: Arc<[Neighbour]>,
+    /// The external services and node conditions that the agent monitors.
+    pub monitored: Arc<[MonitoredResource]>,
 }
 
 impl NodeRecord {
-    /// Returns what is free.
     #[must_use]
     pub fn free(&self) -> Resources {
         Resources {
@@ -340,15 +335,15 @@ impl NodeRecord {
         }
     }
 
-    /// Returns whether its work is to move to other nodes.
+    /// Returns whether the node has a drain that is not complete.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.complete.is_none())
+        self.drain.as_ref().is_some_and(|drain| drain.completed_at.is_none())
     }
 
-    /// Returns whether new work may be placed here.
+    /// Returns whether the node is up and eligible for new allocations.
     #[must_use]
-    pub fn takes_work(&self) -> bool {
+    pub fn is_schedulable(&self) -> bool {
         self.liveness == Liveness::Up && self.eligibility == Eligibility::Eligible
     }
 }
@@ -356,74 +351,73 @@ impl NodeRecord {
 /// One placed instance of a group.
 #[derive(Clone, Debug)]
 pub struct Alloc {
-    /// Its id.
     pub id: AllocId,
-    /// Its job.
     pub job: Arc<JobKey>,
-    /// The version it runs.
+    /// The job version that the allocation runs.
     pub version: JobVersion,
-    /// The version in which its work began.
-    pub work: JobVersion,
-    /// Its group.
+    /// The job version of the group's last destructive change when the allocation was placed.
+    pub spec_version: JobVersion,
     pub group: Arc<str>,
-    /// Its slot.
+    /// The slot index within the group.
     pub index: u32,
-    /// Its node; it never moves.
+    /// The node, which never changes.
     pub node: NodeId,
-    /// What servers want.
+    /// The status that the servers want.
     pub desired: Desired,
-    /// What the agent saw.
+    /// The state that the agent last reported.
     pub state: AllocState,
-    /// What it saw of the tasks.
+    /// The task statuses that the agent last reported.
     pub tasks: Arc<[TaskStatus]>,
-    /// The registration and the number of the report that this is from.
+    /// The node generation and sequence number of the last applied report.
     pub reported: (Generation, u64),
-    /// Its node was lost; it may still run.
+    /// The node was lost. The allocation may still be running there.
     pub lost: bool,
-    /// When it was.
+    /// When the allocation was marked lost.
     pub lost_at: Option<Timestamp>,
-    /// Has run long enough to be believed.
+    /// The allocation has passed its checks for at least the minimum healthy time.
     pub healthy: bool,
-    /// Since when all its tasks run.
+    /// Since when all tasks have been running.
     pub running_since: Option<Timestamp>,
-    /// Since when they also pass their checks; the same where they have none.
-    pub well_since: Option<Timestamp>,
-    /// Whether it takes room on its node: until its end is reported, or its node is lost.
-    pub counted: bool,
-    /// What it takes.
+    /// Since when all tasks have been running and passing their checks. Equals `running_since` if there are
+    /// no checks.
+    pub passing_since: Option<Timestamp>,
+    /// Whether the allocation counts toward its node's usage. True until it is reported terminal or its node
+    /// is lost.
+    pub holds_resources: bool,
     pub resources: Resources,
-    /// Host ports, in the order of their names.
+    /// The host ports, sorted by name.
     pub ports: Arc<[(String, u16)]>,
-    /// When it was placed.
+    /// When the allocation was placed.
     pub created_at: Timestamp,
-    /// The revision that placed it.
+    /// The revision that placed the allocation.
     pub created: Revision,
-    /// The last revision that changed what its agent must know.
+    /// The last revision with a change that the agent must receive.
     pub modified: Revision,
-    /// When it ended.
+    /// When the allocation became terminal.
     pub ended_at: Option<Timestamp>,
-    /// Why it is on its node.
+    /// Why the node was chosen.
     pub reason: PlaceReason,
-    /// The allocation it replaces.
+    /// The allocation that this one replaces.
     pub previous: Option<AllocId>,
-    /// Replacements of its slot after failures, this one included.
+    /// How many times the slot has been rescheduled after a failure, including this allocation.
     pub replacements: u32,
-    /// So long after its node was heard last it runs at most; none: it has no fence. As it was when it was placed: a lease that is made
-    /// shorter later must not make anybody wait less.
+    /// The longest time that the allocation keeps running after its node's last contact, or `None` if it is
+    /// not fenced. The value is fixed at placement, so shortening the lease later cannot shorten the wait for
+    /// a replacement.
     pub fence: Option<Duration>,
 }
 
 impl Alloc {
-    /// Returns whether it fills its slot: wanted, not ended, not lost.
+    /// Returns whether the allocation should run and is neither terminal nor lost.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        !self.has_ended() && !self.lost && self.desired == Desired::Run
+        !self.is_terminal() && !self.lost && self.desired == Desired::Run
     }
 
-    /// Returns whether nothing of it runs any more and nothing will.
+    /// Returns whether all tasks have stopped and will not be restarted.
     #[must_use]
-    pub fn has_ended(&self) -> bool {
-        self.state.has_ended()
+    pub fn is_terminal(&self) -> bool {
+        self.state.is_terminal()
     }
 
     /// Returns `job.group.index`.

@@ -8,40 +8,42 @@ use std::time::Duration;
 use proto::ids::NodeId;
 use proto::time::Timestamp;
 
-/// Between two steps after the pause.
+/// The interval between rescheduling batches after the pause.
 const STEP: Duration = Duration::from_secs(10);
-/// In how many steps at most everything is let go.
+/// The maximum number of batches in which the lost nodes are released for rescheduling.
 const STEPS: usize = 20;
 
-/// What is held. It ends by a command: of a person, or of the leader when nothing is held any more.
+/// An active reschedule pause. It ends when an operator resumes rescheduling, or when the leader finds that
+/// no node is held back any longer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReschedulePause {
-    /// Since when.
     pub since: Timestamp,
-    /// How many nodes there were.
-    pub of: usize,
-    /// The nodes that were lost, in the order in which their work is let go. Some may be back.
+    /// The total number of nodes when the pause began.
+    pub total_nodes: usize,
+    /// The lost nodes, in the order in which their allocations are rescheduled. Some may have returned.
     pub nodes: Vec<NodeId>,
 }
 
 impl ReschedulePause {
-    /// Returns when the work of a node may be replaced; none: nothing of it is held.
+    /// Returns when the node's allocations may be rescheduled, or `None` if the pause does not cover the
+    /// node.
     #[must_use]
-    pub fn lets_go_at(&self, node: NodeId, pause: Duration) -> Option<Timestamp> {
-        let place = self.nodes.iter().position(|held| *held == node)?;
-        Some(self.step_at(place, pause))
+    pub fn resumes_at(&self, node: NodeId, pause: Duration) -> Option<Timestamp> {
+        let position = self.nodes.iter().position(|lost| *lost == node)?;
+        Some(self.step_at(position, pause))
     }
 
-    /// Returns when everything may be replaced.
+    /// Returns when the last batch of nodes may be rescheduled.
     #[must_use]
-    pub fn over_at(&self, pause: Duration) -> Timestamp {
+    pub fn ends_at(&self, pause: Duration) -> Timestamp {
         self.step_at(self.nodes.len().saturating_sub(1), pause)
     }
 
-    /// A twentieth of the nodes in each step, one at least.
-    fn step_at(&self, place: usize, pause: Duration) -> Timestamp {
-        let at_once = self.nodes.len().div_ceil(STEPS).max(1);
-        let steps = u32::try_from(place / at_once).unwrap_or(u32::MAX);
+    /// Returns the release time of the node at `position`. Each batch has a twentieth of the nodes, and at
+    /// least one.
+    fn step_at(&self, position: usize, pause: Duration) -> Timestamp {
+        let batch_size = self.nodes.len().div_ceil(STEPS).max(1);
+        let steps = u32::try_from(position / batch_size).unwrap_or(u32::MAX);
         self.since.plus(pause).plus(STEP.saturating_mul(steps))
     }
 }
@@ -52,25 +54,29 @@ mod tests {
 
     const PAUSE: Duration = Duration::from_secs(60);
 
-    fn brake(nodes: u64) -> ReschedulePause {
-        ReschedulePause { since: Timestamp(1_000), of: 100, nodes: (1..=nodes).map(NodeId).collect() }
-    }
-
-    #[test]
-    fn after_the_pause_a_few_nodes_go_on_one_after_the_other() {
-        let goes = |node| brake(4).lets_go_at(NodeId(node), PAUSE);
-        assert_eq!(goes(1), Some(Timestamp(61_000)));
-        assert_eq!(goes(4), Some(Timestamp(91_000)));
-        assert_eq!(goes(5), None, "it was not lost with them");
-        assert_eq!(brake(4).over_at(PAUSE), Timestamp(91_000));
-    }
-
-    #[test]
-    fn of_many_nodes_all_go_on_within_twenty_steps() {
-        let last = 61_000 + 19 * 10_000;
-        for many in [20, 40, 399, 1_000] {
-            assert!(brake(many).over_at(PAUSE) <= Timestamp(last), "{many}");
+    fn paused(nodes: u64) -> ReschedulePause {
+        ReschedulePause {
+            since: Timestamp(1_000),
+            total_nodes: 100,
+            nodes: (1..=nodes).map(NodeId).collect(),
         }
-        assert_eq!(brake(400).over_at(PAUSE), Timestamp(last));
+    }
+
+    #[test]
+    fn few_nodes_resume_one_at_a_time() {
+        let resumes_at = |node| paused(4).resumes_at(NodeId(node), PAUSE);
+        assert_eq!(resumes_at(1), Some(Timestamp(61_000)));
+        assert_eq!(resumes_at(4), Some(Timestamp(91_000)));
+        assert_eq!(resumes_at(5), None, "the pause does not cover this node");
+        assert_eq!(paused(4).ends_at(PAUSE), Timestamp(91_000));
+    }
+
+    #[test]
+    fn many_nodes_resume_within_twenty_steps() {
+        let last = 61_000 + 19 * 10_000;
+        for count in [20, 40, 399, 1_000] {
+            assert!(paused(count).ends_at(PAUSE) <= Timestamp(last), "{count}");
+        }
+        assert_eq!(paused(400).ends_at(PAUSE), Timestamp(last));
     }
 }

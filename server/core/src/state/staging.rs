@@ -7,112 +7,110 @@ use bytes::Bytes;
 use proto::error::Kind as ErrorKind;
 use proto::time::Timestamp;
 
-use super::Refusal;
+use super::Rejection;
 
 /// Maximum size of a backup to restore. Every server holds it in memory and in its log. A million allocations
 /// need less.
 pub const RESTORE_BYTES_MAX: u64 = 1 << 30;
 
-/// How long parts are kept after the last of them came: whoever sends them tries again within seconds.
-pub const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
+/// How long an upload is kept after its last chunk arrived. Clients retry within seconds.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// The parts of one snapshot.
+/// The chunks of one uploaded backup.
 #[derive(Clone, Debug)]
 pub struct Staging {
     upload: u64,
-    at: Timestamp,
-    parts: imbl::Vector<Bytes>,
+    updated_at: Timestamp,
+    chunks: imbl::Vector<Bytes>,
     bytes: u64,
 }
 
 impl Staging {
-    /// Begins without parts.
+    /// Creates an empty upload.
     #[must_use]
-    pub fn new(upload: u64, at: Timestamp) -> Self {
-        Self { upload, at, parts: imbl::Vector::new(), bytes: 0 }
+    pub fn new(upload: u64, updated_at: Timestamp) -> Self {
+        Self { upload, updated_at, chunks: imbl::Vector::new(), bytes: 0 }
     }
 
-    /// Names the parts.
+    /// Returns the upload id.
     #[must_use]
     pub const fn upload(&self) -> u64 {
         self.upload
     }
 
-    /// When the last part came.
+    /// Returns when the last chunk arrived.
     #[must_use]
-    pub const fn at(&self) -> Timestamp {
-        self.at
+    pub const fn updated_at(&self) -> Timestamp {
+        self.updated_at
     }
 
-    /// Bytes of all parts.
+    /// Returns the total size of the chunks.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns the parts in their order.
-    pub fn parts(&self) -> impl Iterator<Item = &Bytes> {
-        self.parts.iter()
+    /// Returns the chunks in order.
+    pub fn chunks(&self) -> impl Iterator<Item = &Bytes> {
+        self.chunks.iter()
     }
 
-    /// Returns whether nobody has sent more of it for long.
+    /// Returns whether no chunk has arrived within the idle timeout.
     #[must_use]
     pub fn is_abandoned(&self, now: Timestamp) -> bool {
-        now.since(self.at) > KEPT_FOR
+        now.since(self.updated_at) > IDLE_TIMEOUT
     }
 
-    /// Takes the next part; one that has come already changes nothing.
+    /// Appends the next chunk. A duplicate chunk is ignored.
     ///
     /// # Errors
-    /// A part that does not follow what has come, or holds nothing; more than can be restored.
-    pub fn take(&mut self, offset: u64, data: Bytes, now: Timestamp) -> Result<(), Refusal> {
+    /// Rejects a chunk that is empty, does not start at the end of the upload, or makes the upload larger
+    /// than `RESTORE_BYTES_MAX`.
+    pub fn append(&mut self, offset: u64, data: Bytes, now: Timestamp) -> Result<(), Rejection> {
         let length = data.len() as u64;
         if length == 0 {
-            return Err(Refusal::new(ErrorKind::Invalid, "a part of a snapshot holds nothing"));
+            return Err(Rejection::new(ErrorKind::Invalid, "snapshot chunk is empty"));
         }
         if offset.saturating_add(length) <= self.bytes {
             return Ok(());
         }
         if offset != self.bytes {
-            let message = format!(
-                "a part of the snapshot is missing: {} bytes have come, this one is at {offset}",
-                self.bytes
-            );
-            return Err(Refusal::new(ErrorKind::Conflict, message).hint("begin the restore again"));
+            let message =
+                format!("a snapshot chunk is missing: expected offset {}, got {offset}", self.bytes);
+            return Err(Rejection::new(ErrorKind::Conflict, message).hint("start the restore again"));
         }
         if self.bytes + length > RESTORE_BYTES_MAX {
-            let message =
-                format!("the snapshot has more than {RESTORE_BYTES_MAX} bytes, which no server takes");
-            return Err(Refusal::new(ErrorKind::TooLarge, message));
+            let message = format!("the snapshot exceeds the limit of {RESTORE_BYTES_MAX} bytes");
+            return Err(Rejection::new(ErrorKind::TooLarge, message));
         }
         self.push(data);
-        self.at = now;
+        self.updated_at = now;
         Ok(())
     }
 
-    /// Puts a part behind the others.
+    /// Appends a chunk without validation.
     pub(super) fn push(&mut self, data: Bytes) {
         self.bytes += data.len() as u64;
-        self.parts.push_back(data);
+        self.chunks.push_back(data);
     }
 
-    /// Reads the parts as one.
+    /// Returns a reader over the concatenated chunks.
     pub fn reader(&self) -> impl Read {
-        Parts { rest: self.parts.iter(), part: &[] }
+        ChunkReader { rest: self.chunks.iter(), chunk: &[] }
     }
 }
 
-struct Parts<'s, I: Iterator<Item = &'s Bytes>> {
+struct ChunkReader<'s, I: Iterator<Item = &'s Bytes>> {
     rest: I,
-    part: &'s [u8],
+    chunk: &'s [u8],
 }
 
-impl<'s, I: Iterator<Item = &'s Bytes>> Read for Parts<'s, I> {
+impl<'s, I: Iterator<Item = &'s Bytes>> Read for ChunkReader<'s, I> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.part.is_empty() {
+        while self.chunk.is_empty() {
             let Some(next) = self.rest.next() else { return Ok(0) };
-            self.part = next;
+            self.chunk = next;
         }
-        self.part.read(out)
+        self.chunk.read(out)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::ids::AllocId;
 
-/// A persistent ordered map. A clone shares everything; a change copies one path.
+/// A persistent ordered map. Clones share all data, and an update copies one path of the tree.
 #[derive(Clone, Debug)]
 pub struct Table<K: Ord, V> {
     rows: imbl::OrdMap<K, Arc<V>>,
@@ -18,7 +18,6 @@ impl<K: Ord + Clone, V: Clone> Default for Table<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Table<K, V> {
-    /// Returns the row of that key.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Arc<V>>
     where
         K: Borrow<Q>,
@@ -26,7 +25,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.rows.get(key)
     }
 
-    /// Returns the row of that key, to change it; snapshots keep the row as it was.
+    /// Returns a row for modification. Existing snapshots keep the old row.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -34,12 +33,12 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.rows.get_mut(key).map(Arc::make_mut)
     }
 
-    /// Puts a row, in place of the one before.
+    /// Inserts a row, replacing any row with the same key.
     pub fn insert(&mut self, key: K, row: V) {
         self.rows.insert(key, Arc::new(row));
     }
 
-    /// Takes a row out; nothing happens when there is none.
+    /// Removes a row and returns it, if it existed.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<Arc<V>>
     where
         K: Borrow<Q>,
@@ -47,28 +46,27 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.rows.remove(key)
     }
 
-    /// Returns all rows in the order of their keys.
+    /// Returns all rows in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &Arc<V>)> {
         self.rows.iter()
     }
 
-    /// Returns the number of rows.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns whether there are no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 }
 
-/// Rows per page: a change copies at most one page, and a page's index costs the map one entry for all of them.
+/// The number of rows per page. An update copies at most one page, and each page needs only one map entry.
 const PAGE: u64 = 64;
 
-/// Rows keyed by a number from a counter, in copy-on-write pages: neighbours were made together and change together.
+/// Rows keyed by sequential ids and stored in copy-on-write pages. Rows with adjacent ids were created
+/// together and tend to change together.
 #[derive(Clone, Debug)]
 pub struct Pages<V> {
     pages: imbl::OrdMap<u64, Arc<Vec<(u64, V)>>>,
@@ -82,21 +80,20 @@ impl<V: Clone> Default for Pages<V> {
 }
 
 impl<V: Clone> Pages<V> {
-    /// Returns the row of that id.
     #[must_use]
     pub fn get(&self, id: AllocId) -> Option<&V> {
         let page = self.pages.get(&(id.0 / PAGE))?;
         page.binary_search_by_key(&id.0, |row| row.0).ok().map(|at| &page[at].1)
     }
 
-    /// Returns the row of that id, to change it; snapshots keep the row as it was.
+    /// Returns a row for modification. Existing snapshots keep the old row.
     pub fn get_mut(&mut self, id: AllocId) -> Option<&mut V> {
         let page = self.pages.get_mut(&(id.0 / PAGE))?;
         let at = page.binary_search_by_key(&id.0, |row| row.0).ok()?;
         Some(&mut Arc::make_mut(page)[at].1)
     }
 
-    /// Puts a row, in place of the one before.
+    /// Inserts a row, replacing any row with the same id.
     pub fn insert(&mut self, id: AllocId, row: V) {
         let page = Arc::make_mut(self.pages.entry(id.0 / PAGE).or_insert_with(|| Arc::new(Vec::new())));
         match page.binary_search_by_key(&id.0, |row| row.0) {
@@ -108,7 +105,7 @@ impl<V: Clone> Pages<V> {
         }
     }
 
-    /// Takes a row out; nothing happens when there is none.
+    /// Removes a row and returns it, if it existed.
     pub fn remove(&mut self, id: AllocId) -> Option<V> {
         let number = id.0 / PAGE;
         let page = self.pages.get_mut(&number)?;
@@ -122,18 +119,16 @@ impl<V: Clone> Pages<V> {
         Some(row)
     }
 
-    /// Returns all rows in the order of their ids.
+    /// Returns all rows in id order.
     pub fn iter(&self) -> impl Iterator<Item = (AllocId, &V)> {
         self.pages.values().flat_map(|page| page.iter().map(|(id, row)| (AllocId(*id), row)))
     }
 
-    /// Returns the number of rows.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns whether there are no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -150,10 +145,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pages_are_a_map_and_snapshots_of_them_stay(ops in proptest::collection::vec((0u8..3, 0u64..300, any::<u32>()), 0..200)) {
+        fn pages_match_a_map_and_clones_are_isolated(ops in proptest::collection::vec((0u8..3, 0u64..300, any::<u32>()), 0..200)) {
             let mut pages = Pages::default();
             let mut model = BTreeMap::new();
-            let mut kept = (pages.clone(), model.clone());
+            let mut intervals = (pages.clone(), model.clone());
             for (at, (op, id, value)) in ops.into_iter().enumerate() {
                 match op {
                     0 => prop_assert_eq!(pages.remove(AllocId(id)), model.remove(&id)),
@@ -163,12 +158,12 @@ mod tests {
                         model.entry(id).and_modify(|row| *row = value);
                     }
                 }
-                if at == 50 { kept = (pages.clone(), model.clone()); }
+                if at == 50 { intervals = (pages.clone(), model.clone()); }
                 prop_assert_eq!(pages.len(), model.len());
             }
             let rows = |pages: &Pages<u32>| pages.iter().map(|(id, row)| (id.0, *row)).collect::<BTreeMap<_, _>>();
             prop_assert_eq!(rows(&pages), model);
-            prop_assert_eq!(rows(&kept.0), kept.1);
+            prop_assert_eq!(rows(&intervals.0), intervals.1);
         }
     }
 }

@@ -8,28 +8,29 @@ use proto::ids::{AllocId, NodeId};
 /// Above this number of changed allocations, the whole node is marked as changed.
 const TOUCHED_MAX: usize = 256;
 
-/// What of a node was touched. An allocation may be named twice.
+/// The changed allocations of one node. The list may contain duplicates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Touched {
-    /// One allocation, which is most often so.
+    /// A single allocation, which is the most common case.
     One(AllocId),
-    /// Some, at most `TOUCHED_MAX`.
+    /// Up to `TOUCHED_MAX` allocations.
     Some(Vec<AllocId>),
-    /// More, or not an allocation: everything is to be looked at.
+    /// Too many allocations changed, or the node itself did. All its allocations must be compared.
     All,
 }
 
 impl Touched {
-    /// Adds what else was touched.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         let own = std::mem::replace(self, Self::All);
         let (mut some, others) = match (own, other) {
             (Self::All, _) | (_, Self::All) => return,
-            (Self::One(one), Self::One(other)) if one == other => return *self = Self::One(one),
+            (Self::One(interval), Self::One(other)) if interval == other => {
+                return *self = Self::One(interval);
+            }
             (own, other) => (own.into_vec(), other),
         };
         match others {
-            Self::One(one) => some.push(one),
+            Self::One(interval) => some.push(interval),
             Self::Some(list) => some.extend(list),
             Self::All => return,
         }
@@ -40,38 +41,36 @@ impl Touched {
 
     fn into_vec(self) -> Vec<AllocId> {
         match self {
-            Self::One(one) => vec![one],
+            Self::One(interval) => vec![interval],
             Self::Some(list) => list,
             Self::All => Vec::new(),
         }
     }
 }
 
-/// The nodes of which something was touched.
+/// The changed allocations, by node.
 #[derive(Clone, Debug, Default)]
 pub struct Touches {
     nodes: BTreeMap<NodeId, Touched>,
 }
 
 impl Touches {
-    /// Notes an allocation of a node.
+    /// Marks one allocation of a node as changed.
     pub fn alloc(&mut self, node: NodeId, alloc: AllocId) {
         self.add(node, Touched::One(alloc));
     }
 
-    /// Notes a node as a whole.
+    /// Marks a whole node as changed.
     pub fn node(&mut self, node: NodeId) {
         self.add(node, Touched::All);
     }
 
-    /// Adds what else was touched.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         for (node, touched) in other {
             self.add(node, touched);
         }
     }
 
-    /// Returns whether nothing was touched.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
@@ -82,7 +81,7 @@ impl Touches {
             Entry::Vacant(vacant) => {
                 vacant.insert(touched);
             }
-            Entry::Occupied(mut known) => known.get_mut().absorb(touched),
+            Entry::Occupied(mut entry) => entry.get_mut().merge(touched),
         }
     }
 }
@@ -101,22 +100,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_added_is_named_and_too_much_is_all() {
+    fn merge_lists_allocs_until_the_limit() {
         let mut touched = Touched::One(AllocId(1));
-        touched.absorb(Touched::One(AllocId(1)));
+        touched.merge(Touched::One(AllocId(1)));
         assert_eq!(touched, Touched::One(AllocId(1)));
-        touched.absorb(Touched::Some(vec![AllocId(3), AllocId(2)]));
+        touched.merge(Touched::Some(vec![AllocId(3), AllocId(2)]));
         assert_eq!(touched, Touched::Some(vec![AllocId(1), AllocId(3), AllocId(2)]));
-        (0..TOUCHED_MAX as u64).for_each(|id| touched.absorb(Touched::One(AllocId(id))));
+        (0..TOUCHED_MAX as u64).for_each(|id| touched.merge(Touched::One(AllocId(id))));
         assert_eq!(touched, Touched::All);
-        touched.absorb(Touched::One(AllocId(1)));
+        touched.merge(Touched::One(AllocId(1)));
         assert_eq!(touched, Touched::All);
     }
 
     #[test]
-    fn all_swallows_what_was_named() {
+    fn merging_all_replaces_the_list() {
         let mut touched = Touched::One(AllocId(1));
-        touched.absorb(Touched::All);
+        touched.merge(Touched::All);
         assert_eq!(touched, Touched::All);
     }
 }

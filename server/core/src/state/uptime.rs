@@ -6,82 +6,93 @@ use proto::model::{Health, HealthInterval};
 use proto::time::{Timestamp, millis};
 
 /// Retention time of a job's health history.
-const HEALTH_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
+const HEALTH_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Maximum number of intervals in a job's health history.
 const HEALTH_INTERVALS: usize = 200;
 
-/// Who fails again within this time had not recovered; and a rollout that is through by then was no interruption of its own.
-const BREAK: Duration = Duration::from_secs(10 * 60);
+/// An interruption shorter than this is merged into the surrounding interval. Examples are a brief recovery
+/// in a crash loop and a quick deployment.
+const MERGE_WINDOW: Duration = Duration::from_secs(10 * 60);
 
-/// Returns what is kept of a job's health when another state of it begins. The same as before changes nothing.
+/// Returns the history with `next` appended, merging short interruptions and dropping expired intervals. The
+/// history is unchanged if the health is the same as before.
 #[must_use]
-pub fn with(kept: &[HealthInterval], next: HealthInterval) -> Vec<HealthInterval> {
-    let mut kept = kept.to_vec();
-    let Some(last) = kept.last() else { return vec![next] };
+pub fn append(history: &[HealthInterval], next: HealthInterval) -> Vec<HealthInterval> {
+    let mut history = history.to_vec();
+    let Some(last) = history.last() else { return vec![next] };
     if last.health == next.health {
-        return kept;
+        return history;
     }
     let since = next.since.max(last.since);
-    match resumed(&kept, next.health, since) {
+    match resumed_interval(&history, next.health, since) {
         Some(at) => {
-            let between = kept.split_off(at + 1);
+            let between = history.split_off(at + 1);
             let ends = between.iter().skip(1).map(|later| later.since).chain([since]);
-            let lengths = between.iter().zip(ends).map(|(one, end)| (one, millis(end.since(one.since))));
+            let lengths =
+                between.iter().zip(ends).map(|(interval, end)| (interval, millis(end.since(interval.since))));
             let is_down = next.health.is_down();
-            // What interrupts a failure is the time in which all was well, and what interrupts health the rest.
-            let broken = |(one, whole)| if is_down { well(one, whole) } else { whole - well(one, whole) };
-            let breaks_ms: u64 = lengths.map(broken).sum();
-            if let Some(before) = kept.last_mut() {
+            // In a failure interval, the healthy time counts as a break. In any other interval, the unhealthy
+            // time does.
+            let break_ms = |(interval, duration_ms)| {
+                if is_down {
+                    healthy_ms(interval, duration_ms)
+                } else {
+                    duration_ms - healthy_ms(interval, duration_ms)
+                }
+            };
+            let breaks_ms: u64 = lengths.map(break_ms).sum();
+            if let Some(before) = history.last_mut() {
                 before.times = before.times.saturating_add(u32::from(is_down));
                 before.breaks_ms = before.breaks_ms.saturating_add(breaks_ms);
-                before.why = next.why;
+                before.message = next.message;
             }
         }
-        None => kept.push(HealthInterval { since, ..next }),
+        None => history.push(HealthInterval { since, ..next }),
     }
-    let too_many = kept.len().saturating_sub(HEALTH_INTERVALS);
-    // One is over when the next one begins.
-    let old = kept.iter().skip(1).take_while(|next| next.since.plus(HEALTH_KEPT) <= since).count();
-    kept.drain(..too_many.max(old));
-    kept
+    let too_many = history.len().saturating_sub(HEALTH_INTERVALS);
+    // An interval ends when the next one begins.
+    let old = history.iter().skip(1).take_while(|next| next.since.plus(HEALTH_RETENTION) <= since).count();
+    history.drain(..too_many.max(old));
+    history
 }
 
-/// Returns the place of the interval that goes on when such a state begins: the last one like it, if it ended a short time ago. A failure is never folded
-/// into health, and nothing over a stop by a person.
-fn resumed(kept: &[HealthInterval], health: Health, since: Timestamp) -> Option<usize> {
-    let at = kept.iter().rposition(|one| one.health == health)?;
-    let between = &kept[at + 1..];
-    let is_short = since.since(between.first()?.since) < BREAK;
-    let may_fold =
-        |one: &HealthInterval| one.health == Health::Pending || (health.is_down() && one.health.is_wanted());
-    (is_short && between.iter().all(may_fold)).then_some(at)
+/// Returns the index of the interval that `health` continues: the last interval with the same health, if it
+/// ended recently. Failures are never merged into a healthy interval, and no merge spans a stop by a user.
+fn resumed_interval(intervals: &[HealthInterval], health: Health, since: Timestamp) -> Option<usize> {
+    let at = intervals.iter().rposition(|interval| interval.health == health)?;
+    let between = &intervals[at + 1..];
+    let is_short = since.since(between.first()?.since) < MERGE_WINDOW;
+    let can_merge = |interval: &HealthInterval| {
+        interval.health == Health::Pending || (health.is_down() && interval.health.should_run())
+    };
+    (is_short && between.iter().all(can_merge)).then_some(at)
 }
 
-/// Returns how much of an interval's time, in ms, all was well.
-fn well(interval: &HealthInterval, whole: u64) -> u64 {
-    let breaks = interval.breaks_ms.min(whole);
+/// Returns how many milliseconds of the interval were healthy.
+fn healthy_ms(interval: &HealthInterval, duration_ms: u64) -> u64 {
+    let breaks = interval.breaks_ms.min(duration_ms);
     match interval.health {
-        Health::Healthy => whole - breaks,
-        // A job that fails again and again was well in between.
+        Health::Healthy => duration_ms - breaks,
+        // The breaks in a crash loop are the healthy periods between failures.
         health if health.is_down() => breaks,
         _ => 0,
     }
 }
 
-/// Returns how many hundredths of a percent of the time between `from` and `now` a job was healthy, of that in which it was wanted; never rounded up.
-/// None: it was not wanted then, or nothing is known of it.
+/// Returns the job's uptime between `from` and `now` in hundredths of a percent, rounded down. Only time in
+/// which the job should have been running counts. Returns `None` if there is no such time.
 #[must_use]
-pub fn healthy_part(kept: &[HealthInterval], from: Timestamp, now: Timestamp) -> Option<u32> {
-    let (mut healthy, mut wanted) = (0u128, 0u128);
-    for (at, interval) in kept.iter().enumerate().filter(|(_, interval)| interval.health.is_wanted()) {
-        let end = kept.get(at + 1).map_or(now, |next| next.since).min(now);
-        let whole = millis(end.since(interval.since));
+pub fn healthy_basis_points(intervals: &[HealthInterval], from: Timestamp, now: Timestamp) -> Option<u32> {
+    let (mut healthy, mut desired) = (0u128, 0u128);
+    for (at, interval) in intervals.iter().enumerate().filter(|(_, interval)| interval.health.should_run()) {
+        let end = intervals.get(at + 1).map_or(now, |next| next.since).min(now);
+        let duration_ms = millis(end.since(interval.since));
         let part = u128::from(millis(end.since(interval.since.max(from))));
-        wanted += part;
-        // Where in an interval its breaks were is not known: they are spread over it.
-        healthy += u128::from(well(interval, whole)) * part / u128::from(whole.max(1));
+        desired += part;
+        // The times of the breaks are not stored, so assume that they are spread evenly over the interval.
+        healthy += u128::from(healthy_ms(interval, duration_ms)) * part / u128::from(duration_ms.max(1));
     }
-    (wanted > 0).then(|| u32::try_from(healthy * 10_000 / wanted).unwrap_or(10_000))
+    (desired > 0).then(|| u32::try_from(healthy * 10_000 / desired).unwrap_or(10_000))
 }
 
 #[cfg(test)]
@@ -92,74 +103,82 @@ mod tests {
 
     fn at(minute: u64, health: Health) -> HealthInterval {
         let since = Timestamp(minute * MINUTE);
-        HealthInterval { health, since, why: format!("at {minute}"), times: 1, breaks_ms: 0 }
+        HealthInterval { health, since, message: format!("at {minute}"), times: 1, breaks_ms: 0 }
     }
 
     fn history(all: &[(u64, Health)]) -> Vec<HealthInterval> {
-        all.iter().fold(Vec::new(), |kept, (minute, health)| with(&kept, at(*minute, *health)))
+        all.iter().fold(Vec::new(), |intervals, (minute, health)| append(&intervals, at(*minute, *health)))
     }
 
     #[test]
-    fn a_crash_loop_of_a_week_is_one_interval_that_counts() {
+    fn long_crash_loop_is_one_interval_with_a_count() {
         let mut all = vec![(0, Health::Healthy)];
         for round in 0..2000 {
             all.extend([(60 + round * 5, Health::Failing), (62 + round * 5, Health::Healthy)]);
         }
         all.push((60 + 2000 * 5, Health::Failing));
-        let kept = history(&all);
-        assert_eq!(kept.len(), 2, "{kept:?}");
-        let loops = &kept[1];
+        let intervals = history(&all);
+        assert_eq!(intervals.len(), 2, "{intervals:?}");
+        let loops = &intervals[1];
         assert_eq!((loops.health, loops.times, loops.breaks_ms), (Health::Failing, 2001, 2000 * 3 * MINUTE));
-        assert_eq!(loops.since, Timestamp(60 * MINUTE), "it is told since when");
-        assert_eq!(loops.why, "at 10060", "with its newest cause");
+        assert_eq!(loops.since, Timestamp(60 * MINUTE), "the interval starts at the first failure");
+        assert_eq!(loops.message, "at 10060", "the interval has the latest cause");
         let now = Timestamp((60 + 2000 * 5) * MINUTE);
-        assert_eq!(healthy_part(&kept, loops.since, now), Some(6000), "three of five minutes it was well");
+        assert_eq!(
+            healthy_basis_points(&intervals, loops.since, now),
+            Some(6000),
+            "healthy for three of every five minutes"
+        );
     }
 
     #[test]
-    fn what_is_replaced_and_fails_again_had_not_recovered_and_was_not_well_while_it_began() {
+    fn pending_time_in_a_crash_loop_is_not_healthy() {
         let mut all = vec![(0, Health::Healthy)];
         for round in 0..100 {
             let at = 60 + round * 5;
             all.extend([(at, Health::Failing), (at + 1, Health::Pending), (at + 3, Health::Healthy)]);
         }
         all.push((560, Health::Failing));
-        let kept = history(&all);
-        assert_eq!((kept.len(), kept[1].times, kept[1].breaks_ms), (2, 101, 100 * 2 * MINUTE), "{kept:?}");
+        let intervals = history(&all);
+        assert_eq!(
+            (intervals.len(), intervals[1].times, intervals[1].breaks_ms),
+            (2, 101, 100 * 2 * MINUTE),
+            "{intervals:?}"
+        );
         let stopped = history(&[(0, Health::Failing), (1, Health::Stopped), (2, Health::Failing)]);
-        assert_eq!(stopped.len(), 3, "a person was there");
+        assert_eq!(stopped.len(), 3, "intervals are not merged across a stop");
     }
 
     #[test]
-    fn a_failure_of_a_service_that_was_well_is_never_folded_away() {
-        let kept = history(&[(0, Health::Healthy), (60, Health::Failing), (61, Health::Healthy)]);
-        assert_eq!(kept.len(), 3);
-        assert_eq!(healthy_part(&kept, Timestamp(0), Timestamp(100 * MINUTE)), Some(9900));
+    fn failure_is_never_merged_into_a_healthy_interval() {
+        let intervals = history(&[(0, Health::Healthy), (60, Health::Failing), (61, Health::Healthy)]);
+        assert_eq!(intervals.len(), 3);
+        assert_eq!(healthy_basis_points(&intervals, Timestamp(0), Timestamp(100 * MINUTE)), Some(9900));
     }
 
     #[test]
-    fn a_short_rollout_is_a_break_of_what_goes_on() {
-        let kept = history(&[(0, Health::Healthy), (60, Health::Pending), (61, Health::Healthy)]);
-        assert_eq!((kept.len(), kept[0].times, kept[0].breaks_ms), (1, 1, MINUTE));
-        assert_eq!(healthy_part(&kept, Timestamp(0), Timestamp(100 * MINUTE)), Some(9900));
+    fn short_deployment_is_a_break_in_the_healthy_interval() {
+        let intervals = history(&[(0, Health::Healthy), (60, Health::Pending), (61, Health::Healthy)]);
+        assert_eq!((intervals.len(), intervals[0].times, intervals[0].breaks_ms), (1, 1, MINUTE));
+        assert_eq!(healthy_basis_points(&intervals, Timestamp(0), Timestamp(100 * MINUTE)), Some(9900));
     }
 
     #[test]
-    fn time_in_which_it_was_not_wanted_does_not_count() {
-        let kept = history(&[(0, Health::Healthy), (10, Health::Stopped)]);
-        assert_eq!(healthy_part(&kept, Timestamp(0), Timestamp(1000 * MINUTE)), Some(10_000));
-        assert_eq!(healthy_part(&kept, Timestamp(500 * MINUTE), Timestamp(1000 * MINUTE)), None);
-        assert_eq!(healthy_part(&[], Timestamp(0), Timestamp(MINUTE)), None);
+    fn stopped_time_does_not_count() {
+        let intervals = history(&[(0, Health::Healthy), (10, Health::Stopped)]);
+        assert_eq!(healthy_basis_points(&intervals, Timestamp(0), Timestamp(1000 * MINUTE)), Some(10_000));
+        assert_eq!(healthy_basis_points(&intervals, Timestamp(500 * MINUTE), Timestamp(1000 * MINUTE)), None);
+        assert_eq!(healthy_basis_points(&[], Timestamp(0), Timestamp(MINUTE)), None);
     }
 
     #[test]
-    fn what_is_old_or_too_much_is_forgotten() {
+    fn old_and_excess_intervals_are_dropped() {
         let day = 24 * 60;
         let all = [(0, Health::Healthy), (day, Health::Failing), (2 * day, Health::Healthy)];
-        let kept = with(&history(&all), at(92 * day, Health::Failing));
-        assert_eq!(kept.len(), 2, "what ended 90 days ago is gone: {kept:?}");
+        let intervals = append(&history(&all), at(92 * day, Health::Failing));
+        assert_eq!(intervals.len(), 2, "intervals that ended 90 days ago are dropped: {intervals:?}");
         let state = |hour: u64| if hour.is_multiple_of(2) { Health::Healthy } else { Health::Failing };
-        let many: Vec<_> = (0..1000).map(|hour| (hour * 60, state(hour))).collect();
-        assert_eq!(history(&many).len(), HEALTH_INTERVALS);
+        let count: Vec<_> = (0..1000).map(|hour| (hour * 60, state(hour))).collect();
+        assert_eq!(history(&count).len(), HEALTH_INTERVALS);
     }
 }

@@ -3,33 +3,34 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use server_core::alerts::render::{facts_of, headline, title};
+use server_core::alerts::render::{headline, template_context, title};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::{Delivery, DeliveryError};
 
-/// How long a program may take: those behind it wait.
+/// Maximum run time of the program. Later messages wait for it.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Characters of its complaint that are told.
-const SAID_CHARS: usize = 200;
+/// Maximum number of stderr characters included in an error.
+const MAX_STDERR_CHARS: usize = 200;
 
-/// Runs the program with the message as JSON at its input, and what templates know of its first alert as `MINIJOB_ALERT_SUMMARY` and so on.
-pub(super) async fn deliver(words: &[String], delivery: Delivery<'_>) -> Result<String, DeliveryError> {
+/// Runs the program with the message as JSON on stdin. The template context of the first alert is passed in
+/// environment variables such as `MINIJOB_ALERT_SUMMARY`.
+pub(super) async fn deliver(argv: &[String], delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     let Delivery { file, message, .. } = delivery;
     let (program, arguments) =
-        words.split_first().ok_or_else(|| DeliveryError::permanent("no program is named"))?;
+        argv.split_first().ok_or_else(|| DeliveryError::permanent("the command is empty"))?;
     let mut command = Command::new(program);
     command
         .args(arguments)
         .env("MINIJOB_ALERT_TITLE", title(message))
         .env("MINIJOB_ALERT_MESSAGE", &message.id);
     if let Some(alert) = message.alerts.first() {
-        let mut facts = facts_of(file, message, alert);
-        // What happened now: an alert that is over still has the sentence with which it began.
-        facts.insert("summary", headline(message, alert));
-        for (name, text) in facts {
+        let mut context = template_context(file, message, alert);
+        // Use the headline, because the summary of a resolved alert still describes the original problem.
+        context.insert("summary", headline(message, alert));
+        for (name, text) in context {
             command.env(format!("MINIJOB_ALERT_{}", name.to_uppercase()), text.replace('\0', ""));
         }
     }
@@ -40,18 +41,18 @@ pub(super) async fn deliver(words: &[String], delivery: Delivery<'_>) -> Result<
     let input = child.stdin.take();
     let run = async {
         if let Some(mut input) = input {
-            // One that does not read it has what it wants in its variables.
+            // The program may ignore stdin and use only the environment variables.
             let _ = input.write_all(&json).await;
         }
         child.wait_with_output().await
     };
-    let ended = timeout(TIMEOUT, run)
-        .await
-        .map_err(|_| DeliveryError::new(format!("{program} did not end in time")))?;
-    let ended = ended.map_err(failed)?;
-    if ended.status.success() {
+    let output =
+        timeout(TIMEOUT, run).await.map_err(|_| DeliveryError::new(format!("{program} timed out")))?;
+    let output = output.map_err(failed)?;
+    if output.status.success() {
         return Ok(String::new());
     }
-    let said: String = String::from_utf8_lossy(&ended.stderr).trim().chars().take(SAID_CHARS).collect();
-    Err(DeliveryError::new(format!("{program}: {}: {said}", ended.status)))
+    let stderr: String =
+        String::from_utf8_lossy(&output.stderr).trim().chars().take(MAX_STDERR_CHARS).collect();
+    Err(DeliveryError::new(format!("{program}: {}: {stderr}", output.status)))
 }

@@ -11,20 +11,20 @@ use server_core::alerts::render;
 
 use super::{Delivery, DeliveryError, secret};
 
-/// How long a mail server may take for each of its answers: some look a client up first.
+/// Timeout for each SMTP response. Some servers are slow because they look up the client first.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Characters of a subject: what lists of mail show.
+/// Maximum subject length. Mail clients truncate longer subjects.
 const SUBJECT_CHARS: usize = 150;
 
 pub(super) async fn deliver(email: &Email, delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     let transport = transport(email, &delivery)?;
-    let (id, mail) = written(email, &delivery)?;
+    let (id, mail) = build_email(email, &delivery)?;
     match transport.send(mail).await {
         Ok(_) => Ok(id),
         Err(error) => {
-            // 5xx: the mail or who sends it is refused, and would be again.
+            // An SMTP 5xx response rejects the email or its sender permanently.
             let is_permanent = error.is_permanent();
-            Err(DeliveryError { is_permanent, ..DeliveryError::new(said(&error)) })
+            Err(DeliveryError { is_permanent, ..DeliveryError::new(describe_error(&error)) })
         }
     }
 }
@@ -37,9 +37,10 @@ fn transport(
         let mut tls = TlsParameters::builder(email.host.clone());
         if let Some(ca) = &email.ca {
             let ca = Certificate::from_pem(secret(delivery.secrets, &ca.name)?.as_bytes());
-            tls = tls.add_root_certificate(ca.map_err(|error| DeliveryError::permanent(said(&error)))?);
+            tls = tls
+                .add_root_certificate(ca.map_err(|error| DeliveryError::permanent(describe_error(&error)))?);
         }
-        tls.build().map_err(|error| DeliveryError::permanent(said(&error)))
+        tls.build().map_err(|error| DeliveryError::permanent(describe_error(&error)))
     };
     let tls = match email.encryption {
         Encryption::StartTls => Tls::Required(parameters()?),
@@ -57,13 +58,15 @@ fn transport(
     Ok(transport.build())
 }
 
-/// Writes the mail. Its id is the message's, so that one that comes twice is known as the same; recoveries belong to what they are about.
-fn written(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), DeliveryError> {
+/// Builds the email. Its `Message-ID` derives from the message id, so duplicates can be detected. Follow-ups
+/// are threaded under the original alert.
+fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), DeliveryError> {
     let message = delivery.message;
     let id = format!("<{}@minijob>", message.id);
     let mailbox = |text: &str| {
-        text.parse::<Mailbox>()
-            .map_err(|error| DeliveryError::permanent(format!("`{text}` is no address of mail: {error}")))
+        text.parse::<Mailbox>().map_err(|error| {
+            DeliveryError::permanent(format!("`{text}` is not a valid email address: {error}"))
+        })
     };
     let subject: String = render::title(message).split_whitespace().collect::<Vec<_>>().join(" ");
     let subject: String = subject.chars().take(SUBJECT_CHARS).collect();
@@ -79,16 +82,16 @@ fn written(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), 
         mail = mail.in_reply_to(delivery.reference.to_owned()).references(delivery.reference.to_owned());
     }
     let text = render::plain(delivery.file, "email", message);
-    let mail = mail.body(text).map_err(|error| DeliveryError::permanent(said(&error)))?;
+    let mail = mail.body(text).map_err(|error| DeliveryError::permanent(describe_error(&error)))?;
     Ok((id, mail))
 }
 
-/// Says the last cause: those around it only say that there was one.
-fn said(error: &dyn std::error::Error) -> String {
+/// Formats an error together with its root cause.
+fn describe_error(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    let (what, why) = (error.to_string(), cause.to_string());
-    if what.contains(&why) { what } else { format!("{what}: {why}") }
+    let (outer, root) = (error.to_string(), cause.to_string());
+    if outer.contains(&root) { outer } else { format!("{outer}: {root}") }
 }

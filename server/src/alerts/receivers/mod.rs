@@ -15,49 +15,46 @@ use super::secrets::Secrets;
 pub use http::call;
 pub use telegram::{Bot, Chat, Update};
 
-/// Why a message was not taken.
+/// A failed delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeliveryError {
-    /// In words for people.
-    pub why: String,
-    /// When the receiver wants to be asked again.
+    /// The human-readable cause.
+    pub error: String,
+    /// The retry delay that the receiver requested.
     pub retry_after: Option<Duration>,
-    /// Asking again helps only when a person has changed something.
+    /// Whether a retry is pointless until an operator fixes the cause.
     pub is_permanent: bool,
 }
 
 impl DeliveryError {
-    /// What may pass.
-    pub(crate) fn new(why: impl Into<String>) -> Self {
-        Self { why: why.into(), retry_after: None, is_permanent: false }
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self { error: message.into(), retry_after: None, is_permanent: false }
     }
 
-    /// What does not pass by itself.
-    pub(crate) fn permanent(why: impl Into<String>) -> Self {
-        Self { is_permanent: true, ..Self::new(why) }
+    pub(crate) fn permanent(message: impl Into<String>) -> Self {
+        Self { is_permanent: true, ..Self::new(message) }
     }
 }
 
-/// A message on its way.
+/// One attempt to deliver a message to a channel.
 pub struct Delivery<'a> {
-    /// What people have said about wording.
+    /// The alert configuration, for templates and links.
     pub file: &'a Alerting,
-    /// Where to.
     pub channel: &'a Channel,
-    /// What the channel needs to know.
+    /// Decrypted channel secrets.
     pub secrets: &'a Secrets,
-    /// What.
     pub message: &'a Message,
-    /// What the channel calls the message that told of the first alert, or empty.
+    /// The receiver's id for the earlier message about the first alert, used for threading. Empty if there is
+    /// none.
     pub reference: &'a str,
-    /// Parts that were taken already (a chat, a recipient): they do not get it again.
+    /// Chats or alerts that were already delivered and are skipped on a retry.
     pub done: &'a mut BTreeSet<String>,
 }
 
-/// Hands a message over. Returns what the channel calls it, or an empty text.
+/// Delivers a message. Returns the receiver's id for it, or an empty string.
 ///
 /// # Errors
-/// Why it was not taken, or not by all; `done` says by whom it was.
+/// Fails if the message was rejected or only partly delivered. `done` records the delivered parts.
 pub async fn deliver(delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     match delivery.channel {
         Channel::Telegram(telegram) => telegram::deliver(telegram, delivery).await,
@@ -65,16 +62,16 @@ pub async fn deliver(delivery: Delivery<'_>) -> Result<String, DeliveryError> {
         Channel::Webhook(hook) => http::webhook(hook, delivery).await,
         Channel::Alertmanager(web) => http::alertmanager(web, delivery).await,
         Channel::Slack(web) => http::slack(web, delivery).await,
-        Channel::Command(words) => command::deliver(words, delivery).await,
+        Channel::Command(argv) => command::deliver(argv, delivery).await,
     }
 }
 
-/// Returns a secret that a channel needs.
+/// Looks up a channel secret. A missing secret is a permanent error.
 fn secret<'s>(secrets: &'s Secrets, name: &str) -> Result<&'s str, DeliveryError> {
     let found = secrets.get(name).map(String::as_str);
     found.ok_or_else(|| {
         DeliveryError::permanent(format!(
-            "the secret `{name}` is not known: say it again with `minijob alert apply`"
+            "secret `{name}` not found; set it again with `minijob alert apply`"
         ))
     })
 }

@@ -8,27 +8,26 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use server_core::alerts::render;
 
-use super::http::{client, said};
+use super::http::{client, describe_error};
 use super::{Delivery, DeliveryError, secret};
 
-/// How long its servers may take.
+/// Timeout for a Bot API request.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long they wait for news before they answer that there is none.
-const POLL: Duration = Duration::from_secs(25);
+/// How long Telegram holds a long poll open when there are no updates.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// A bot that can be asked.
+/// A client for one Telegram bot.
 pub struct Bot {
     client: reqwest::Client,
-    /// With the token in it: never shown.
+    /// The base URL. It contains the bot token and must never be logged.
     base: String,
 }
 
-/// A chat that somebody has written to the bot in.
+/// A chat in which the bot has received a message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Chat {
-    /// Its number.
     pub id: i64,
-    /// Its title, or who is there.
+    /// The chat title, or the user's name for a private chat.
     pub name: String,
 }
 
@@ -49,56 +48,49 @@ struct Parameters {
     retry_after: Option<u64>,
 }
 
-/// What a bot hears.
+/// A Bot API update: an incoming message or a button press.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Update {
-    /// Counts up.
     pub update_id: i64,
-    /// Somebody has written.
     pub message: Option<IncomingMessage>,
-    /// Somebody has pressed a button.
     pub callback_query: Option<CallbackQuery>,
 }
 
-/// What somebody has written.
+/// A message that a user sent to the bot.
 #[derive(Clone, Debug, Deserialize)]
 pub struct IncomingMessage {
-    /// Where.
     pub chat: TelegramChat,
 }
 
-/// A chat, as Telegram tells of it.
+/// The Bot API's `Chat` object.
 #[derive(Clone, Debug, Deserialize)]
 pub struct TelegramChat {
-    /// Its number.
     pub id: i64,
     title: Option<String>,
     username: Option<String>,
     first_name: Option<String>,
 }
 
-/// A button that was pressed.
+/// A press of an inline button.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CallbackQuery {
-    /// What it is answered by.
+    /// The id to pass to `answerCallbackQuery`.
     pub id: String,
-    /// Who.
     pub from: User,
-    /// Which.
+    /// The `callback_data` of the button.
     pub data: Option<String>,
 }
 
-/// Somebody.
+/// A Telegram user or bot.
 #[derive(Clone, Debug, Deserialize)]
 pub struct User {
-    /// Their number.
     pub id: i64,
     username: Option<String>,
     first_name: Option<String>,
 }
 
 impl User {
-    /// What people call them.
+    /// Returns the username, falling back to the first name and then the id.
     #[must_use]
     pub fn name(&self) -> String {
         let name = self.username.as_ref().or(self.first_name.as_ref());
@@ -107,59 +99,60 @@ impl User {
 }
 
 impl Bot {
-    /// Makes one. Nothing is asked yet.
+    /// Creates a client without sending a request.
     ///
     /// # Errors
-    /// When the proxy is none.
+    /// Fails if the proxy URL is invalid.
     pub fn new(api_url: &str, token: &str, proxy: Option<&str>) -> Result<Self, DeliveryError> {
-        let client = client(TIMEOUT + POLL, None, proxy)?;
+        let client = client(TIMEOUT + LONG_POLL_TIMEOUT, None, proxy)?;
         Ok(Self { client, base: format!("{}/bot{}", api_url.trim_end_matches('/'), token.trim()) })
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn call<T: DeserializeOwned>(
         &self,
         method: &str,
         body: &Value,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<T, DeliveryError> {
-        let request = self.client.post(format!("{}/{method}", self.base)).timeout(within);
+        let request = self.client.post(format!("{}/{method}", self.base)).timeout(timeout);
         let request = request.header("content-type", "application/json").body(body.to_string());
-        let answer = request.send().await.map_err(|error| DeliveryError::new(said(error)))?;
-        let status = answer.status();
-        let body = answer.bytes().await.map_err(|error| DeliveryError::new(said(error)))?;
-        let answer = serde_json::from_slice::<ApiResponse<T>>(&body);
-        let answer =
-            answer.map_err(|_| DeliveryError::new(format!("{status}, and not in Telegram's words")))?;
-        match answer.result.filter(|_| answer.ok) {
+        let response = request.send().await.map_err(|error| DeliveryError::new(describe_error(error)))?;
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| DeliveryError::new(describe_error(error)))?;
+        let response = serde_json::from_slice::<ApiResponse<T>>(&body);
+        let response = response.map_err(|_| {
+            DeliveryError::new(format!("{status}: the response is not from the Telegram Bot API"))
+        })?;
+        match response.result.filter(|_| response.ok) {
             Some(result) => Ok(result),
             None => Err(DeliveryError {
-                why: format!("Telegram says: {}", answer.description),
-                retry_after: answer.parameters.retry_after.map(Duration::from_secs),
-                is_permanent: matches!(answer.error_code, 400..=404),
+                error: format!("Telegram API error: {}", response.description),
+                retry_after: response.parameters.retry_after.map(Duration::from_secs),
+                is_permanent: matches!(response.error_code, 400..=404),
             }),
         }
     }
 
-    /// Returns the bot's own name.
+    /// Returns the bot's name.
     ///
     /// # Errors
-    /// When there is no such bot.
+    /// Fails if the token is invalid or the request fails.
     pub async fn name(&self) -> Result<String, DeliveryError> {
-        let own: User = self.ask("getMe", &json!({}), TIMEOUT).await?;
+        let own: User = self.call("getMe", &json!({}), TIMEOUT).await?;
         Ok(own.name())
     }
 
-    /// Returns the chats that somebody has lately written to the bot in.
+    /// Returns the chats in which the bot has recently received messages.
     ///
     /// # Errors
-    /// Those of asking.
+    /// Fails if the request fails or Telegram rejects it.
     pub async fn chats(&self) -> Result<Vec<Chat>, DeliveryError> {
-        let updates: Vec<Update> = self.ask("getUpdates", &json!({"timeout": 0}), TIMEOUT).await?;
-        let places = updates.into_iter().filter_map(|update| Some(update.message?.chat));
-        let mut chats: Vec<Chat> = places
-            .map(|place| {
-                let name = place.title.or(place.username).or(place.first_name);
-                Chat { id: place.id, name: name.unwrap_or_default() }
+        let updates: Vec<Update> = self.call("getUpdates", &json!({"timeout": 0}), TIMEOUT).await?;
+        let recent = updates.into_iter().filter_map(|update| Some(update.message?.chat));
+        let mut chats: Vec<Chat> = recent
+            .map(|chat| {
+                let name = chat.title.or(chat.username).or(chat.first_name);
+                Chat { id: chat.id, name: name.unwrap_or_default() }
             })
             .collect();
         chats.sort();
@@ -167,37 +160,37 @@ impl Bot {
         Ok(chats)
     }
 
-    /// Waits for what it hears from `offset` on.
+    /// Long-polls for button presses, starting at update `offset`.
     ///
     /// # Errors
-    /// Those of asking.
+    /// Fails if the request fails or Telegram rejects it.
     pub async fn updates(&self, offset: i64) -> Result<Vec<Update>, DeliveryError> {
-        let body =
-            json!({"offset": offset, "timeout": POLL.as_secs(), "allowed_updates": ["callback_query"]});
-        self.ask("getUpdates", &body, TIMEOUT + POLL).await
+        let body = json!({"offset": offset, "timeout": LONG_POLL_TIMEOUT.as_secs(), "allowed_updates": ["callback_query"]});
+        self.call("getUpdates", &body, TIMEOUT + LONG_POLL_TIMEOUT).await
     }
 
-    /// Answers who has pressed a button.
+    /// Shows a reply to the user who pressed a button.
     ///
     /// # Errors
-    /// Those of asking.
-    pub async fn answer(&self, pressed: &CallbackQuery, text: &str) -> Result<(), DeliveryError> {
-        let body = json!({"callback_query_id": pressed.id, "text": text});
-        self.ask::<Value>("answerCallbackQuery", &body, TIMEOUT).await.map(drop)
+    /// Fails if the request fails or Telegram rejects it.
+    pub async fn answer(&self, query: &CallbackQuery, text: &str) -> Result<(), DeliveryError> {
+        let body = json!({"callback_query_id": query.id, "text": text});
+        self.call::<Value>("answerCallbackQuery", &body, TIMEOUT).await.map(drop)
     }
 }
 
 #[derive(Deserialize)]
-struct Sent {
+struct SentMessage {
     message_id: i64,
 }
 
-/// Writes to every chat that has not got it yet. One that refuses does not keep the others from it.
+/// Sends the message to every chat that has not received it yet. A failure in one chat does not affect the
+/// others.
 pub(super) async fn deliver(telegram: &Telegram, delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     let Delivery { file, secrets, message, reference, done, .. } = delivery;
     let bot = Bot::new(&telegram.api_url, secret(secrets, &telegram.token.name)?, telegram.proxy.as_deref())?;
     let text = render::telegram(file, message);
-    let mut refused = None;
+    let mut failure = None;
     for chat in &telegram.chats {
         if done.iter().any(|taken| taken.split(' ').next() == Some(chat)) {
             continue;
@@ -213,27 +206,34 @@ pub(super) async fn deliver(telegram: &Telegram, delivery: Delivery<'_>) -> Resu
         if let Some(buttons) = render::buttons(message).filter(|_| !telegram.users.is_empty()) {
             body["reply_markup"] = buttons;
         }
-        let before =
-            reference.split(',').filter_map(|place| place.split_once(' ')).find(|(place, _)| place == chat);
+        let before = reference
+            .split(',')
+            .filter_map(|chat_id| chat_id.split_once(' '))
+            .find(|(chat_id, _)| chat_id == chat);
         if let Some(first) = before.and_then(|(_, id)| id.parse::<i64>().ok()) {
             body["reply_parameters"] = json!({"message_id": first, "allow_sending_without_reply": true});
         }
-        match bot.ask::<Sent>("sendMessage", &body, TIMEOUT).await {
+        match bot.call::<SentMessage>("sendMessage", &body, TIMEOUT).await {
             Ok(sent) => {
                 done.insert(format!("{chat} {}", sent.message_id));
             }
-            Err(why) if refused.as_ref().is_some_and(|before: &DeliveryError| !before.is_permanent) => {
-                drop(why)
+            Err(error) if failure.as_ref().is_some_and(|before: &DeliveryError| !before.is_permanent) => {
+                drop(error)
             }
-            Err(why) => refused = Some(DeliveryError { why: format!("chat {chat}: {}", why.why), ..why }),
+            Err(error) => {
+                failure = Some(DeliveryError { error: format!("chat {chat}: {}", error.error), ..error })
+            }
         }
     }
-    match refused {
-        // One chat that is gone must not keep the others from what comes next.
-        Some(refused) if !refused.is_permanent || done.is_empty() => Err(refused),
-        refused => {
-            if let Some(refused) = refused {
-                tracing::warn!(why = refused.why, "a chat takes no messages, and others do");
+    match failure {
+        // A permanent failure in one chat must not block later messages to the other chats.
+        Some(failure) if !failure.is_permanent || done.is_empty() => Err(failure),
+        failure => {
+            if let Some(failure) = failure {
+                tracing::warn!(
+                    error = failure.error,
+                    "a Telegram chat rejected the notification; the other chats received it"
+                );
             }
             Ok(done.iter().cloned().collect::<Vec<_>>().join(","))
         }

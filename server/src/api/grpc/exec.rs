@@ -22,42 +22,44 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Input = mpsc::Sender<Result<v1::ExecInput, Status>>;
 
-/// Runs what the first message asks for, and returns what it says until its end. Dropping that hangs the command up.
+/// Runs the command from the first message and streams its output. Dropping the stream hangs up the command.
 ///
 /// # Errors
-/// Those of [`handlers::exec`]; invalid when the first message does not say what to run.
+/// The errors of [`handlers::exec`], or `invalid` if the first message is late or is not a start message.
 pub(super) async fn run(
     context: &Context,
     caller: &Caller,
     mut inbound: Streaming<v1::ExecRequest>,
 ) -> Result<impl Stream<Item = Result<v1::ExecOutput, Status>> + Send + use<>, Status> {
     let first = timeout(START_TIMEOUT, inbound.message()).await;
-    let first = first.map_err(|_| Error::new(Kind::Invalid, "nothing was said within 5 s"))??;
+    let first = first
+        .map_err(|_| Error::new(Kind::Invalid, "timed out after 5s waiting for the first message"))??;
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
-        return Err(Error::new(Kind::Invalid, "the first message does not say what to run").into());
+        return Err(Error::new(Kind::Invalid, "the first message must specify the command").into());
     };
     let v1::ExecStart { namespace, alloc, task, command } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
     let ExecChannels { input, output } =
         handlers::exec(&context.cluster, &context.hub, caller, &query, command).await?;
-    let gone = CancellationToken::new();
-    tokio::spawn(gone.clone().run_until_cancelled_owned(feed(inbound, input)));
-    Ok(answer(output, gone.drop_guard()))
+    let cancel = CancellationToken::new();
+    tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input)));
+    Ok(output_stream(output, cancel.drop_guard()))
 }
 
-/// What the command says. The guard goes with the answer, when the caller has gone too, and ends the feeding.
-fn answer(
+/// Streams the command's output. Dropping the stream drops `guard`, which cancels the input task.
+fn output_stream(
     output: mpsc::Receiver<v1::ExecOutput>,
     guard: DropGuard,
 ) -> impl Stream<Item = Result<v1::ExecOutput, Status>> + Send {
     futures::stream::unfold((output, guard), |(mut output, guard)| async move {
-        output.recv().await.map(|said| (Ok(said), (output, guard)))
+        output.recv().await.map(|message| (Ok(message), (output, guard)))
     })
 }
 
-/// Hands on what the caller sends. A caller that only has no more to say still listens: its command's input ends.
-async fn feed(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
+/// Forwards the client's input. If the client half-closes its stream, this closes the command's standard
+/// input, and the output continues.
+async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
     loop {
         let message = match inbound.message().await {
             Ok(Some(v1::ExecRequest { kind: Some(exec_request::Kind::Input(message)) })) => message,
@@ -65,14 +67,15 @@ async fn feed(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
             Ok(None) => {
                 let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
                 input.send(Ok(v1::ExecInput { kind })).await.ok();
-                // Until the guard ends this: the end of the input would hang the command up.
+                // Keep the sender alive until this task is canceled, because dropping it would hang up the
+                // command.
                 return input.closed().await;
             }
             Err(_) => return,
         };
         if is_too_large(&message) {
-            let said = format!("a message of input has at most {EXEC_INPUT_BYTES} bytes");
-            input.send(Err(Status::invalid_argument(said))).await.ok();
+            let message = format!("an input message must not exceed {EXEC_INPUT_BYTES} bytes");
+            input.send(Err(Status::invalid_argument(message))).await.ok();
             return;
         }
         if input.send(Ok(message)).await.is_err() {

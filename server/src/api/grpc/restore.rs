@@ -3,7 +3,7 @@
 
 use futures::StreamExt as _;
 use proto::error::{Error, Kind};
-use proto::view::Written;
+use proto::view::WriteResult;
 use proto::wire::v1;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -13,22 +13,23 @@ use crate::api::handlers::RESTORE_PART_TIMEOUT;
 use crate::api::handlers::{self, Caller};
 use crate::cluster::Cluster;
 
-/// Restores what the messages carry.
+/// Restores the backup that the messages contain.
 ///
 /// # Errors
-/// Those of [`handlers::restore_snapshot`]; invalid when nothing comes.
+/// The errors of [`handlers::restore_snapshot`], or `invalid` if no message arrives.
 pub(super) async fn restore(
     cluster: &Cluster,
     caller: &Caller,
     mut inbound: Streaming<v1::RestoreSnapshotRequest>,
-) -> Result<Written, Status> {
+) -> Result<WriteResult, Status> {
     let first = timeout(RESTORE_PART_TIMEOUT, inbound.message()).await;
-    let nothing = || Error::new(Kind::Invalid, "no snapshot came");
-    let first = first.map_err(|_| nothing())??.ok_or_else(nothing)?;
+    let no_snapshot = || Error::new(Kind::Invalid, "no snapshot was received");
+    let first = first.map_err(|_| no_snapshot())??.ok_or_else(no_snapshot)?;
     let (id, force) = (request_id(&first.request_id)?, first.force);
-    // Who hung up in the middle has not said that this was all of it.
-    let broken =
-        |status: Status| Error::new(Kind::Invalid, format!("the snapshot broke off: {}", status.message()));
+    // A broken stream is an error, so that a partial upload is never treated as complete.
+    let broken = |status: Status| {
+        Error::new(Kind::Invalid, format!("the snapshot upload was interrupted: {}", status.message()))
+    };
     let rest = inbound.map(|part| part.map(|part| part.data).map_err(broken));
     let parts = futures::stream::once(async { Ok(first.data) }).chain(rest);
     Ok(handlers::restore_snapshot(cluster, caller, id, force, parts).await?)

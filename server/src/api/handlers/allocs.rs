@@ -2,60 +2,64 @@
 
 use proto::error::{Error, Kind};
 use proto::ids::RequestId;
-use proto::view::{AllocView, Story, Written};
+use proto::view::{AllocView, Explanation, WriteResult};
 use server_core::state::Kind as Change;
 
-use super::jobs::{with_placement, written};
+use super::jobs::{with_placement, write_result};
 use super::{Caller, Capability, external_services, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 
-/// Shows an allocation: by its id, a unique beginning of it, `job.group.index`, or the name of a job that has only one.
+/// Returns an allocation, identified by its ID, a unique ID prefix, `job.group.index`, or the name of a job
+/// with a single allocation.
 ///
 /// # Errors
-/// Forbidden; invalid with the candidates when several are meant; not found with the nearest job's name.
+/// `forbidden`, `invalid` with the candidates if `text` is ambiguous, or `not_found` with the closest job
+/// name.
 pub fn alloc_status(
     cluster: &Cluster,
     caller: &Caller,
     namespace: &str,
     text: &str,
 ) -> Result<AllocView, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     resolve::one_alloc(&state, caller, namespace, text).map(|alloc| views::alloc(&state, alloc))
 }
 
-/// Restarts one allocation in its slot, on its node if that fits; one that has ended begins anew, also when it had been given up.
+/// Restarts an allocation in its slot, on the same node if possible. A terminal allocation is started again,
+/// even if its attempts were exhausted.
 ///
 /// # Errors
-/// Forbidden; as [`alloc_status`]; refused when its job is stopped or something else is in its place; and those of
-/// [`Cluster::write`].
+/// The errors of [`alloc_status`] and [`Cluster::write`], or `refused` if the job is stopped or the
+/// allocation has been replaced.
 pub async fn restart_alloc(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     namespace: &str,
     text: &str,
-) -> Result<Written, Error> {
-    caller.need(Capability::Submit)?;
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Submit)?;
     let (alloc, key) = {
         let state = cluster.snapshot();
         let alloc = resolve::one_alloc(&state, caller, namespace, text)?;
         (alloc.id, alloc.job.as_ref().clone())
     };
     let outcome = cluster.write(&caller.actor, request, Change::RestartAlloc { alloc }).await?;
-    Ok(with_placement(cluster, &key, written(outcome)?).await)
+    Ok(with_placement(cluster, &key, write_result(outcome)?).await)
 }
 
-/// Tells why a job or an allocation is as it is. Of `job.group.index` the allocation that fills the slot is meant, else the last.
+/// Explains the state of a job, allocation, node or monitored resource. `job.group.index` refers to the
+/// slot's current allocation, or else its most recent one.
 ///
 /// # Errors
-/// Forbidden; as [`alloc_status`], but a job may have several.
-pub fn why(cluster: &Cluster, caller: &Caller, namespace: &str, text: &str) -> Result<Story, Error> {
-    caller.need(Capability::Read)?;
+/// As for [`alloc_status`], except that a job may have several allocations.
+pub fn why(cluster: &Cluster, caller: &Caller, namespace: &str, text: &str) -> Result<Explanation, Error> {
+    caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     let target = match resolve::target(&state, caller, namespace, text) {
-        // Not a job, but a machine, or something that one looks at.
+        // No job matches, so try nodes and monitored resources.
         Err(error) if error.kind == Kind::NotFound => {
             let node = resolve::node(&state, text).map(|node| views::of_node(&state, node, cluster.now()));
             return node.ok().or_else(|| external_services::why(&state, text)).ok_or(error);

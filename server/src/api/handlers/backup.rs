@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{Incarnation, RequestId, random_request_id};
-use proto::view::Written;
+use proto::ids::{ClusterEpoch, RequestId, random_request_id};
+use proto::view::WriteResult;
 use server_core::state::backup::{self, Meta};
 use server_core::state::{COMMAND_BYTES_MAX, Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::jobs::written;
+use super::jobs::write_result;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
 use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
@@ -27,34 +27,34 @@ pub(crate) const RESTORE_PART_TIMEOUT: Duration = Duration::from_secs(60);
 const SAVE_PARTS_QUEUED: usize = 2;
 /// How long the response to a restore waits for the next leader epoch.
 const RESTORE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a part is proposed again when nobody knows whether it was applied: an election takes less.
-const TRIES: u32 = 10;
-/// Between two of these tries.
-const PAUSE: Duration = Duration::from_millis(300);
+/// Maximum attempts to propose a part whose outcome is unknown. Together they outlast an election.
+const MAX_PROPOSE_ATTEMPTS: u32 = 10;
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Returns the state of this moment, part by part. Writing it waits for who reads; commands go on meanwhile.
+/// Streams a backup of the current state. The stream is produced at the reader's pace and does not block
+/// writes.
 ///
 /// # Errors
-/// Forbidden; `unavailable` when this server has no state yet.
+/// `forbidden`, or `unavailable` if this server has no state yet.
 pub fn save_snapshot(
     cluster: &Cluster,
     caller: &Caller,
 ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Send + use<>, Error> {
-    caller.need(Capability::Operator)?;
-    // The variables of jobs are in it.
-    caller.need(Capability::Secrets)?;
+    caller.require(Capability::Operator)?;
+    // The backup contains the environment variables of jobs.
+    caller.require(Capability::Secrets)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
-    if state.incarnation.is_none() {
-        return Err(Error::new(ErrorKind::Unavailable, "this server belongs to no cluster yet")
-            .hint("`minijob server members` shows who is missing"));
+    if state.cluster_epoch.is_none() {
+        return Err(Error::new(ErrorKind::Unavailable, "this server is not part of a cluster yet")
+            .hint("run `minijob server members` to see which servers are down"));
     }
     let (parts, queue) = mpsc::channel(SAVE_PARTS_QUEUED);
     tokio::task::spawn_blocking(move || {
-        let out = Parts { parts: parts.clone(), part: BytesMut::new() };
-        let end = backup::write(&state, &Meta::of(&state, now), out).and_then(|mut out| out.flush());
+        let out = PartWriter { parts: parts.clone(), part: BytesMut::new() };
+        let end = backup::write(&state, &Meta::new(&state, now), out).and_then(|mut out| out.flush());
         if let Err(error) = end {
-            // With nobody left to read there is nobody left to tell.
-            let error = Error::new(ErrorKind::Internal, format!("the snapshot cannot be written: {error}"));
+            // If the send fails, the client has disconnected and there is nobody to notify.
+            let error = Error::new(ErrorKind::Internal, format!("cannot write the snapshot: {error}"));
             parts.blocking_send(Err(error)).ok();
         }
     });
@@ -64,13 +64,13 @@ pub fn save_snapshot(
     ))
 }
 
-/// Gathers what is written into parts.
-struct Parts {
+/// A writer that sends its output to a channel in fixed-size parts.
+struct PartWriter {
     parts: mpsc::Sender<Result<Bytes, Error>>,
     part: BytesMut,
 }
 
-impl Write for Parts {
+impl Write for PartWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(SNAPSHOT_CHUNK_BYTES - self.part.len());
         self.part.extend_from_slice(&bytes[..taken]);
@@ -87,34 +87,36 @@ impl Write for Parts {
     }
 }
 
-/// Makes what comes the state of the cluster, in a new life; returns when a reign has begun in it. The same request id restores once.
+/// Replaces the cluster state with the uploaded backup, under a new cluster epoch, and waits for the next
+/// leader epoch. A repeated request ID restores only once.
 ///
 /// # Errors
-/// Forbidden; `invalid` for what is no whole snapshot; `refused` for another cluster's over jobs, unless `force`; `too_large`;
-/// `conflict` when another restore has begun meanwhile; those of a write. Nothing has changed then, but after `unavailable`: ask again
-/// with the same request id.
+/// `forbidden`, `too_large`, `invalid` if the backup is incomplete, `conflict` if another restore has
+/// started, `refused` if a different cluster's backup would overwrite jobs and `force` is not set, or any
+/// write error. The state is unchanged after an error, except after `unavailable`. In that case, retry with
+/// the same request ID.
 pub async fn restore_snapshot(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     force: bool,
     parts: impl Stream<Item = Result<Bytes, Error>> + Send,
-) -> Result<Written, Error> {
-    caller.need(Capability::Operator)?;
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Operator)?;
     let request = if request.is_none() { random_request_id() } else { request };
-    // Both follow from the name of the write, so that the same write again is the same command.
-    let (life, upload) = ((request.0 >> 64) as u64, request.0 as u64);
+    // Derive both from the request ID, so that a retry produces the same command.
+    let (epoch, upload) = ((request.0 >> 64) as u64, request.0 as u64);
     let bytes = stage(cluster, caller, upload, parts).await?;
     if bytes == 0 {
-        return Err(Error::new(ErrorKind::Invalid, "no snapshot came"));
+        return Err(Error::new(ErrorKind::Invalid, "no snapshot was received"));
     }
-    let restore = Kind::Restore { upload, bytes, incarnation: Incarnation(life.max(1)), force };
-    let done = written(cluster.write(&caller.actor, request, restore).await?)?;
-    reign_after(cluster).await;
+    let restore = Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch.max(1)), force };
+    let done = write_result(cluster.write(&caller.actor, request, restore).await?)?;
+    wait_for_leader_epoch(cluster).await;
     Ok(done)
 }
 
-/// Sends the parts into the log; returns their bytes.
+/// Writes the parts to the Raft log and returns their total size.
 async fn stage(
     cluster: &Cluster,
     caller: &Caller,
@@ -122,21 +124,21 @@ async fn stage(
     parts: impl Stream<Item = Result<Bytes, Error>> + Send,
 ) -> Result<u64, Error> {
     let mut parts = pin!(parts);
-    let mut gathered = BytesMut::new();
+    let mut buffer = BytesMut::new();
     let mut offset = 0;
     loop {
         let next = timeout(RESTORE_PART_TIMEOUT, parts.next()).await;
-        let next =
-            next.map_err(|_| Error::new(ErrorKind::Invalid, "no more of the snapshot came in time"))?;
+        let next = next.map_err(|_| {
+            Error::new(ErrorKind::Invalid, "timed out waiting for the next part of the snapshot")
+        })?;
         let is_last = next.is_none();
-        gathered.extend_from_slice(&next.transpose()?.unwrap_or_default());
-        if offset + gathered.len() as u64 > RESTORE_BYTES_MAX {
-            let message =
-                format!("the snapshot has more than {RESTORE_BYTES_MAX} bytes, which no server takes");
+        buffer.extend_from_slice(&next.transpose()?.unwrap_or_default());
+        if offset + buffer.len() as u64 > RESTORE_BYTES_MAX {
+            let message = format!("the snapshot exceeds the limit of {RESTORE_BYTES_MAX} bytes");
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
-        while gathered.len() >= RESTORE_PART_BYTES || is_last && !gathered.is_empty() {
-            let data = gathered.split_to(gathered.len().min(RESTORE_PART_BYTES)).freeze();
+        while buffer.len() >= RESTORE_PART_BYTES || is_last && !buffer.is_empty() {
+            let data = buffer.split_to(buffer.len().min(RESTORE_PART_BYTES)).freeze();
             let length = data.len() as u64;
             propose(cluster, caller, &Kind::RestoreChunk { upload, offset, data }).await?;
             offset += length;
@@ -147,30 +149,31 @@ async fn stage(
     }
 }
 
-/// Proposes a part until it is known that it was applied: one that has come already changes nothing.
+/// Proposes a part, retrying while the outcome is unknown. Applying a part twice has no effect.
 async fn propose(cluster: &Cluster, caller: &Caller, part: &Kind) -> Result<(), Error> {
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        tries += 1;
+        attempts += 1;
         match cluster.write(&caller.actor, RequestId::default(), part.clone()).await {
             Ok(_) => return Ok(()),
-            Err(error) if error.kind == ErrorKind::Unavailable && tries < TRIES => {
-                tokio::time::sleep(PAUSE).await;
+            Err(error) if error.kind == ErrorKind::Unavailable && attempts < MAX_PROPOSE_ATTEMPTS => {
+                tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
             }
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Waits until this server leads in the new life: what is asked next is answered at once then. Another may lead there; that is no error.
-async fn reign_after(cluster: &Cluster) {
-    let mut reigns = cluster.reigns();
-    let begun = async {
-        while cluster.reign().is_none() {
-            if reigns.changed().await.is_err() {
+/// Waits until this server leads the restored cluster, so that the next request is served without delay. A
+/// timeout is not an error, because another server may have become the leader.
+async fn wait_for_leader_epoch(cluster: &Cluster) {
+    let mut epochs = cluster.leader_epochs();
+    let established = async {
+        while cluster.leader_epoch().is_none() {
+            if epochs.changed().await.is_err() {
                 return;
             }
         }
     };
-    timeout(RESTORE_LEADER_TIMEOUT, begun).await.ok();
+    timeout(RESTORE_LEADER_TIMEOUT, established).await.ok();
 }

@@ -3,33 +3,33 @@
 use proto::error::{Error, Kind};
 use proto::model::DEFAULT_NAMESPACE;
 
-/// Something that a token may allow.
+/// A permission that a caller can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Capability {
-    /// See jobs, allocations, nodes, events and output.
+    /// Read jobs, allocations, nodes, events and logs.
     Read,
     /// Submit and stop jobs.
     Submit,
     /// Run commands inside allocations.
     Exec,
-    /// Be an agent.
+    /// Act as an agent.
     Node,
     /// Change nodes, settings and members.
     Operator,
-    /// See secret values.
+    /// Read secret values.
     Secrets,
-    /// Be a server of this cluster. No token allows it, only the cluster's key.
+    /// Act as a server of this cluster. Only the cluster key grants this, never a token.
     Peer,
 }
 
 impl Capability {
-    /// All that a token may allow.
+    /// All capabilities that a token can grant.
     pub const ALL: [Self; 6] =
         [Self::Read, Self::Submit, Self::Exec, Self::Node, Self::Operator, Self::Secrets];
 
-    /// The word for it, as in tokens and messages.
+    /// Returns the name used in tokens and messages.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Submit => "submit",
@@ -46,86 +46,83 @@ impl Capability {
     }
 }
 
-/// What a caller may do.
+/// A set of capabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities(u8);
 
 impl Capabilities {
-    /// Everything.
     #[must_use]
     pub fn all() -> Self {
         Capability::ALL.into_iter().fold(Self::default(), Self::with)
     }
 
-    /// Adds one.
     #[must_use]
     pub const fn with(self, capability: Capability) -> Self {
         Self(self.0 | capability.bit())
     }
 
-    /// Returns whether it is among them.
     #[must_use]
-    pub const fn holds(self, capability: Capability) -> bool {
+    pub const fn contains(self, capability: Capability) -> bool {
         self.0 & capability.bit() != 0
     }
 }
 
-/// Who asks.
+/// The authenticated caller of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The name that events and history show.
+    /// The name recorded in events and job history.
     pub actor: String,
-    /// What they may do.
     pub capabilities: Capabilities,
-    /// The only namespace they may see; none: every one.
+    /// The only namespace that the caller may access. `None` allows all namespaces.
     pub namespace: Option<String>,
 }
 
 impl Caller {
-    /// The holder of the cluster's first token, who may do everything everywhere.
+    /// Returns the holder of the operator token, who has full access.
     #[must_use]
     pub fn operator() -> Self {
         Self { actor: "operator".to_owned(), capabilities: Capabilities::all(), namespace: None }
     }
 
-    /// Another server of the cluster, speaking for itself.
+    /// Returns another server of the cluster, acting on its own behalf.
     #[must_use]
     pub fn peer() -> Self {
         let capabilities = Capabilities::default().with(Capability::Peer);
         Self { actor: "server".to_owned(), capabilities, namespace: None }
     }
 
-    /// Returns nothing if the caller may do that.
+    /// Checks that the caller has `capability`.
     ///
     /// # Errors
-    /// Forbidden, naming the capability.
-    pub fn need(&self, capability: Capability) -> Result<(), Error> {
-        if self.capabilities.holds(capability) {
+    /// `forbidden`, naming the missing capability.
+    pub fn require(&self, capability: Capability) -> Result<(), Error> {
+        if self.capabilities.contains(capability) {
             return Ok(());
         }
-        let message = format!("this token does not allow `{}`", capability.word());
+        let message = format!("this token does not allow `{}`", capability.as_str());
         Err(Error::new(Kind::Forbidden, message).hint("use a token with that capability"))
     }
 
-    /// Returns the namespace that a request means: the one it names, else the caller's own, else the default one.
+    /// Resolves the namespace of a request. An empty name means the caller's own namespace, or else the
+    /// default namespace.
     ///
     /// # Errors
-    /// Forbidden for one that the caller may not see.
-    pub fn namespace(&self, asked: &str) -> Result<String, Error> {
-        match (&self.namespace, asked) {
+    /// `forbidden` if the caller may not access the namespace.
+    pub fn namespace(&self, requested: &str) -> Result<String, Error> {
+        match (&self.namespace, requested) {
             (None, "") => Ok(DEFAULT_NAMESPACE.to_owned()),
-            (None, asked) => Ok(asked.to_owned()),
+            (None, requested) => Ok(requested.to_owned()),
             (Some(own), "") => Ok(own.clone()),
-            (Some(own), asked) if own == asked => Ok(own.clone()),
-            (Some(_), asked) => {
-                Err(Error::new(Kind::Forbidden, format!("this token does not allow namespace `{asked}`")))
+            (Some(own), requested) if own == requested => Ok(own.clone()),
+            (Some(_), requested) => {
+                Err(Error::new(Kind::Forbidden, format!("this token does not allow namespace `{requested}`")))
             }
         }
     }
 
-    /// Returns whether the caller may see that namespace.
+    /// Returns whether the caller may access `namespace`.
     #[must_use]
-    pub fn sees(&self, namespace: &str) -> bool {
+    pub fn can_access(&self, namespace: &str) -> bool {
         self.namespace.as_deref().is_none_or(|own| own == namespace)
     }
 }
@@ -135,31 +132,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_capability_that_was_not_given_is_refused_by_name() {
+    fn missing_capability_is_named_in_error() {
         let reader = Caller {
             actor: "ann".into(),
             capabilities: Capabilities::default().with(Capability::Read),
             namespace: None,
         };
         for capability in Capability::ALL {
-            let answer = reader.need(capability);
+            let answer = reader.require(capability);
             assert_eq!(answer.is_ok(), capability == Capability::Read, "{capability:?}");
             if let Err(error) = answer {
                 assert_eq!(error.kind, Kind::Forbidden);
-                assert!(error.message.contains(capability.word()));
+                assert!(error.message.contains(capability.as_str()));
             }
-            assert!(Caller::operator().need(capability).is_ok());
-            assert!(Caller::peer().need(capability).is_err(), "a server is no person");
+            assert!(Caller::operator().require(capability).is_ok());
+            assert!(Caller::peer().require(capability).is_err(), "a server has no user capabilities");
         }
-        assert!(Caller::operator().need(Capability::Peer).is_err(), "and no person is a server");
+        assert!(Caller::operator().require(Capability::Peer).is_err(), "an operator cannot act as a server");
     }
 
     #[test]
-    fn a_token_of_one_namespace_neither_sees_nor_names_another() {
+    fn namespaced_token_cannot_access_other_namespaces() {
         let caller = Caller { namespace: Some("shop".into()), ..Caller::operator() };
         assert_eq!(caller.namespace("").as_deref(), Ok("shop"));
         assert_eq!(caller.namespace("bank").map_err(|error| error.kind), Err(Kind::Forbidden));
-        assert!(caller.sees("shop") && !caller.sees("bank"));
+        assert!(caller.can_access("shop") && !caller.can_access("bank"));
         assert_eq!(Caller::operator().namespace("").as_deref(), Ok("default"));
     }
 }

@@ -19,62 +19,67 @@ use tokio::sync::broadcast::error::RecvError;
 use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
-use crate::fsm::Facts;
+use crate::fsm::EventBatch;
 
 /// Maximum events per list. Each carries up to 4 KiB of output, and a message is limited to 8 MiB.
 pub(crate) const EVENTS_PER_LIST: usize = 1_000;
 
-/// Which facts.
+/// Selects the events to return.
 #[derive(Clone, Debug, Default)]
 pub struct EventsQuery {
-    /// Of the jobs of this namespace; empty: of all that the caller may see.
+    /// Empty means all namespaces that the caller may access.
     pub namespace: String,
-    /// A job's name, or a node's name or id; empty: all.
+    /// A job name, or a node name or ID. Empty means all events.
     pub subject: String,
-    /// Go on with what happens from now on.
+    /// Whether to keep streaming new events.
     pub follow: bool,
-    /// Only what is after this revision.
+    /// Only events after this revision.
     pub after: Revision,
-    /// Only the most recent ones of those that are kept; 0: all.
+    /// Only this many of the most recent stored events. 0 means no limit.
     pub limit: usize,
-    /// Only what matters at least so much, by its word; empty: all.
+    /// The name of the minimum severity. Empty means all.
     pub severity: String,
-    /// Only these kinds, by their words; none: all.
+    /// The names of the event kinds to return. Empty means all.
     pub kinds: Vec<String>,
-    /// Only what happened in this time before now; none: all that is kept.
+    /// Only events from this long before now.
     pub last: Option<Duration>,
 }
 
-/// Lists facts, oldest first, in lists of at most `EVENTS_PER_LIST`; at least one list, which may be empty. Ends after
-/// what is kept unless asked to follow; a follower that reads too slowly gets what is still kept and misses the rest.
+/// Streams events, oldest first, in lists of at most `EVENTS_PER_LIST`. The stream has at least one list,
+/// which may be empty.
+///
+/// Without `follow`, the stream ends after the stored events. A client that falls behind catches up from the
+/// stored events and misses those that were already discarded.
 ///
 /// # Errors
-/// Forbidden; not found when the subject names neither a job nor a node; invalid when there is no such kind or severity.
+/// `forbidden`, `not_found` if the subject is neither a job nor a node, or `invalid` for an unknown kind or
+/// severity.
 pub fn events(
     cluster: &Cluster,
     caller: &Caller,
     query: EventsQuery,
 ) -> Result<impl Stream<Item = EventList> + Send + use<>, Error> {
-    caller.need(Capability::Read)?;
-    // Before the snapshot: what happens between the two is then in both, and told apart by its revision.
-    let facts = cluster.facts();
+    caller.require(Capability::Read)?;
+    // Subscribe before taking the snapshot, so that no event is missed. Duplicates are filtered out by
+    // revision.
+    let receiver = cluster.events();
     let state = cluster.snapshot();
     let since = query.last.map(|last| Timestamp(cluster.now().0.saturating_sub(millis(last))));
     let filter = Filter::new(&state, caller, &query, since)?;
-    let mut kept = filter.kept(&state, query.after);
+    let mut stored = filter.stored_events(&state, query.after);
     if query.limit > 0 {
-        kept.drain(..kept.len().saturating_sub(query.limit));
+        stored.drain(..stored.len().saturating_sub(query.limit));
     }
     let seen = state.revision.max(query.after);
     let follower = Follower {
         cluster: cluster.clone(),
-        facts,
+        receiver,
         filter,
         seen,
         pending: VecDeque::new(),
         follow: query.follow,
     };
-    let first = into_lists(kept, &state, state.revision);
+    let first = into_lists(stored, &state, state.revision);
     Ok(stream::unfold((first, follower), |(mut pending, mut follower)| async move {
         if pending.is_empty() {
             pending = follower.next().await?;
@@ -84,7 +89,7 @@ pub fn events(
     }))
 }
 
-/// Cuts a list into messages; an empty one is one message.
+/// Splits events into lists that each fit in a message. No events yield one empty list.
 fn into_lists(events: Vec<Arc<Event>>, state: &State, revision: Revision) -> VecDeque<EventList> {
     let list = |events: &[Arc<Event>]| EventList {
         items: events.iter().map(|event| views::event(state, event)).collect(),
@@ -100,54 +105,54 @@ fn into_lists(events: Vec<Arc<Event>>, state: &State, revision: Revision) -> Vec
 
 struct Follower {
     cluster: Cluster,
-    facts: Receiver<Facts>,
+    receiver: Receiver<EventBatch>,
     filter: Filter,
-    /// Everything up to this revision was given.
+    /// All events up to this revision have been returned.
     seen: Revision,
     pending: VecDeque<EventList>,
     follow: bool,
 }
 
 impl Follower {
-    /// Waits for facts that pass the filter; none when there will be no more.
+    /// Waits for new events that match the filter. Returns `None` when the stream ends.
     async fn next(&mut self) -> Option<VecDeque<EventList>> {
         if !self.follow {
             return None;
         }
         loop {
-            let fresh: Vec<Arc<Event>> = match self.facts.recv().await {
+            let new_events: Vec<Arc<Event>> = match self.receiver.recv().await {
                 Ok(batch) => {
                     let seen = self.seen;
                     let newest = batch.iter().map(|event| event.revision).max().unwrap_or(seen);
                     self.seen = seen.max(newest);
-                    let new = |event: &&Arc<Event>| event.revision > seen && self.filter.passes(event);
+                    let new = |event: &&Arc<Event>| event.revision > seen && self.filter.matches(event);
                     batch.iter().filter(new).cloned().collect()
                 }
                 Err(RecvError::Lagged(_)) => {
                     let state = self.cluster.snapshot();
-                    let kept = self.filter.kept(&state, self.seen);
+                    let stored = self.filter.stored_events(&state, self.seen);
                     self.seen = self.seen.max(state.revision);
-                    kept
+                    stored
                 }
                 Err(RecvError::Closed) => return None,
             };
-            if !fresh.is_empty() {
+            if !new_events.is_empty() {
                 let state = self.cluster.snapshot();
-                self.pending.extend(into_lists(fresh, &state, self.seen));
+                self.pending.extend(into_lists(new_events, &state, self.seen));
                 return Some(std::mem::take(&mut self.pending));
             }
         }
     }
 }
 
-/// Which facts a caller asked for and may see.
+/// Selects the events that the caller requested and may access.
 struct Filter {
     caller: Caller,
     namespace: Option<String>,
-    /// A job or a node, or two that share a name; none: all.
+    /// A job, a node, or both if they have the same name. `None` matches all events.
     subject: Option<(Option<JobKey>, Option<NodeId>)>,
     severity: Severity,
-    /// None: all.
+    /// Empty matches all kinds.
     kinds: Vec<EventKind>,
     since: Timestamp,
 }
@@ -176,8 +181,8 @@ impl Filter {
         })
     }
 
-    fn kept(&self, state: &State, after: Revision) -> Vec<Arc<Event>> {
-        let passes = |event: &&Arc<Event>| event.revision > after && self.passes(event);
+    fn stored_events(&self, state: &State, after: Revision) -> Vec<Arc<Event>> {
+        let passes = |event: &&Arc<Event>| event.revision > after && self.matches(event);
         let mut events: Vec<Arc<Event>> = match &self.subject {
             Some((Some(key), None)) => state.events_of_job(key).filter(passes).cloned().collect(),
             _ => state.all_events().filter(passes).cloned().collect(),
@@ -186,50 +191,51 @@ impl Filter {
         events
     }
 
-    fn passes(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let is_of_kind = self.kinds.is_empty() || self.kinds.contains(&event.kind);
-        is_of_kind && event.severity >= self.severity && event.time >= self.since && self.may_see(event)
+        is_of_kind && event.severity >= self.severity && event.time >= self.since && self.matches_scope(event)
     }
 
-    fn may_see(&self, event: &Event) -> bool {
+    fn matches_scope(&self, event: &Event) -> bool {
         let job = event.subject.job.as_ref();
-        let seen = match job {
+        let is_visible = match job {
             Some(job) => {
-                self.caller.sees(&job.namespace)
+                self.caller.can_access(&job.namespace)
                     && self.namespace.as_ref().is_none_or(|only| *only == job.namespace)
             }
-            // What concerns no job concerns the machines, which belong to nobody's namespace.
+            // Events without a job are cluster-wide, so callers that are restricted to a namespace cannot see
+            // them.
             None => self.caller.namespace.is_none(),
         };
-        let asked = self.subject.as_ref().is_none_or(|(key, node)| {
+        let matches_subject = self.subject.as_ref().is_none_or(|(key, node)| {
             let of_job =
                 |key: &JobKey| job.is_some_and(|job| job.job == key.name && job.namespace == key.namespace);
             key.as_ref().is_some_and(of_job) || (node.is_some() && event.subject.node == *node)
         });
-        seen && asked
+        is_visible && matches_subject
     }
 }
 
 fn kind(word: &str) -> Result<EventKind, Error> {
-    EventKind::from_word(word)
-        .ok_or_else(|| unknown("kind", word, EventKind::ALL.iter().map(|kind| kind.word())))
+    EventKind::from_name(word)
+        .ok_or_else(|| unknown("kind", word, EventKind::ALL.iter().map(|kind| kind.as_str())))
 }
 
 fn severity(word: &str) -> Result<Severity, Error> {
     if word.is_empty() {
         return Ok(Severity::Info);
     }
-    let found = Severity::ALL.into_iter().find(|severity| severity.word() == word);
-    found.ok_or_else(|| unknown("severity", word, Severity::ALL.into_iter().map(Severity::word)))
+    let found = Severity::ALL.into_iter().find(|severity| severity.as_str() == word);
+    found.ok_or_else(|| unknown("severity", word, Severity::ALL.into_iter().map(Severity::as_str)))
 }
 
-/// Refuses a word that is none of these.
-fn unknown(what: &str, word: &str, words: impl Iterator<Item = &'static str> + Clone) -> Error {
+/// Returns the error for a filter value that is not in `words`.
+fn unknown(field: &str, word: &str, words: impl Iterator<Item = &'static str> + Clone) -> Error {
     let hint = match nearest(word, words.clone()) {
         Some(near) => did_you_mean(near),
-        None => format!("there are: {}", words.collect::<Vec<_>>().join(", ")),
+        None => format!("valid values: {}", words.collect::<Vec<_>>().join(", ")),
     };
-    Error::new(Kind::Invalid, format!("no event has the {what} `{word}`")).hint(hint)
+    Error::new(Kind::Invalid, format!("unknown event {field} `{word}`")).hint(hint)
 }
 
 fn subject(
@@ -241,12 +247,12 @@ fn subject(
     let key = JobKey::new(caller.namespace(namespace)?, name);
     let job = state.jobs.get(&key).map(|record| record.key.as_ref().clone());
     let id: Option<NodeId> = name.parse().ok();
-    // A node's name may have had several holders; the newest is meant.
+    // Several nodes may have had this name. Use the most recently registered one.
     let named =
         state.nodes.iter().filter(|(node, record)| record.identity.name == name || Some(**node) == id);
     let node = named.max_by_key(|(_, record)| record.registered_at).map(|(node, _)| *node);
     if job.is_none() && node.is_none() {
-        let message = format!("there is no job and no node `{name}`");
+        let message = format!("job or node `{name}` not found");
         let nodes = state.nodes.iter().map(|(_, record)| record.identity.name.as_str());
         let hint = match resolve::nearest(name, nodes) {
             Some(node) => format!("did you mean node `{node}`?"),

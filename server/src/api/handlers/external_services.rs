@@ -1,72 +1,75 @@
 //! Lists and explains the systemd units and containers that nodes monitor but minijob does not manage.
 
 use proto::error::Error;
-use proto::model::{Event, NeighbourState};
-use proto::view::{NeighbourList, NeighbourView, Sentence, Story};
+use proto::model::{Event, MonitoredState};
+use proto::view::{Explanation, ExplanationLine, MonitoredList, MonitoredView};
 use server_core::state::State;
 
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
 
-/// Lists all that nodes look at without running it: what is down first, then by name.
+/// Lists the monitored resources of all nodes. Those that are down come first, then the rest by name.
 ///
 /// # Errors
-/// Forbidden.
-pub fn list_neighbours(cluster: &Cluster, caller: &Caller) -> Result<NeighbourList, Error> {
-    caller.need(Capability::Read)?;
+/// `forbidden` without the `read` capability.
+pub fn list_monitored(cluster: &Cluster, caller: &Caller) -> Result<MonitoredList, Error> {
+    caller.require(Capability::Read)?;
     let state = cluster.snapshot();
-    let mut items: Vec<NeighbourView> = all(&state).collect();
+    let mut items: Vec<MonitoredView> = all(&state).collect();
     items.sort_by(|one, other| {
-        let order = |it: &NeighbourView| {
-            (it.neighbour.state != NeighbourState::Down, it.neighbour.name.clone(), it.node_name.clone())
+        let order = |it: &MonitoredView| {
+            (it.monitored.state != MonitoredState::Down, it.monitored.name.clone(), it.node_name.clone())
         };
         order(one).cmp(&order(other))
     });
-    Ok(NeighbourList { items, next: None, revision: state.revision, warnings: Vec::new() })
+    Ok(MonitoredList { items, next: None, revision: state.revision, warnings: Vec::new() })
 }
 
-fn all(state: &State) -> impl Iterator<Item = NeighbourView> {
+fn all(state: &State) -> impl Iterator<Item = MonitoredView> {
     state.nodes.iter().flat_map(|(id, record)| {
-        record.neighbours.iter().map(move |one| NeighbourView {
+        record.monitored.iter().map(move |one| MonitoredView {
             node: *id,
             node_name: record.identity.name.clone(),
-            neighbour: one.clone(),
+            monitored: one.clone(),
         })
     })
 }
 
-/// Tells the story of what has this name on any node; none: nothing has it.
-pub(super) fn why(state: &State, name: &str) -> Option<Story> {
-    let found: Vec<NeighbourView> = all(state).filter(|one| one.neighbour.name == name).collect();
+/// Explains the state of the monitored resources named `name` on all nodes. Returns `None` if there are none.
+pub(super) fn why(state: &State, name: &str) -> Option<Explanation> {
+    let found: Vec<MonitoredView> = all(state).filter(|one| one.monitored.name == name).collect();
     let first = found.first()?;
-    let told = |one: &NeighbourView| {
-        let NeighbourView { node_name, neighbour, .. } = one;
-        match neighbour.state {
-            NeighbourState::Down => neighbour.trouble(node_name),
-            state => format!("{name} on {node_name} is {}", state.word()),
+    let describe = |one: &MonitoredView| {
+        let MonitoredView { node_name, monitored, .. } = one;
+        match monitored.state {
+            MonitoredState::Down => monitored.down_message(node_name),
+            state => format!("{name} on {node_name} is {}", state.as_str()),
         }
     };
     let is_about = |event: &&std::sync::Arc<Event>| event.subject.task.as_deref() == Some(name);
-    let mut past: Vec<Sentence> = found
+    let mut past: Vec<ExplanationLine> = found
         .iter()
         .flat_map(|one| state.events.of_node(one.node).filter(is_about))
-        .map(|event| Sentence::new(Some(event.time), event.message.clone()))
+        .map(|event| ExplanationLine::new(Some(event.time), event.message.clone()))
         .collect();
     past.sort_by_key(|sentence| sentence.at);
-    let present = found.iter().map(|one| Sentence::new(Some(one.neighbour.since), told(one)));
-    let place = match first.neighbour.kind {
-        proto::model::NeighbourKind::Container => format!("`docker logs {name}`"),
-        proto::model::NeighbourKind::Unit => format!("`journalctl -u {name}`"),
-        proto::model::NeighbourKind::Disk => format!("`df -h {name}`"),
-        proto::model::NeighbourKind::Certificate => "`journalctl -u minijob-agent`".to_owned(),
+    let present = found.iter().map(|one| ExplanationLine::new(Some(one.monitored.since), describe(one)));
+    let command = match first.monitored.kind {
+        proto::model::MonitoredKind::Container => format!("`docker logs {name}`"),
+        proto::model::MonitoredKind::Unit => format!("`journalctl -u {name}`"),
+        proto::model::MonitoredKind::Disk => format!("`df -h {name}`"),
+        proto::model::MonitoredKind::Certificate => "`journalctl -u minijob-agent`".to_owned(),
     };
-    let next = format!("minijob looks at it and does not run it; {place} on {} shows more", first.node_name);
-    Some(Story {
+    let next = format!(
+        "minijob monitors this resource but does not manage it; run {command} on {} for details",
+        first.node_name
+    );
+    Some(Explanation {
         name: name.to_owned(),
-        headline: told(first),
+        headline: describe(first),
         past,
         present: present.collect(),
-        next: vec![Sentence::new(None, next)],
+        next: vec![ExplanationLine::new(None, next)],
         revision: state.revision,
     })
 }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName};
-use proto::view::Written;
-use proto::wire::v1::{self, answer, ask, read_digests};
+use proto::view::WriteResult;
+use proto::wire::v1::{self, agent_request, agent_response, read_digests};
 use server_core::state::Kind;
-use server_core::state::images::{Digests, askable, kept, known};
+use server_core::state::images::{Digests, pinnable, pinned_digests, resolver_nodes};
 
 use super::jobs::{with_placement, write_job};
-use super::versions::own;
+use super::versions::resolve_key;
 use super::{Caller, Capability, resolve};
 use crate::cluster::Cluster;
 use crate::sessions::{AgentRequest, Hub};
@@ -22,102 +22,105 @@ const DIGEST_TIMEOUT: Duration = Duration::from_millis(3500);
 /// Maximum nodes asked for a digest, one after another. The first may lack registry credentials.
 const DIGEST_NODES: usize = 3;
 
-/// What became of a question for images.
+/// The result of resolving image tags.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
-    /// What they are now.
-    pub(super) known: Digests,
-    /// Of the others why nobody can say.
-    pub(super) unknown: BTreeMap<String, String>,
+pub(super) struct Resolution {
+    pub(super) resolved: Digests,
+    /// The unresolved images, each with the reason.
+    pub(super) failed: BTreeMap<String, String>,
 }
 
-impl Answers {
-    /// Takes what a node says of images that are still open.
-    fn take(&mut self, mut told: v1::Digests) {
-        for (image, why) in std::mem::take(&mut self.unknown) {
-            let digest = told.known.remove(&image);
+impl Resolution {
+    /// Merges a node's response for the images that are still unresolved.
+    fn merge(&mut self, mut response: v1::Digests) {
+        for (image, reason) in std::mem::take(&mut self.failed) {
+            let digest = response.resolved.remove(&image);
             match digest.filter(|digest| ImageName::parse(&format!("{image}@{digest}")).is_ok()) {
-                Some(digest) => drop(self.known.insert(image, digest)),
+                Some(digest) => drop(self.resolved.insert(image, digest)),
                 None => {
-                    let why = told.unknown.remove(&image).unwrap_or(why);
-                    self.unknown.insert(image, why);
+                    let reason = response.failed.remove(&image).unwrap_or(reason);
+                    self.failed.insert(image, reason);
                 }
             }
         }
     }
 }
 
-/// Asks what images are now, with who pulls them where a job says so. A node that cannot say it of one leaves it to the next: another may know its registry.
-/// All of it takes `DIGEST_TIMEOUT` at most.
-pub(super) async fn look_up(
+/// Resolves images to digests, using the job's credentials where it has any. Images that one node cannot
+/// resolve are tried on the next, which may have access to the registry. Takes at most `DIGEST_TIMEOUT` in
+/// total.
+pub(super) async fn resolve_digests(
     cluster: &Cluster,
     hub: &Hub,
     job: &JobKey,
     images: BTreeMap<String, Option<Auth>>,
-) -> Answers {
-    let nobody = "no node has a container engine that answers";
-    let unknown = images.keys().map(|image| (image.clone(), nobody.to_owned())).collect();
-    let mut answers = Answers { known: Digests::new(), unknown };
+) -> Resolution {
+    let no_docker = "no node has a responding Docker daemon";
+    let failed = images.keys().map(|image| (image.clone(), no_docker.to_owned())).collect();
+    let mut resolution = Resolution { resolved: Digests::new(), failed };
     if images.is_empty() {
-        return answers;
+        return resolution;
     }
-    let until = Instant::now() + DIGEST_TIMEOUT;
-    for node in askable(&cluster.snapshot(), job, DIGEST_NODES) {
-        let open = images.iter().filter(|(image, _)| answers.unknown.contains_key(*image));
-        let asked = open.map(|(name, auth)| {
+    let deadline = Instant::now() + DIGEST_TIMEOUT;
+    for node in resolver_nodes(&cluster.snapshot(), job, DIGEST_NODES) {
+        let unresolved = images.iter().filter(|(image, _)| resolution.failed.contains_key(*image));
+        let requested = unresolved.map(|(name, auth)| {
             let auth = auth.clone().map(|Auth { username, password }| v1::Auth { username, password });
             read_digests::Image { name: name.clone(), auth }
         });
-        let kind = ask::Kind::Digests(v1::ReadDigests { images: asked.collect() });
-        let question = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
-        let left = until.saturating_duration_since(Instant::now());
-        match tokio::time::timeout(left, hub.ask(node, &question, left)).await {
-            Ok(Ok(answer::Kind::Digests(told))) => answers.take(told),
-            Ok(Err(error)) => answers.unknown.values_mut().for_each(|why| why.clone_from(&error.message)),
+        let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
+        let agent_request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match tokio::time::timeout(remaining, hub.call(node, &agent_request, remaining)).await {
+            Ok(Ok(agent_response::Kind::Digests(response))) => resolution.merge(response),
+            Ok(Err(error)) => {
+                resolution.failed.values_mut().for_each(|reason| reason.clone_from(&error.message))
+            }
             Ok(Ok(_)) | Err(_) => {}
         }
-        if answers.unknown.is_empty() || until <= Instant::now() {
+        if resolution.failed.is_empty() || deadline <= Instant::now() {
             break;
         }
     }
-    answers
+    resolution
 }
 
-/// Has a job run what the tags of its images mean now, at the pace of any change, or all together. Nothing changes when it does.
+/// Resolves a job's image tags again and deploys any newer images, one allocation at a time or all at once.
+/// Changes nothing if the images are current.
 ///
 /// # Errors
-/// Forbidden; not found, with the nearest name; refused when the job is stopped, or has no image that a tag names for good; unavailable when
-/// nobody can say what they are; and those of [`Cluster::write`].
+/// `forbidden`, `not_found`, `refused` if the job is stopped or has no pinnable image, `unavailable` if the
+/// tags cannot be resolved, or an error of [`Cluster::write`].
 pub async fn renew_images(
     (cluster, hub): (&Cluster, &Hub),
     caller: &Caller,
     request: RequestId,
     key: &JobKey,
     at_once: bool,
-) -> Result<Written, Error> {
-    caller.need(Capability::Submit)?;
-    let key = own(caller, key)?;
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Submit)?;
+    let key = resolve_key(caller, key)?;
     let state = cluster.snapshot();
     let job = resolve::job(&state, caller, &key)?.current().job.clone();
-    let images = kept(&job);
+    let images = pinnable(&job);
     if images.is_empty() {
-        let message = format!("job `{key}` has no image that would have to be asked for");
+        let message = format!("job `{key}` has no image tag to resolve");
         let hint = format!(
-            "with `pull: always` a plain `minijob restart {}` takes the newest, and a digest always means the same",
+            "with `pull: always`, a plain `minijob restart {}` pulls the newest image; an image named by digest never changes",
             key.name
         );
         return Err(Error::new(ErrorKind::Refused, message).hint(hint));
     }
-    let Answers { known: digests, unknown } = look_up(cluster, hub, &key, images).await;
-    // What never had a digest, such as an image that was loaded on its node, stands in nobody's way.
-    let had = known(&job);
-    if let Some((image, why)) =
-        unknown.iter().find(|(image, _)| digests.is_empty() || had.contains_key(*image))
+    let Resolution { resolved: digests, failed } = resolve_digests(cluster, hub, &key, images).await;
+    // Tolerate failures for images that never had a digest, such as those loaded directly on a node.
+    let pinned = pinned_digests(&job);
+    if let Some((image, reason)) =
+        failed.iter().find(|(image, _)| digests.is_empty() || pinned.contains_key(*image))
     {
-        let message = format!("nobody can say what {image} is now: {why}");
+        let message = format!("cannot resolve image {image}: {reason}");
         return Err(Error::new(ErrorKind::Unavailable, message).hint("nothing was restarted"));
     }
     let kind = Kind::RenewImages { key: key.clone(), at_once, digests };
-    let written = write_job(cluster, caller, request, &key, kind).await?;
-    Ok(with_placement(cluster, &key, written).await)
+    let result = write_job(cluster, caller, request, &key, kind).await?;
+    Ok(with_placement(cluster, &key, result).await)
 }

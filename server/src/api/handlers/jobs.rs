@@ -6,10 +6,10 @@ use std::time::Duration;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
-use proto::view::{JobList, JobStatus, Placement, Written};
+use proto::view::{JobList, JobStatus, Placement, WriteResult};
 use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 
-use super::images::look_up;
+use super::images::resolve_digests;
 use super::{Caller, Capability, Wait, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
@@ -20,113 +20,116 @@ const PLACEMENT_WAIT: Duration = Duration::from_secs(2);
 /// Maximum size of the message that is stored with each job version.
 const VERSION_MESSAGE_BYTES: usize = 4 << 10;
 
-/// A job to submit.
+/// A request to submit a job.
 #[derive(Clone, Debug)]
 pub struct PutJob {
-    /// The same id twice is one write.
+    /// The idempotency key.
     pub request: RequestId,
-    /// What is asked for; an empty namespace is the caller's own.
+    /// An empty namespace means the caller's own namespace.
     pub job: Job,
-    /// Refused unless the job is at this version; 0: there must be none.
+    /// Rejects the write unless the job is at this version. 0 requires that the job does not exist.
     pub expected: Option<JobVersion>,
-    /// What the person says about it.
+    /// A comment that is stored with the version.
     pub message: String,
 }
 
-/// Submits a job, and says where it was placed if the scheduler answers within `PLACEMENT_WAIT`.
+/// Submits a job. The result includes the placement if the scheduler finishes within `PLACEMENT_WAIT`.
 ///
-/// The same description twice changes nothing; a stopped job starts again. Images that are new to the job run as their tags mean them now, on all nodes; this asks
-/// registries, for `DIGEST_TIMEOUT` at most.
+/// Submitting an unchanged job does nothing, unless the job is stopped, in which case it starts again. New
+/// images are pinned to their current digests, which takes at most `DIGEST_TIMEOUT`.
 ///
 /// # Errors
-/// Forbidden; invalid or too large beyond the limits; conflict when the job is at another version than expected; and those of
-/// [`Cluster::write`].
+/// `forbidden`, `invalid` or `too_large` if the job fails validation, `conflict` if it is not at the expected
+/// version, or an error of [`Cluster::write`].
 pub async fn put_job(
     (cluster, hub): (&Cluster, &Hub),
     caller: &Caller,
     put: PutJob,
-) -> Result<Written, Error> {
+) -> Result<WriteResult, Error> {
     let mut job = check_job(caller, put.job)?;
-    let most = VERSION_MESSAGE_BYTES;
-    if put.message.len() > most {
-        return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {most} bytes")));
+    let max = VERSION_MESSAGE_BYTES;
+    if put.message.len() > max {
+        return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
     }
-    let by_tag = keep_images(cluster, hub, &mut job).await;
+    let unpinned_images = pin_images(cluster, hub, &mut job).await;
     let key = job.key.clone();
     let kind = Kind::PutJob { job: Box::new(job), expected: put.expected, message: put.message };
-    let written = written(cluster.write(&caller.actor, put.request, kind).await?)?;
-    Ok(with_placement(cluster, &key, Written { by_tag, ..written }).await)
+    let result = write_result(cluster.write(&caller.actor, put.request, kind).await?)?;
+    Ok(with_placement(cluster, &key, WriteResult { unpinned_images, ..result }).await)
 }
 
-/// Notes in a job which images its tags mean, as far as they are new to it, and returns those of which nobody can say it, with why.
-async fn keep_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<String, String> {
+/// Pins the job's new images to their current digests. Returns the images that could not be resolved, each
+/// with the reason.
+async fn pin_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<String, String> {
     if images::all(job).is_empty() {
         return BTreeMap::new();
     }
     let state = cluster.snapshot();
-    let present = state.jobs.get(&job.key).map(|record| &*record.current().job);
-    let mut new = images::carry_over(present, job);
-    // A job that comes back as it was shown has no passwords. What cannot be filled in is refused when it is written.
-    if let Ok(full) = passwords::kept(job.clone(), present) {
-        new = images::kept(&full).into_iter().filter(|(image, _)| new.contains_key(image)).collect();
+    let current = state.jobs.get(&job.key).map(|record| &*record.current().job);
+    let mut new = images::carry_over(current, job);
+    // An exported job has its passwords hidden, so restore them for the lookup. If that fails, the write
+    // reports the error.
+    if let Ok(full) = passwords::unredact(job.clone(), current) {
+        new = images::pinnable(&full).into_iter().filter(|(image, _)| new.contains_key(image)).collect();
     }
-    let answers = look_up(cluster, hub, &job.key, new).await;
-    images::record(job, &answers.known);
-    answers.unknown
+    let resolution = resolve_digests(cluster, hub, &job.key, new).await;
+    images::pin(job, &resolution.resolved);
+    resolution.failed
 }
 
-/// Adds where a version was placed, if the scheduler answers within `PLACEMENT_WAIT`.
-pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut written: Written) -> Written {
-    let shown = cluster.considered(key, written.revision, PLACEMENT_WAIT).await;
-    let state = shown.unwrap_or_else(|| cluster.snapshot());
-    written.placement = placement(&state, key, &written);
-    written
+/// Adds the placement to `result`, after waiting up to `PLACEMENT_WAIT` for the scheduler.
+pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut result: WriteResult) -> WriteResult {
+    let scheduled = cluster.wait_until_evaluated(key, result.revision, PLACEMENT_WAIT).await;
+    let state = scheduled.unwrap_or_else(|| cluster.snapshot());
+    result.placement = placement(&state, key, &result);
+    result
 }
 
-/// Fills in the namespace of a job and checks that it may be submitted, without submitting it.
+/// Fills in the job's namespace and checks that the caller may submit it.
 ///
 /// # Errors
-/// Forbidden; invalid or too large beyond the limits.
+/// `forbidden`, or `invalid` or `too_large` if the job fails validation.
 pub fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
-    caller.need(Capability::Submit)?;
+    caller.require(Capability::Submit)?;
     job.key.namespace = caller.namespace(&job.key.namespace)?;
     jobspec::validate::validate(&job).map_err(|invalid| invalid.into_error(&job))?;
     Ok(job)
 }
 
-/// Says where a version was placed; none when somebody has submitted another meanwhile.
-fn placement(state: &State, key: &JobKey, written: &Written) -> Option<Placement> {
-    let record = state.jobs.get(key).filter(|record| record.current().version == written.version)?;
-    Some(views::placement(state, record, written.revision))
+/// Returns the placement of the written version, or `None` if a newer version has been submitted since.
+fn placement(state: &State, key: &JobKey, result: &WriteResult) -> Option<Placement> {
+    let record = state.jobs.get(key).filter(|record| record.current().version == result.version)?;
+    Some(views::placement(state, record, result.revision))
 }
 
-/// Stops a job; with `purge` it is also forgotten once everything has ended. Stopping a stopped job changes nothing.
+/// Stops a job. With `purge`, the job is also deleted once all allocations are terminal. Stopping a stopped
+/// job changes nothing.
 ///
 /// # Errors
-/// Forbidden; not found, with the nearest name; and those of [`Cluster::write`].
+/// `forbidden`, `not_found`, or an error of [`Cluster::write`].
 pub async fn stop_job(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     key: JobKey,
     purge: bool,
-) -> Result<Written, Error> {
-    caller.need(Capability::Submit)?;
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Submit)?;
     let key = JobKey::new(caller.namespace(&key.namespace)?, key.name);
     let kind = Kind::StopJob { key: key.clone(), purge };
     write_job(cluster, caller, request, &key, kind).await
 }
 
-/// Writes about a job that must exist: one that does not is refused with the nearest name.
+/// Writes a command for an existing job. If the job does not exist, the error suggests the closest name.
 pub(super) async fn write_job(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     key: &JobKey,
     kind: Kind,
-) -> Result<Written, Error> {
+) -> Result<WriteResult, Error> {
     match cluster.write(&caller.actor, request, kind).await {
-        Ok(outcome) => written(outcome),
+        Ok(outcome) => write_result(outcome),
         Err(error) if error.kind == ErrorKind::NotFound => {
             let state = cluster.snapshot();
             Err(resolve::job(&state, caller, key).err().unwrap_or(error))
@@ -135,44 +138,46 @@ pub(super) async fn write_job(
     }
 }
 
-pub(super) fn written(outcome: Outcome) -> Result<Written, Error> {
+pub(super) fn write_result(outcome: Outcome) -> Result<WriteResult, Error> {
     match outcome {
         Outcome::Written { changed, version, revision } => {
-            Ok(Written { changed, version, revision, ..Written::default() })
+            Ok(WriteResult { changed, version, revision, ..WriteResult::default() })
         }
-        other => Err(Error::new(ErrorKind::Internal, format!("a write was answered with {other:?}"))),
+        other => Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}"))),
     }
 }
 
-/// Lists the jobs of a namespace, the unhealthy first; an empty one means all that the caller may see.
+/// Lists the jobs of a namespace, with unhealthy jobs first. An empty namespace means all that the caller may
+/// access.
 ///
 /// # Errors
-/// Forbidden.
+/// `forbidden` without the `read` capability or access to the namespace.
 pub async fn list_jobs(
     cluster: &Cluster,
     caller: &Caller,
     namespace: &str,
     wait: Wait,
 ) -> Result<JobList, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
     let state = wait.snapshot(cluster).await;
-    let asked = |namespace: &String| only.as_ref().is_none_or(|only| only == namespace);
-    let shown = |record: &JobRecord| asked(&record.key.namespace) && caller.sees(&record.key.namespace);
-    Ok(views::job_list(&state, shown, cluster.now()))
+    let is_requested = |namespace: &String| only.as_ref().is_none_or(|only| only == namespace);
+    let is_listed =
+        |record: &JobRecord| is_requested(&record.key.namespace) && caller.can_access(&record.key.namespace);
+    Ok(views::job_list(&state, is_listed, cluster.now()))
 }
 
-/// Shows everything about one job.
+/// Returns the detailed status of a job.
 ///
 /// # Errors
-/// Forbidden; not found, with the nearest name.
+/// `forbidden`, or `not_found` with the closest name.
 pub async fn job_status(
     cluster: &Cluster,
     caller: &Caller,
     key: JobKey,
     wait: Wait,
 ) -> Result<JobStatus, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let key = JobKey::new(caller.namespace(&key.namespace)?, key.name);
     let state = wait.snapshot(cluster).await;
     resolve::job(&state, caller, &key).map(|record| views::job_status(&state, record, cluster.now()))

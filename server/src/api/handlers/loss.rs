@@ -7,57 +7,60 @@ use proto::ids::NodeId;
 use proto::model::{Job, Liveness};
 use proto::view::LossView;
 use server_core::scheduler::simulate_loss;
-use server_core::state::{Refusal, State};
+use server_core::state::{Rejection, State};
 
 use super::jobs::check_job;
 use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 
-/// Nodes that are taken to be lost.
+/// The nodes whose loss is simulated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lost {
-    /// By name, id or the unique beginning of one.
+pub struct LostNodes {
+    /// Names, IDs or unique ID prefixes.
     pub nodes: Vec<String>,
-    /// All nodes of these failure domains that are up.
+    /// Failure domains whose live nodes are all lost.
     pub domains: Vec<String>,
 }
 
-/// Says what would become of everything if nodes were lost, after `jobs` had been submitted: by the decisions of the real thing, on a copy
-/// of the state. Nothing is written.
+/// Simulates submitting `jobs` and then losing nodes. Runs the real scheduler on a copy of the state and
+/// writes nothing.
 ///
 /// # Errors
-/// Forbidden; invalid where no node is named; not found, with the nearest name; refused for a node that is down already; those of
-/// submitting the jobs.
+/// `forbidden`, `invalid` if no node is given, `not_found`, `refused` if a node is already down, or any error
+/// from submitting the jobs.
 pub async fn plan_loss(
     cluster: &Cluster,
     caller: &Caller,
-    lost: &Lost,
+    lost: &LostNodes,
     jobs: Vec<Job>,
 ) -> Result<LossView, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let jobs = jobs.into_iter().map(|job| check_job(caller, job)).collect::<Result<Vec<_>, _>>()?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     let nodes = nodes_of(&state, lost)?;
-    // As much work as placing all that they run, and others wait for this thread.
-    let shown = state.clone();
-    let decided = tokio::task::spawn_blocking(move || {
-        let told = simulate_loss(&state, jobs, &nodes, now)?;
-        Ok((told, nodes))
+    // This is as expensive as placing all allocations of the lost nodes, so keep it off the async threads.
+    let original = state.clone();
+    let simulation = tokio::task::spawn_blocking(move || {
+        let outcome = simulate_loss(&state, jobs, &nodes, now)?;
+        Ok((outcome, nodes))
     });
     let stopped = |_| Error::new(Kind::Unavailable, "the server is stopping");
-    let (told, nodes) = decided.await.map_err(stopped)?.map_err(|refusal: Refusal| Error::from(refusal))?;
-    Ok(views::loss(&shown, &nodes, &told, |namespace| caller.sees(namespace)))
+    let (outcome, nodes) =
+        simulation.await.map_err(stopped)?.map_err(|refusal: Rejection| Error::from(refusal))?;
+    Ok(views::loss(&original, &nodes, &outcome, |namespace| caller.can_access(namespace)))
 }
 
-fn nodes_of(state: &State, lost: &Lost) -> Result<BTreeSet<NodeId>, Error> {
+fn nodes_of(state: &State, lost: &LostNodes) -> Result<BTreeSet<NodeId>, Error> {
     let mut nodes = BTreeSet::new();
     for text in &lost.nodes {
         let node = resolve::node(state, text)?;
         let name = &node.identity.name;
         if node.liveness == Liveness::Down {
-            let error = Error::new(Kind::Refused, format!("node `{name}` is down already"));
-            return Err(error.hint("`minijob status --failing` shows what waits for a place since"));
+            let error = Error::new(Kind::Refused, format!("node `{name}` is already down"));
+            return Err(
+                error.hint("run `minijob status --failing` to see the jobs that are waiting for placement")
+            );
         }
         nodes.insert(node.identity.id);
     }
@@ -70,7 +73,7 @@ fn nodes_of(state: &State, lost: &Lost) -> Result<BTreeSet<NodeId>, Error> {
         }
     }
     if nodes.is_empty() {
-        let error = Error::new(Kind::Invalid, "no node is named that could be lost");
+        let error = Error::new(Kind::Invalid, "no node was specified");
         return Err(error.hint("`minijob node status` lists all nodes"));
     }
     Ok(nodes)
@@ -81,6 +84,8 @@ fn no_domain(state: &State, domain: &str) -> Error {
     let known = state.nodes.iter().filter_map(|(_, node)| node.identity.failure_domain.as_deref());
     match resolve::nearest(domain, known) {
         Some(name) => error.hint(format!("did you mean `{name}`?")),
-        None => error.hint("`minijob node status NODE` shows the domain of a node, agent.yml has it"),
+        None => {
+            error.hint("`minijob node status NODE` shows a node's failure domain, which is set in agent.yml")
+        }
     }
 }

@@ -5,41 +5,48 @@ use std::time::Duration;
 use proto::error::Error;
 use proto::ids::{NodeId, RequestId};
 use proto::model::Liveness;
-use proto::view::Written;
+use proto::view::WriteResult;
 use server_core::state::Kind;
 use tokio::time::timeout;
 
-use super::jobs::written;
+use super::jobs::write_result;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
 
-/// Lets everything be replaced now that was lost with many nodes at once. Where nothing is held nothing changes.
+/// Ends the reschedule pause, so that all lost allocations are replaced now. Changes nothing if rescheduling
+/// is not paused.
 ///
 /// # Errors
-/// Forbidden; and those of [`Cluster::write`].
-pub async fn release_brake(cluster: &Cluster, caller: &Caller, request: RequestId) -> Result<Written, Error> {
-    caller.need(Capability::Operator)?;
-    until_known(cluster).await;
-    written(cluster.write(&caller.actor, request, Kind::ReleaseLost).await?)
+/// `forbidden`, or an error of [`Cluster::write`].
+pub async fn resume_rescheduling(
+    cluster: &Cluster,
+    caller: &Caller,
+    request: RequestId,
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Operator)?;
+    wait_for_pending_expiries(cluster).await;
+    write_result(cluster.write(&caller.actor, request, Kind::ResumeRescheduling).await?)
 }
 
-/// From the end of a lease until the state says so.
-const SAID_WITHIN: Duration = Duration::from_millis(500);
+/// Time allowed for a lease expiry to be committed to the state.
+const EXPIRY_COMMIT_MARGIN: Duration = Duration::from_millis(500);
 
-/// Waits until all that the brake was pulled for is lost or back. It is pulled when the first lease is over and those of the others are within half of one:
-/// what is lost after the order would pull it anew.
-async fn until_known(cluster: &Cluster) {
+/// Waits until every node that triggered the pause is either marked down or has had time to reconnect.
+///
+/// The pause starts when the first lease expires and the other leases are within half a timeout of expiring.
+/// A node that is marked down after the resume would start a new pause.
+async fn wait_for_pending_expiries(cluster: &Cluster) {
     let mut revisions = cluster.revisions();
     loop {
         revisions.mark_unchanged();
         let state = cluster.snapshot();
-        let Some(brake) = &state.brake else { return };
+        let Some(pause) = &state.reschedule_pause else { return };
         let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.liveness == Liveness::Up);
-        let known_at = brake.since.plus(state.settings.node_timeout / 2).plus(SAID_WITHIN);
-        let left = known_at.since(cluster.now());
-        if left.is_zero() || !brake.nodes.iter().any(is_up) {
+        let deadline = pause.since.plus(state.settings.node_timeout / 2).plus(EXPIRY_COMMIT_MARGIN);
+        let remaining = deadline.since(cluster.now());
+        if remaining.is_zero() || !pause.nodes.iter().any(is_up) {
             return;
         }
-        let _ = timeout(left, revisions.changed()).await;
+        let _ = timeout(remaining, revisions.changed()).await;
     }
 }

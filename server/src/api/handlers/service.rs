@@ -2,9 +2,9 @@
 
 use proto::error::{Error, Kind};
 use proto::ids::RequestId;
-use proto::model::Addition;
+use proto::model::ServiceOverlay;
 use proto::view::ServiceView;
-use proto::wire::v1::{self, ask};
+use proto::wire::v1::{self, agent_request};
 use server_core::state::{Alloc, State};
 
 use super::signal::SIGNAL_TIMEOUT;
@@ -13,12 +13,13 @@ use super::{Caller, Capability, TaskQuery, logs, resolve};
 use crate::cluster::Cluster;
 use crate::sessions::{AgentRequest, Hub};
 
-/// Replaces what a running task has added to a service, by the name that registries show; empty: the only one of its allocation. Nothing: it adds
-/// nothing any more. The same again changes nothing.
+/// Replaces the overlay of a running task's service. `service` is the registered name, and may be empty if
+/// the allocation has only one service. An empty overlay removes all added tags and metadata. The call is
+/// idempotent.
 ///
 /// # Errors
-/// Forbidden; invalid for what registries do not take; those of looking it up; `not_leader`; `unavailable` when the node is not connected or does
-/// not answer within 5 s.
+/// `forbidden`, `invalid` if the overlay exceeds the limits of registries, a lookup error, `not_leader`, or
+/// `unavailable` if the node is not connected or does not respond within 5 s.
 pub async fn set_service(
     cluster: &Cluster,
     hub: &Hub,
@@ -26,27 +27,28 @@ pub async fn set_service(
     request: RequestId,
     query: &TaskQuery,
     service: &str,
-    addition: Addition,
+    overlay: ServiceOverlay,
 ) -> Result<ServiceView, Error> {
-    caller.need(Capability::Submit)?;
-    if let Some(fault) = addition.fault() {
-        return Err(Error::new(Kind::Invalid, fault));
+    caller.require(Capability::Submit)?;
+    if let Some(problem) = overlay.error() {
+        return Err(Error::new(Kind::Invalid, problem));
     }
-    logs::leads(cluster, "tasks are reached")?;
+    logs::require_leader(cluster, "task operations")?;
     let state = cluster.snapshot();
     let alloc = resolve::running_alloc(&state, caller, &query.namespace, &query.alloc)?;
-    let (name, task) = offered(&state, alloc, service)?;
-    let to = running_task(&state, caller, &TaskQuery { task, ..query.clone() })?;
-    let Addition { tags, meta } = addition.clone();
-    let order = v1::SetService { task: to.task.clone(), service: name.clone(), tags, meta };
-    let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::SetService(order) };
-    hub.ask(to.node, &question, SIGNAL_TIMEOUT).await?;
-    let Addition { tags, meta } = addition;
-    Ok(ServiceView { alloc: to.alloc, task: to.task, service: name, tags, meta })
+    let (name, task) = find_service(&state, alloc, service)?;
+    let target = running_task(&state, caller, &TaskQuery { task, ..query.clone() })?;
+    let ServiceOverlay { tags, meta } = overlay.clone();
+    let payload = v1::SetService { task: target.task.clone(), service: name.clone(), tags, meta };
+    let agent_request =
+        AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::SetService(payload) };
+    hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
+    let ServiceOverlay { tags, meta } = overlay;
+    Ok(ServiceView { alloc: target.alloc, task: target.task, service: name, tags, meta })
 }
 
-/// Returns the service of an allocation that is meant, and the task that offers it.
-fn offered(state: &State, alloc: &Alloc, asked: &str) -> Result<(String, String), Error> {
+/// Resolves a service of an allocation. Returns its registered name and its task.
+fn find_service(state: &State, alloc: &Alloc, requested: &str) -> Result<(String, String), Error> {
     let version = state.jobs.get(&alloc.job).and_then(|record| record.version(alloc.version));
     let group = version.and_then(|version| version.job.groups.get(&*alloc.group));
     let services = group.into_iter().flat_map(|group| {
@@ -57,21 +59,21 @@ fn offered(state: &State, alloc: &Alloc, asked: &str) -> Result<(String, String)
     services.sort_unstable();
     let listed = || {
         let names: Vec<&str> = services.iter().map(|(name, _)| name.as_str()).collect();
-        format!("it has {}", names.join(", "))
+        format!("available services: {}", names.join(", "))
     };
-    let found = services.iter().find(|(name, _)| name == asked);
-    match (asked, services.as_slice()) {
+    let found = services.iter().find(|(name, _)| name == requested);
+    match (requested, services.as_slice()) {
         (_, []) => {
-            let error = Error::new(Kind::Refused, format!("{} offers no service", alloc.name()));
-            Err(error.hint("`services: [{port: http}]` of its job file makes one"))
+            let error = Error::new(Kind::Refused, format!("{} has no services", alloc.name()));
+            Err(error.hint("add one to the job file, for example `services: [{port: http}]`"))
         }
         ("", [one]) => Ok(one.clone()),
         ("", _) => {
             let error = Error::new(Kind::Invalid, format!("{} has several services: name one", alloc.name()));
             Err(error.hint(listed()))
         }
-        (asked, _) => found.cloned().ok_or_else(|| {
-            let error = Error::new(Kind::NotFound, format!("{} has no service `{asked}`", alloc.name()));
+        (requested, _) => found.cloned().ok_or_else(|| {
+            let error = Error::new(Kind::NotFound, format!("{} has no service `{requested}`", alloc.name()));
             error.hint(listed())
         }),
     }
@@ -84,32 +86,35 @@ mod tests {
     use super::*;
     use crate::testing::{World, job};
 
-    /// What is said of a service of an allocation of `web`, whose group has services at these ports.
-    fn meant(ports: &[&str], asked: &str) -> Result<(String, String), Error> {
+    /// Resolves a service of an allocation of `web`, whose group has one service for each of `ports`.
+    fn find_in_group(ports: &[&str], requested: &str) -> Result<(String, String), Error> {
         let mut world = World::new(1);
         let mut web = job("web", 1);
         let group = web.groups.get_mut("web").expect("it");
         for port in ports {
             group.ports.insert((*port).to_owned(), Port::DYNAMIC);
-            group.services.push(Service { port: Some((*port).to_owned()), ..Service::of("web") });
+            group.services.push(Service { port: Some((*port).to_owned()), ..Service::new("web") });
         }
         world.put(&web);
         let id = world.place("web", 0, 1);
-        offered(&world.state, world.state.allocs.get(id).expect("placed"), asked)
+        find_service(&world.state, world.state.allocs.get(id).expect("placed"), requested)
     }
 
     #[test]
-    fn the_only_service_needs_no_name_and_several_are_named_as_registries_show_them() {
-        assert_eq!(meant(&["http"], ""), Ok(("web".into(), "web".into())));
-        assert_eq!(meant(&["http", "admin"], "web-admin"), Ok(("web-admin".into(), "web".into())));
-        let error = meant(&["http", "admin"], "").expect_err("several");
-        assert_eq!((error.kind, error.hint.as_str()), (Kind::Invalid, "it has web-admin, web-http"));
+    fn service_name_is_optional_only_if_unambiguous() {
+        assert_eq!(find_in_group(&["http"], ""), Ok(("web".into(), "web".into())));
+        assert_eq!(find_in_group(&["http", "admin"], "web-admin"), Ok(("web-admin".into(), "web".into())));
+        let error = find_in_group(&["http", "admin"], "").expect_err("several");
+        assert_eq!(
+            (error.kind, error.hint.as_str()),
+            (Kind::Invalid, "available services: web-admin, web-http")
+        );
     }
 
     #[test]
-    fn a_service_that_is_not_there_is_refused_with_those_that_are() {
-        let error = meant(&["http"], "wbe").expect_err("there is none");
-        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "it has web"));
-        assert_eq!(meant(&[], "").expect_err("there is none").kind, Kind::Refused);
+    fn unknown_service_error_lists_available_services() {
+        let error = find_in_group(&["http"], "wbe").expect_err("there is none");
+        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "available services: web"));
+        assert_eq!(find_in_group(&[], "").expect_err("there is none").kind, Kind::Refused);
     }
 }

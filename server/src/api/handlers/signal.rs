@@ -6,8 +6,8 @@ use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId, RequestId};
 use proto::model::{Liveness, TaskPhase};
 use proto::signals;
-use proto::view::Signalled;
-use proto::wire::v1::ask;
+use proto::view::SignalResult;
+use proto::wire::v1::agent_request;
 use server_core::format::node_name;
 use server_core::state::{Alloc, State};
 
@@ -18,34 +18,33 @@ use crate::sessions::{AgentRequest, Hub};
 /// Time for an agent to deliver a signal. Its executor may be blocked on a slow disk.
 pub(crate) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which task to reach.
+/// Identifies a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskQuery {
-    /// Where names are looked up; empty: the caller's own.
+    /// Empty means the caller's own namespace.
     pub namespace: String,
-    /// An allocation's id, a unique beginning of one, `job.group.index`, or a job that has only one.
+    /// An allocation ID, a unique ID prefix, `job.group.index`, or the name of a job with a single
+    /// allocation.
     pub alloc: String,
-    /// A task of it; empty: its only one.
+    /// May be empty if the allocation has only one task.
     pub task: String,
 }
 
-/// A task that runs, and where.
+/// A running task and its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningTask {
-    /// Its allocation.
     pub alloc: AllocId,
-    /// Its name.
     pub task: String,
-    /// Its node.
     pub node: NodeId,
 }
 
-/// Sends a signal to the main process of a running task and to its group. The same request id again, while the agent remembers
-/// it, sends nothing and answers the same.
+/// Sends a signal to the process group of a running task. A repeated request ID returns the same result
+/// without sending the signal again, as long as the agent remembers the ID.
 ///
 /// # Errors
-/// Forbidden; invalid for a signal that is none; those of looking it up; `not_leader`; `unavailable` when the node is not
-/// connected or does not answer within 5 s: the signal may have been sent then.
+/// `forbidden`, `invalid` for an unknown signal, a lookup error, `not_leader`, or `unavailable` if the node
+/// is not connected or does not respond within 5 s. After `unavailable`, the signal may or may not have been
+/// sent.
 pub async fn signal(
     cluster: &Cluster,
     hub: &Hub,
@@ -53,80 +52,86 @@ pub async fn signal(
     request: RequestId,
     query: &TaskQuery,
     signal: &str,
-) -> Result<Signalled, Error> {
-    caller.need(Capability::Submit)?;
+) -> Result<SignalResult, Error> {
+    caller.require(Capability::Submit)?;
     let number = signals::number(signal).ok_or_else(|| no_signal(signal))?;
-    logs::leads(cluster, "tasks are reached")?;
-    let to = running_task(&cluster.snapshot(), caller, query)?;
-    let order = proto::wire::v1::SendSignal { task: to.task.clone(), signal: number.unsigned_abs() };
-    let question = AgentRequest { alloc: to.alloc, request, kind: ask::Kind::Signal(order) };
-    hub.ask(to.node, &question, SIGNAL_TIMEOUT).await?;
-    Ok(Signalled { alloc: to.alloc, task: to.task, signal: signals::show(number) })
+    logs::require_leader(cluster, "task operations")?;
+    let target = running_task(&cluster.snapshot(), caller, query)?;
+    let payload = proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
+    let agent_request =
+        AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::Signal(payload) };
+    hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
+    Ok(SignalResult { alloc: target.alloc, task: target.task, signal: signals::show(number) })
 }
 
-/// Returns the task that a query means, if it runs.
+/// Resolves a query to a running task.
 ///
 /// # Errors
-/// Those of [`resolve::running_alloc`]; not found for a task that the allocation does not have; invalid when no task is named and there are
-/// several; refused when it does not run or its node is lost, with what to look at.
+/// The errors of [`resolve::running_alloc`], `not_found` for an unknown task, `invalid` if the task is
+/// ambiguous, or `refused` if the task is not running or its node is lost.
 pub(super) fn running_task(state: &State, caller: &Caller, query: &TaskQuery) -> Result<RunningTask, Error> {
     let alloc = resolve::running_alloc(state, caller, &query.namespace, &query.alloc)?;
     let (name, id) = (alloc.name(), alloc.id);
-    let refused = |said: String| Error::new(Kind::Refused, said);
-    if alloc.has_ended() {
-        let error = refused(format!("allocation {id} ({name}) has ended: nothing of it runs"));
-        return Err(error.hint(format!("`minijob status {}` shows what runs", alloc.job.name)));
+    let refused = |message: String| Error::new(Kind::Refused, message);
+    if alloc.is_terminal() {
+        let error = refused(format!("allocation {id} ({name}) has ended and has no running tasks"));
+        return Err(
+            error.hint(format!("run `minijob status {}` to see the running allocations", alloc.job.name))
+        );
     }
     let task = task_of(state, alloc, &query.task)?;
     let node = node_name(state, alloc.node);
     if alloc.lost || state.nodes.get(&alloc.node).is_none_or(|node| node.liveness == Liveness::Down) {
-        let error = refused(format!("node {node}, where allocation {id} ({name}) is, does not answer"));
-        return Err(error.hint("see what became of its agent there; what ran on it is replaced elsewhere"));
+        let error = refused(format!("node {node}, which runs allocation {id} ({name}), is not responding"));
+        return Err(
+            error.hint("check the agent on that node; its allocations will be rescheduled on other nodes")
+        );
     }
-    match alloc.tasks.iter().find(|known| known.name == task).map(|known| &known.phase) {
+    match alloc.tasks.iter().find(|status| status.name == task).map(|status| &status.phase) {
         Some(TaskPhase::Running | TaskPhase::Stopping) => {
             Ok(RunningTask { alloc: id, task, node: alloc.node })
         }
         phase => {
-            let phase = phase.map_or("waiting", TaskPhase::word);
-            let error =
-                refused(format!("task `{task}` of {name} on node {node} does not run: it is {phase}"));
-            Err(error.hint(format!("`minijob status {id}` says why and when it starts")))
+            let phase = phase.map_or("waiting", TaskPhase::as_str);
+            let error = refused(format!(
+                "task `{task}` of {name} on node {node} is not running: its phase is {phase}"
+            ));
+            Err(error.hint(format!("run `minijob status {id}` to see why, and when it will start")))
         }
     }
 }
 
-fn task_of(state: &State, alloc: &Alloc, asked: &str) -> Result<String, Error> {
+fn task_of(state: &State, alloc: &Alloc, requested: &str) -> Result<String, Error> {
     let record = state.jobs.get(&alloc.job);
     let version = record.and_then(|record| record.versions.iter().find(|one| one.version == alloc.version));
     let tasks = version.and_then(|version| version.job.groups.get(&*alloc.group)).map(|group| &group.tasks);
-    // Without its version what the agent reports is all that is known.
+    // If the job version is no longer retained, fall back to the tasks that the agent reported.
     let names: Vec<&str> = match tasks {
         Some(tasks) => tasks.keys().map(String::as_str).collect(),
         None => alloc.tasks.iter().map(|task| task.name.as_str()).collect(),
     };
-    let listed = || format!("it has {}", names.join(", "));
-    match (asked, names.as_slice()) {
+    let listed = || format!("available tasks: {}", names.join(", "));
+    match (requested, names.as_slice()) {
         ("", [one]) => Ok((*one).to_owned()),
         ("", _) => {
             let error = Error::new(Kind::Invalid, format!("{} has several tasks: name one", alloc.name()));
             Err(error.hint(listed()))
         }
-        (asked, names) if names.contains(&asked) => Ok(asked.to_owned()),
-        (asked, _) => {
-            let error = Error::new(Kind::NotFound, format!("{} has no task `{asked}`", alloc.name()));
+        (requested, names) if names.contains(&requested) => Ok(requested.to_owned()),
+        (requested, _) => {
+            let error = Error::new(Kind::NotFound, format!("{} has no task `{requested}`", alloc.name()));
             Err(error.hint(listed()))
         }
     }
 }
 
 fn no_signal(text: &str) -> Error {
-    let error = Error::new(Kind::Invalid, format!("`{text}` is no signal"));
+    let error = Error::new(Kind::Invalid, format!("`{text}` is not a valid signal"));
     let upper = text.to_ascii_uppercase();
     let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
     match resolve::nearest(bare, signals::NAMES.into_iter()) {
         Some(name) => error.hint(format!("did you mean `SIG{name}`?")),
-        None => error.hint("name one such as SIGHUP, or a number from 1 to 64"),
+        None => error.hint("use a name such as SIGHUP, or a number from 1 to 64"),
     }
 }
 
@@ -145,7 +150,7 @@ mod tests {
         running_task(&world.state, &Caller::operator(), &query(alloc, task)).expect_err("refused")
     }
 
-    /// A job of one slot on node 1 whose task runs.
+    /// Returns a job with one allocation that is running on node 1.
     fn world() -> (World, AllocId) {
         let mut world = World::new(1);
         world.put(&job("web", 1));
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_task_of_the_only_allocation_needs_no_name() {
+    fn single_task_needs_no_name() {
         let (world, id) = world();
         let found = running_task(&world.state, &Caller::operator(), &query("web", ""));
         assert_eq!(found, Ok(RunningTask { alloc: id, task: "web".into(), node: NodeId(1) }));
@@ -164,15 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named_with_what_is() {
+    fn unknown_job_or_task_gets_a_hint() {
         let (world, _) = world();
         assert_eq!(refusal(&world, "wbe", "").hint, "did you mean `web`?");
         let error = refusal(&world, "web", "shipper");
-        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "it has web"));
+        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "available tasks: web"));
     }
 
     #[test]
-    fn of_several_tasks_one_must_be_named() {
+    fn ambiguous_task_must_be_named() {
         let mut world = World::new(1);
         let mut two = job("web", 1);
         let group = two.groups.get_mut("web").expect("it");
@@ -180,17 +185,17 @@ mod tests {
         world.put(&two);
         world.place("web", 0, 1);
         let error = refusal(&world, "web", "");
-        assert_eq!((error.kind, error.hint.as_str()), (Kind::Invalid, "it has shipper, web"));
+        assert_eq!((error.kind, error.hint.as_str()), (Kind::Invalid, "available tasks: shipper, web"));
     }
 
     #[test]
-    fn a_task_that_does_not_run_says_what_it_does_instead() {
+    fn error_reports_phase_of_task_that_is_not_running() {
         let (mut world, id) = world();
         let now = world.now;
         let waits = TaskStatus { phase: TaskPhase::Backoff(now), pid: 0, ..running("web", now) };
         world.report(id, AllocState::Running, vec![waits]);
         let error = refusal(&world, "web", "");
-        assert!(error.message.contains("does not run: it is backoff"), "{error:?}");
+        assert!(error.message.contains("is not running: its phase is backoff"), "{error:?}");
         assert!(error.hint.contains(&id.to_string()), "{error:?}");
         world.report(id, AllocState::Stopped, vec![]);
         let error = refusal(&world, &id.to_string(), "");
@@ -198,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_runs_is_a_choice_of_a_jobs_allocations() {
+    fn job_name_resolves_only_to_running_allocations() {
         let mut world = World::new(1);
         world.put(&job("web", 4));
         let ended: Vec<AllocId> = (0..2).map(|slot| world.place("web", slot, 1)).collect();
@@ -206,8 +211,11 @@ mod tests {
             world.report(id, AllocState::Failed, vec![]);
         }
         let error = refusal(&world, "web", "");
-        assert_eq!((error.kind, error.message.as_str()), (Kind::Refused, "nothing of `web` runs"));
-        assert_eq!(error.hint, "`minijob status web` says why");
+        assert_eq!(
+            (error.kind, error.message.as_str()),
+            (Kind::Refused, "job `web` has no running allocations")
+        );
+        assert_eq!(error.hint, "run `minijob status web` to see why");
 
         let now = world.now;
         let (waits, runs) = (world.place("web", 2, 1), world.place("web", 3, 1));
@@ -218,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_is_named_with_the_next_step() {
+    fn lost_node_error_has_name_and_hint() {
         let (mut world, id) = world();
         world.lose(1);
         let error = refusal(&world, &id.to_string(), "");
@@ -227,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_signal_is_answered_with_the_nearest() {
+    fn misspelled_signal_gets_suggestion() {
         assert_eq!(no_signal("SIGHPU").hint, "did you mean `SIGHUP`?");
         assert!(no_signal("65").hint.contains("1 to 64"));
     }

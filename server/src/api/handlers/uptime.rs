@@ -8,25 +8,26 @@ use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 
-/// Shows for how long jobs were healthy, the unhealthy first: all of a namespace (empty: of all that the caller may see), or one by its name, with its
-/// history.
+/// Returns the uptime of the job `name` with its history. If `name` is empty, lists all jobs of the
+/// namespace, with unhealthy jobs first. An empty namespace then means all that the caller may access.
 ///
 /// # Errors
-/// Forbidden; not found, with the nearest name.
+/// `forbidden`, or `not_found` with the closest name.
 pub fn list_uptime(
     cluster: &Cluster,
     caller: &Caller,
     namespace: &str,
     name: &str,
 ) -> Result<UptimeList, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     let items = if name.is_empty() {
         let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
-        let asked = |key: &JobKey| only.as_ref().is_none_or(|only| *only == key.namespace);
-        let shown = state.jobs.iter().filter(|(key, _)| asked(key) && caller.sees(&key.namespace));
+        let is_requested = |key: &JobKey| only.as_ref().is_none_or(|only| *only == key.namespace);
+        let listed =
+            state.jobs.iter().filter(|(key, _)| is_requested(key) && caller.can_access(&key.namespace));
         let mut items: Vec<_> =
-            shown.map(|(_, record)| views::uptime(&state, record, now).in_short()).collect();
+            listed.map(|(_, record)| views::uptime(&state, record, now).without_history()).collect();
         items.sort_by(|a, b| (a.health, &a.namespace, &a.name).cmp(&(b.health, &b.namespace, &b.name)));
         items
     } else {

@@ -2,7 +2,7 @@
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{NodeId, RequestId};
-use proto::view::{VolumeList, VolumeView, Written};
+use proto::view::{VolumeList, VolumeView, WriteResult};
 use server_core::state::Kind;
 
 use super::jobs::{with_placement, write_job};
@@ -11,56 +11,59 @@ use super::{Caller, Capability};
 use crate::api::views;
 use crate::cluster::Cluster;
 
-/// Lists the data that is on one node alone, by job and slot: of one namespace, or of all that the caller may see.
+/// Lists volume bindings by job and slot. An empty namespace means all that the caller may access.
 ///
 /// # Errors
-/// Forbidden.
+/// `forbidden` without the `read` capability or access to the namespace.
 pub fn list_volumes(cluster: &Cluster, caller: &Caller, namespace: &str) -> Result<VolumeList, Error> {
-    caller.need(Capability::Read)?;
+    caller.require(Capability::Read)?;
     let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
     let mut list = views::volume_list(&cluster.snapshot());
-    let is_asked = |volume: &VolumeView| only.as_ref().is_none_or(|only| *only == volume.namespace);
-    list.items.retain(|volume| is_asked(volume) && caller.sees(&volume.namespace));
+    let is_requested = |volume: &VolumeView| only.as_ref().is_none_or(|only| *only == volume.namespace);
+    list.items.retain(|volume| is_requested(volume) && caller.can_access(&volume.namespace));
     Ok(list)
 }
 
-/// Gives up the data that a job has on its nodes, or one allocation of it, by its namespace and what names it: what waits for that may begin
-/// anywhere, without it. What runs keeps its data, and what is on a node stays there. Nothing changes where nothing waits for data.
+/// Drops the volume bindings of a job or one of its allocations, so that waiting slots can be placed on any
+/// node without their data. `target` is a namespace and a name. Running allocations keep their bindings, and
+/// no data is deleted.
 ///
 /// # Errors
-/// Forbidden; as [`super::why`]; refused when all of it is in use; and those of [`Cluster::write`].
-pub async fn forget_volume(
+/// `forbidden`, the lookup errors of [`super::why`], `refused` if all bindings are in use, or an error of
+/// [`Cluster::write`].
+pub async fn release_volume(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
-    whose: (&str, &str),
-) -> Result<Written, Error> {
-    settle(cluster, caller, request, whose, None).await
+    target: (&str, &str),
+) -> Result<WriteResult, Error> {
+    rebind(cluster, caller, request, target, None).await
 }
 
-/// Says that the data of a job, or of one allocation of it, is on another node by now: what waits for it begins there. Nothing is copied.
+/// Binds the slots of a job, or of one allocation, to the node to which an operator has moved their data. No
+/// data is copied.
 ///
 /// # Errors
-/// As [`forget_volume`], and not found for an unknown node.
+/// As for [`release_volume`], or `not_found` for an unknown node.
 pub async fn move_volume(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
-    whose: (&str, &str),
+    target: (&str, &str),
     node: &str,
-) -> Result<Written, Error> {
+) -> Result<WriteResult, Error> {
     let to = resolve::node(&cluster.snapshot(), node)?.identity.id;
-    settle(cluster, caller, request, whose, Some(to)).await
+    rebind(cluster, caller, request, target, Some(to)).await
 }
 
-async fn settle(
+async fn rebind(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     (namespace, text): (&str, &str),
     to: Option<NodeId>,
-) -> Result<Written, Error> {
-    caller.need(Capability::Submit)?;
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Submit)?;
     let (key, group, index) = {
         let state = cluster.snapshot();
         match resolve::target(&state, caller, namespace, text)? {
@@ -68,12 +71,13 @@ async fn settle(
             Target::Slot(key, group, index) => (key, Some(group), Some(index)),
             Target::Alloc(id) => {
                 let alloc = state.allocs.get(id);
-                let alloc = alloc.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is gone"))?;
+                let alloc = alloc
+                    .ok_or_else(|| Error::new(ErrorKind::NotFound, "the allocation no longer exists"))?;
                 (alloc.job.as_ref().clone(), Some(alloc.group.to_string()), Some(alloc.index))
             }
         }
     };
-    let kind = Kind::MoveData { key: key.clone(), group, index, to };
-    let written = write_job(cluster, caller, request, &key, kind).await?;
-    Ok(with_placement(cluster, &key, written).await)
+    let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
+    let result = write_job(cluster, caller, request, &key, kind).await?;
+    Ok(with_placement(cluster, &key, result).await)
 }

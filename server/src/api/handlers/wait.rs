@@ -11,24 +11,25 @@ use crate::cluster::Cluster;
 /// Longest blocking read. Proxies tend to close a request that takes longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A read that waits for news: it answers when the state has passed a revision, or the time is over.
+/// The parameters of a blocking query, which returns when the state is newer than a revision or the timeout
+/// expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wait {
-    /// What the reader has seen.
+    /// The revision that the client has already seen.
     pub after: Revision,
-    /// How long it is ready to wait, at most `WAIT_MAX`; zero: not at all.
-    pub at_most: Duration,
+    /// The maximum wait, capped at `WAIT_MAX`. Zero returns immediately.
+    pub timeout: Duration,
 }
 
 impl Wait {
-    /// Does not wait.
-    pub const NO: Self = Self { after: Revision(0), at_most: Duration::ZERO };
+    /// A query that does not block.
+    pub const NONE: Self = Self { after: Revision(0), timeout: Duration::ZERO };
 
-    /// Returns the newest snapshot, after waiting.
+    /// Waits if necessary, then returns the latest snapshot.
     pub async fn snapshot(self, cluster: &Cluster) -> Arc<State> {
-        if self.at_most.is_zero() {
+        if self.timeout.is_zero() {
             return cluster.snapshot();
         }
-        cluster.wait_for(self.after, self.at_most.min(WAIT_MAX)).await
+        cluster.wait_for(self.after, self.timeout.min(WAIT_MAX)).await
     }
 }

@@ -6,46 +6,47 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::error::{Error, Kind};
 use proto::units::parse_duration;
-use proto::view::{AlertList, Written};
+use proto::view::{AlertList, WriteResult};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Failure;
+use super::HttpError;
 use super::query::{Body, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 
-/// Who is to be told.
+/// The new alert configuration.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AlertsBody {
     /// The text of alerts.yml.
     file: String,
-    /// What its secrets are, by channel and key: `oncall.token`. One that is not named stays as it was.
+    /// Secret values by channel and key, such as `oncall.token`. Secrets that are not listed keep their
+    /// values.
     #[serde(default)]
     secrets: BTreeMap<String, String>,
-    /// Refused unless the present file has this version.
+    /// Rejects the write unless the current configuration has this version.
     #[serde(default)]
     expected_version: Option<u64>,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// Of what nobody is to be told.
+/// A request to mute or unmute alerts.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MuteBody {
-    /// A job, a node, or `*` for everything.
+    /// A job, a node, or `*` for all alerts.
     target: String,
-    /// The job's namespace; none: the token's own, or `default`.
+    /// The job's namespace. Defaults to the token's namespace, or else `default`.
     #[serde(default)]
     namespace: String,
-    /// For how long: `2h`; none: people are told again.
+    /// The duration of the mute, such as `2h`. If omitted, the mute is removed.
     #[serde(default, rename = "for")]
     time: Option<String>,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
@@ -53,7 +54,7 @@ pub(crate) struct MuteBody {
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<AlertList>, Failure> {
+) -> Result<Json<AlertList>, HttpError> {
     Ok(Json(handlers::list_alerts(&context.cluster, &caller)?))
 }
 
@@ -61,10 +62,10 @@ pub(crate) async fn put(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<AlertsBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
-    let (file, Context { cluster, vault, .. }) = ((body.file, body.secrets), &context);
-    Ok(Json(handlers::put_alerts(cluster, vault, &caller, id, file, body.expected_version).await?))
+    let (file, Context { cluster, secret_store, .. }) = ((body.file, body.secrets), &context);
+    Ok(Json(handlers::put_alerts(cluster, secret_store, &caller, id, file, body.expected_version).await?))
 }
 
 pub(crate) async fn test(
@@ -72,8 +73,8 @@ pub(crate) async fn test(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(_): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
-    Ok(Json(handlers::test_channel(&context.cluster, &context.vault, &caller, &name).await?))
+) -> Result<Json<WriteResult>, HttpError> {
+    Ok(Json(handlers::test_channel(&context.cluster, &context.secret_store, &caller, &name).await?))
 }
 
 pub(crate) async fn acknowledge(
@@ -81,7 +82,7 @@ pub(crate) async fn acknowledge(
     Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let request = request_id(body.request_id.as_deref())?;
     Ok(Json(handlers::acknowledge_alert(&context.cluster, &caller, request, id).await?))
 }
@@ -90,7 +91,7 @@ pub(crate) async fn mute(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<MuteBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
     let time = body.time.as_deref().map(parse_duration).transpose();
     let time = time.map_err(|error| Error::new(Kind::Invalid, format!("`for`: {error}")))?;

@@ -1,21 +1,21 @@
-//! A refusal as an answer: the status of its kind, and the error itself as JSON.
+//! Converts API errors to HTTP responses, with the status of the error's kind and the error as JSON.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use proto::error::{Error, Kind};
 
-/// A refusal.
+/// An API error that can be returned from an HTTP handler.
 #[derive(Debug)]
-pub(crate) struct Failure(pub(crate) Error);
+pub(crate) struct HttpError(pub(crate) Error);
 
-impl From<Error> for Failure {
+impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
         Self(error)
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let kind = self.0.kind;
         let status = StatusCode::from_u16(kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -4,22 +4,22 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::view::{JobList, JobStatus, List, Written};
+use proto::view::{JobList, JobStatus, List, WriteResult};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Failure;
-use super::query::{Body, Params, Read, request_id, switch};
+use super::HttpError;
+use super::query::{Body, Params, ReadParams, request_id, switch};
 use crate::api::Context;
 use crate::api::handlers::{self, Caller, PutJob};
 
-/// What to submit.
+/// A job file to submit.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PutBody {
     /// The job file's text.
     job_file: String,
-    /// What to call it in messages.
+    /// The file name to use in error messages.
     #[serde(default)]
     file: Option<String>,
     #[serde(default)]
@@ -30,16 +30,15 @@ pub(crate) struct PutBody {
     request_id: Option<String>,
 }
 
-/// What became of one job of the file.
+/// The result for one job of the file.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct PutItem {
     namespace: String,
     name: String,
     #[serde(flatten)]
-    written: Written,
+    result: WriteResult,
 }
 
-/// Which job to stop, and how.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StopParams {
@@ -54,8 +53,8 @@ pub(crate) struct StopParams {
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(read): Params<Read>,
-) -> Result<Json<JobList>, Failure> {
+    Params(read): Params<ReadParams>,
+) -> Result<Json<JobList>, HttpError> {
     Ok(Json(handlers::list_jobs(&context.cluster, &caller, &read.namespace, read.wait()).await?))
 }
 
@@ -63,28 +62,28 @@ pub(crate) async fn show(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(read): Params<Read>,
-) -> Result<Json<JobStatus>, Failure> {
+    Params(read): Params<ReadParams>,
+) -> Result<Json<JobStatus>, HttpError> {
     let key = JobKey::new(read.namespace.clone(), name);
     let status = handlers::job_status(&context.cluster, &caller, key, read.wait()).await?;
     Ok(Json(handlers::add_progress(&context.cluster, &context.hub, status).await))
 }
 
-/// Submits the jobs of a file, after all of them were checked.
+/// Validates all jobs of a file, then submits them one by one.
 pub(crate) async fn put(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PutBody>,
-) -> Result<Json<List<PutItem>>, Failure> {
+) -> Result<Json<List<PutItem>>, HttpError> {
     let first = request_id(body.request_id.as_deref())?;
     let file = body.file.as_deref().unwrap_or("job file");
     let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
     let expected = body.expected_version.map(JobVersion);
     if expected.is_some() && jobs.len() > 1 {
-        let said = format!("`expected_version` is for one job, the file has {}", jobs.len());
-        return Err(Error::new(Kind::Invalid, said).into());
+        let message = format!("`expected_version` requires a single job, but the file has {}", jobs.len());
+        return Err(Error::new(Kind::Invalid, message).into());
     }
-    // The reader has validated the jobs. Refuse the whole file if one of them is in a forbidden namespace.
+    // The parser has validated the jobs. Reject the whole file if any of them is in a forbidden namespace.
     for job in &jobs {
         caller.namespace(&job.key.namespace)?;
     }
@@ -94,19 +93,19 @@ pub(crate) async fn put(
         let request = RequestId(first.0.wrapping_add(number as u128));
         let put = PutJob { request, job, expected, message: body.message.clone() };
         match handlers::put_job((&context.cluster, &context.hub), &caller, put).await {
-            Ok(written) => items.push(PutItem { namespace, name, written }),
-            Err(error) => return Err(after(&items, &name, error).into()),
+            Ok(result) => items.push(PutItem { namespace, name, result }),
+            Err(error) => return Err(partial_failure(&items, &name, error).into()),
         }
     }
-    let revision = items.iter().map(|item| item.written.revision).max().unwrap_or_default();
+    let revision = items.iter().map(|item| item.result.revision).max().unwrap_or_default();
     Ok(Json(List { items, next: None, revision, warnings: Vec::new() }))
 }
 
-/// Says of a file that could not be submitted whole what was.
-fn after(done: &[PutItem], name: &str, mut error: Error) -> Error {
+/// Adds the jobs that were already submitted to the error of a partially submitted file.
+fn partial_failure(done: &[PutItem], name: &str, mut error: Error) -> Error {
     if !done.is_empty() {
         let line =
-            |item: &PutItem| format!("job `{}` was submitted: version {}", item.name, item.written.version);
+            |item: &PutItem| format!("job `{}` was submitted: version {}", item.name, item.result.version);
         error.details.extend(done.iter().map(line));
         error.message = format!("job `{name}`: {}", error.message);
     }
@@ -118,7 +117,7 @@ pub(crate) async fn stop(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Params(params): Params<StopParams>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let request = request_id(params.request_id.as_deref())?;
     let key = JobKey::new(params.namespace, name);
     Ok(Json(handlers::stop_job(&context.cluster, &caller, request, key, params.purge).await?))

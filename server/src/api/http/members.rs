@@ -2,9 +2,9 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use proto::view::{MemberList, Written};
+use proto::view::{MemberList, WriteResult};
 
-use super::Failure;
+use super::HttpError;
 use super::query::{Body, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
@@ -13,26 +13,28 @@ use crate::api::handlers::{self, Caller};
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<MemberList>, Failure> {
+) -> Result<Json<MemberList>, HttpError> {
     Ok(Json(handlers::list_members(&context.cluster, &caller)?))
 }
 
-pub(crate) async fn deny(
+pub(crate) async fn revoke(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
-    Ok(Json(handlers::deny_member(&context.cluster, context.forming.as_ref(), &caller, id, &name).await?))
+    Ok(Json(
+        handlers::revoke_member(&context.cluster, context.membership.as_ref(), &caller, id, &name).await?,
+    ))
 }
 
-pub(crate) async fn allow(
+pub(crate) async fn reinstate(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
-    Ok(Json(handlers::allow_member(&context.cluster, &caller, id, &name).await?))
+    Ok(Json(handlers::reinstate_member(&context.cluster, &caller, id, &name).await?))
 }

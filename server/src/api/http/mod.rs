@@ -16,4 +16,4 @@ pub(super) mod tasks;
 pub(super) mod versions;
 pub(super) mod volumes;
 
-pub(super) use failure::Failure;
+pub(super) use failure::HttpError;

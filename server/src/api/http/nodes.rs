@@ -5,17 +5,16 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::model::Eligibility;
-use proto::view::{LossView, NeighbourList, NodeList, NodeStatus, ServerList, Written};
+use proto::view::{LossView, MonitoredList, NodeList, NodeStatus, ServerList, WriteResult};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Failure;
-use super::query::{Body, Params, Read, request_id};
+use super::HttpError;
+use super::query::{Body, Params, ReadParams, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 
-/// Nothing but the name of a write.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PurgeParams {
@@ -23,25 +22,24 @@ pub(crate) struct PurgeParams {
     request_id: Option<String>,
 }
 
-/// How a node is drained.
+/// The options of a node drain.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DrainBody {
-    /// When what is left is told to end, from now; 0: at once; none: 1 h.
+    /// Time until the remaining allocations are stopped. 0 stops them immediately. Defaults to 1 hour.
     #[serde(default)]
     deadline_ms: Option<u64>,
-    /// What is left may take as long as it needs.
+    /// Waits indefinitely for the remaining allocations.
     #[serde(default)]
     no_deadline: bool,
-    /// What is to be said about it.
+    /// A comment that is stored with the drain.
     #[serde(default)]
     message: String,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// Which nodes are taken to be lost.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LossParams {
@@ -51,28 +49,28 @@ pub(crate) struct LossParams {
     failure_domains: String,
 }
 
-pub(crate) async fn neighbours(
+pub(crate) async fn monitored(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<NeighbourList>, Failure> {
-    Ok(Json(handlers::list_neighbours(&context.cluster, &caller)?))
+) -> Result<Json<MonitoredList>, HttpError> {
+    Ok(Json(handlers::list_monitored(&context.cluster, &caller)?))
 }
 
 pub(crate) async fn loss(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(params): Params<LossParams>,
-) -> Result<Json<LossView>, Failure> {
+) -> Result<Json<LossView>, HttpError> {
     let list = |text: &str| text.split(',').filter(|one| !one.is_empty()).map(str::to_owned).collect();
-    let lost = handlers::Lost { nodes: list(&params.nodes), domains: list(&params.failure_domains) };
+    let lost = handlers::LostNodes { nodes: list(&params.nodes), domains: list(&params.failure_domains) };
     Ok(Json(handlers::plan_loss(&context.cluster, &caller, &lost, Vec::new()).await?))
 }
 
 pub(crate) async fn nodes(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(read): Params<Read>,
-) -> Result<Json<NodeList>, Failure> {
+    Params(read): Params<ReadParams>,
+) -> Result<Json<NodeList>, HttpError> {
     Ok(Json(handlers::list_nodes(&context.cluster, &caller, read.wait()).await?))
 }
 
@@ -80,7 +78,7 @@ pub(crate) async fn node(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-) -> Result<Json<NodeStatus>, Failure> {
+) -> Result<Json<NodeStatus>, HttpError> {
     Ok(Json(handlers::node_status(&context.cluster, &caller, &name)?))
 }
 
@@ -89,9 +87,9 @@ pub(crate) async fn cordon(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, wanted) = (request_id(body.request_id.as_deref())?, Eligibility::Cordoned);
-    Ok(Json(handlers::set_eligibility(&context.cluster, &caller, id, &name, wanted).await?))
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, eligibility) = (request_id(body.request_id.as_deref())?, Eligibility::Cordoned);
+    Ok(Json(handlers::set_eligibility(&context.cluster, &caller, id, &name, eligibility).await?))
 }
 
 pub(crate) async fn uncordon(
@@ -99,9 +97,9 @@ pub(crate) async fn uncordon(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, wanted) = (request_id(body.request_id.as_deref())?, Eligibility::Eligible);
-    Ok(Json(handlers::set_eligibility(&context.cluster, &caller, id, &name, wanted).await?))
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, eligibility) = (request_id(body.request_id.as_deref())?, Eligibility::Eligible);
+    Ok(Json(handlers::set_eligibility(&context.cluster, &caller, id, &name, eligibility).await?))
 }
 
 pub(crate) async fn purge(
@@ -109,7 +107,7 @@ pub(crate) async fn purge(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Params(params): Params<PurgeParams>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(params.request_id.as_deref())?;
     Ok(Json(handlers::purge_node(&context.cluster, &caller, id, &name).await?))
 }
@@ -119,11 +117,11 @@ pub(crate) async fn drain(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Body(body): Body<DrainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
     let deadline = body.deadline_ms.map(Duration::from_millis);
-    let wish = handlers::Drain { deadline, no_deadline: body.no_deadline, message: body.message };
-    Ok(Json(handlers::drain_node(&context.cluster, &caller, id, &name, wish).await?))
+    let drain = handlers::Drain { deadline, no_deadline: body.no_deadline, message: body.message };
+    Ok(Json(handlers::drain_node(&context.cluster, &caller, id, &name, drain).await?))
 }
 
 pub(crate) async fn cancel_drain(
@@ -131,7 +129,7 @@ pub(crate) async fn cancel_drain(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Params(params): Params<PurgeParams>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(params.request_id.as_deref())?;
     Ok(Json(handlers::cancel_drain(&context.cluster, &caller, id, &name).await?))
 }
@@ -139,15 +137,15 @@ pub(crate) async fn cancel_drain(
 pub(crate) async fn servers(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<ServerList>, Failure> {
-    let Context { cluster, forming, name, address, .. } = &context;
-    Ok(Json(handlers::list_servers(cluster, forming.as_ref(), &caller, name, address).await?))
+) -> Result<Json<ServerList>, HttpError> {
+    let Context { cluster, membership, name, address, .. } = &context;
+    Ok(Json(handlers::list_servers(cluster, membership.as_ref(), &caller, name, address).await?))
 }
 
 pub(crate) async fn remove_server(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-) -> Result<Json<Written>, Failure> {
-    Ok(Json(handlers::remove_server(&context.cluster, context.forming.as_ref(), &caller, &name).await?))
+) -> Result<Json<WriteResult>, HttpError> {
+    Ok(Json(handlers::remove_server(&context.cluster, context.membership.as_ref(), &caller, &name).await?))
 }

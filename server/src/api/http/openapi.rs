@@ -1,4 +1,4 @@
-//! The endpoints as an OpenAPI 3.1 document, made from their table and from the documents' own types.
+//! Generates the OpenAPI 3.1 document from the route table and the view types.
 
 use std::sync::LazyLock;
 
@@ -20,23 +20,24 @@ fn document() -> Value {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
     });
-    // Answers are what is written, bodies are what is read; they share no type.
-    let mut written = settings.clone().for_serialize().into_generator();
-    let mut read = settings.for_deserialize().into_generator();
-    let error = written.subschema_for::<proto::error::Error>();
+    // Responses use the serialization schema and request bodies the deserialization schema. They share no
+    // types.
+    let mut responses = settings.clone().for_serialize().into_generator();
+    let mut requests = settings.for_deserialize().into_generator();
+    let error = responses.subschema_for::<proto::error::Error>();
     let mut paths: Map<String, Value> = Map::new();
     for endpoint in endpoints() {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
-        path[endpoint.method] = operation(&endpoint, &mut read, &mut written, &json!(error));
+        path[endpoint.method] = operation(&endpoint, &mut requests, &mut responses, &json!(error));
     }
-    let mut schemas = written.take_definitions(true);
-    schemas.extend(read.take_definitions(true));
+    let mut schemas = responses.take_definitions(true);
+    schemas.extend(requests.take_definitions(true));
     json!({
         "openapi": "3.1.0",
         "info": {
             "title": "minijob",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Within v1 fields are only added: ignore what you do not know.",
+            "description": "Within v1, fields are only ever added. Clients must ignore unknown fields.",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "security": [{ "token": [] }],
@@ -50,23 +51,23 @@ fn document() -> Value {
 
 fn operation(
     endpoint: &Endpoint,
-    read: &mut SchemaGenerator,
-    written: &mut SchemaGenerator,
+    requests: &mut SchemaGenerator,
+    responses: &mut SchemaGenerator,
     error: &Value,
 ) -> Value {
-    let mut parameters: Vec<Value> = named(endpoint.path).map(in_path).collect();
+    let mut parameters: Vec<Value> = path_params(endpoint.path).map(in_path).collect();
     parameters.extend(endpoint.params.iter().map(in_query));
     let mut operation = json!({
         "operationId": operation_id(endpoint),
         "summary": endpoint.summary,
         "parameters": parameters,
         "responses": {
-            "200": { "description": endpoint.summary, "content": content(&endpoint.response, written) },
-            "default": { "description": "a refusal", "content": { "application/json": { "schema": error } } },
+            "200": { "description": endpoint.summary, "content": content(&endpoint.response, responses) },
+            "default": { "description": "an error", "content": { "application/json": { "schema": error } } },
         },
     });
     if let Some(body) = endpoint.body {
-        let content = json!({ "application/json": { "schema": body(read) } });
+        let content = json!({ "application/json": { "schema": body(requests) } });
         operation["requestBody"] = json!({ "required": true, "content": content });
     }
     if endpoint.access == Access::Public {
@@ -75,11 +76,11 @@ fn operation(
     operation
 }
 
-fn content(response: &ResponseBody, written: &mut SchemaGenerator) -> Value {
+fn content(response: &ResponseBody, responses: &mut SchemaGenerator) -> Value {
     match response {
-        ResponseBody::Json(schema) => json!({ "application/json": { "schema": schema(written) } }),
+        ResponseBody::Json(schema) => json!({ "application/json": { "schema": schema(responses) } }),
         ResponseBody::Events(schema) => json!({
-            "application/json": { "schema": schema(written) },
+            "application/json": { "schema": schema(responses) },
             "application/x-ndjson": { "schema": { "type": "string" } },
         }),
         ResponseBody::Text(kind) => json!({ *kind: { "schema": { "type": "string" } } }),
@@ -87,8 +88,8 @@ fn content(response: &ResponseBody, written: &mut SchemaGenerator) -> Value {
     }
 }
 
-/// The names in braces.
-fn named(path: &str) -> impl Iterator<Item = &str> {
+/// Returns the names of the path parameters.
+fn path_params(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
 }
 
@@ -96,11 +97,11 @@ fn in_path(name: &str) -> Value {
     json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
 }
 
-fn in_query(Param(name, kind, says): &Param) -> Value {
-    json!({ "name": name, "in": "query", "description": says, "schema": { "type": kind } })
+fn in_query(Param(name, kind, description): &Param) -> Value {
+    json!({ "name": name, "in": "query", "description": description, "schema": { "type": kind } })
 }
 
-/// `getJobsNameHistory`.
+/// Derives an operation ID such as `getJobsNameHistory` from the method and path.
 fn operation_id(endpoint: &Endpoint) -> String {
     let words = endpoint.path.trim_start_matches("/v1").split(|c: char| !c.is_ascii_alphanumeric());
     let mut id = endpoint.method.to_owned();

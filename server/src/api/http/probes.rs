@@ -1,4 +1,4 @@
-//! What machines ask: is this server well, and how much of everything is there.
+//! The health and metrics endpoints.
 
 use axum::Json;
 use axum::extract::State;
@@ -8,25 +8,25 @@ use serde::Serialize;
 
 use crate::api::Context;
 
-/// The type of the text that Prometheus reads.
+/// The content type of the metrics.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Whether this server can serve.
+/// Whether this server can serve requests.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct Health {
-    /// `ok`, or `no_leader`.
+    /// `ok` or `no_leader`.
     status: &'static str,
-    /// Whether this server leads.
+    /// Whether this server is the leader.
     leader: bool,
 }
 
-/// Well as long as somebody leads: then this server takes part and knows whom to send writers to.
+/// Reports `ok` as long as this server knows a leader, because it can then handle or forward writes.
 pub(crate) async fn health(State(context): State<Context>) -> Response {
     let leadership = context.cluster.leadership().borrow().clone();
-    let led = leadership.leading || leadership.leader.is_some();
+    let has_leader = leadership.is_leader || leadership.leader.is_some();
     let (status, word) =
-        if led { (StatusCode::OK, "ok") } else { (StatusCode::SERVICE_UNAVAILABLE, "no_leader") };
-    (status, Json(Health { status: word, leader: leadership.leading })).into_response()
+        if has_leader { (StatusCode::OK, "ok") } else { (StatusCode::SERVICE_UNAVAILABLE, "no_leader") };
+    (status, Json(Health { status: word, leader: leadership.is_leader })).into_response()
 }
 
 pub(crate) async fn metrics(State(context): State<Context>) -> Response {

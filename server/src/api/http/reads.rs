@@ -1,12 +1,12 @@
-//! Allocations, stories and the version over HTTP.
+//! HTTP endpoints for allocations, explanations, uptime, scrape targets and the version.
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use proto::view::{AllocView, ScrapeGroup, Story, UptimeList, Version, Written};
+use proto::view::{AllocView, Explanation, ScrapeGroup, UptimeList, Version, WriteResult};
 use serde::Deserialize;
 
-use super::Failure;
-use super::query::{Body, Params, Within, request_id};
+use super::HttpError;
+use super::query::{Body, NamespaceParams, Params, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
@@ -15,9 +15,9 @@ pub(crate) async fn alloc(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
-    Params(within): Params<Within>,
-) -> Result<Json<AllocView>, Failure> {
-    let view = handlers::alloc_status(&context.cluster, &caller, &within.namespace, &id)?;
+    Params(params): Params<NamespaceParams>,
+) -> Result<Json<AllocView>, HttpError> {
+    let view = handlers::alloc_status(&context.cluster, &caller, &params.namespace, &id)?;
     Ok(Json(handlers::add_usage(&context.hub, view).await))
 }
 
@@ -25,23 +25,22 @@ pub(crate) async fn restart_alloc(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let request = request_id(body.request_id.as_deref())?;
-    Ok(Json(handlers::restart_alloc(&context.cluster, &caller, request, &within.namespace, &id).await?))
+    Ok(Json(handlers::restart_alloc(&context.cluster, &caller, request, &params.namespace, &id).await?))
 }
 
 pub(crate) async fn why(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,
-    Params(within): Params<Within>,
-) -> Result<Json<Story>, Failure> {
-    Ok(Json(handlers::why(&context.cluster, &caller, &within.namespace, &target)?))
+    Params(params): Params<NamespaceParams>,
+) -> Result<Json<Explanation>, HttpError> {
+    Ok(Json(handlers::why(&context.cluster, &caller, &params.namespace, &target)?))
 }
 
-/// Which jobs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct UptimeParams {
@@ -54,17 +53,17 @@ pub(crate) struct UptimeParams {
 pub(crate) async fn uptime(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(asked): Params<UptimeParams>,
-) -> Result<Json<UptimeList>, Failure> {
-    Ok(Json(handlers::list_uptime(&context.cluster, &caller, &asked.namespace, &asked.job)?))
+    Params(params): Params<UptimeParams>,
+) -> Result<Json<UptimeList>, HttpError> {
+    Ok(Json(handlers::list_uptime(&context.cluster, &caller, &params.namespace, &params.job)?))
 }
 
 pub(crate) async fn scrape_targets(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(within): Params<Within>,
-) -> Result<Json<Vec<ScrapeGroup>>, Failure> {
-    Ok(Json(handlers::scrape_targets(&context.cluster, &caller, &within.namespace)?))
+    Params(params): Params<NamespaceParams>,
+) -> Result<Json<Vec<ScrapeGroup>>, HttpError> {
+    Ok(Json(handlers::scrape_targets(&context.cluster, &caller, &params.namespace)?))
 }
 
 pub(crate) async fn version() -> Json<Version> {

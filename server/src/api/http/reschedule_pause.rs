@@ -2,19 +2,19 @@
 
 use axum::extract::State;
 use axum::{Extension, Json};
-use proto::view::Written;
+use proto::view::WriteResult;
 
-use super::Failure;
+use super::HttpError;
 use super::query::{Body, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 
-pub(crate) async fn release(
+pub(crate) async fn resume(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
-    Ok(Json(handlers::release_brake(&context.cluster, &caller, id).await?))
+    Ok(Json(handlers::resume_rescheduling(&context.cluster, &caller, id).await?))
 }

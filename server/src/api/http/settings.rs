@@ -4,27 +4,26 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use proto::view::{SettingList, SettingView, Written};
+use proto::view::{SettingList, SettingView, WriteResult};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Failure;
+use super::HttpError;
 use super::query::{Body, request_id};
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 
-/// What to change.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SettingsBody {
-    /// The new values by name; what is not named stays as it is.
+    /// The new values by name. Settings that are not listed keep their values.
     settings: BTreeMap<String, NewValue>,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// A value: a text as `operator settings set` takes it (`4s`, `default`), or a number, or whether.
+/// A number, a Boolean, or a string as accepted by `operator settings set`, such as `4s` or `default`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(untagged)]
 enum NewValue {
@@ -46,7 +45,7 @@ impl From<NewValue> for String {
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<SettingList>, Failure> {
+) -> Result<Json<SettingList>, HttpError> {
     Ok(Json(handlers::list_settings(&context.cluster, &caller)?))
 }
 
@@ -54,7 +53,7 @@ pub(crate) async fn show(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-) -> Result<Json<SettingView>, Failure> {
+) -> Result<Json<SettingView>, HttpError> {
     Ok(Json(handlers::setting(&context.cluster, &caller, &name)?))
 }
 
@@ -62,7 +61,7 @@ pub(crate) async fn set(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<SettingsBody>,
-) -> Result<Json<Written>, Failure> {
+) -> Result<Json<WriteResult>, HttpError> {
     let id = request_id(body.request_id.as_deref())?;
     let pairs: Vec<_> = body.settings.into_iter().map(|(name, value)| (name, value.into())).collect();
     Ok(Json(handlers::set_settings(&context.cluster, &caller, id, &pairs).await?))

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use proto::model::Addition;
-use proto::view::{ServiceView, Signalled};
+use proto::model::ServiceOverlay;
+use proto::view::{ServiceView, SignalResult};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Failure;
-use super::query::{Body, Params, Within, request_id};
+use super::HttpError;
+use super::query::{Body, NamespaceParams, Params, request_id};
 use crate::api::Context;
 use crate::api::handlers::{self, Caller, TaskQuery};
 
-/// Which signal.
+/// The signal to send to a task.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SignalBody {
     signal: String,
-    /// Which task; without one the only one.
+    /// May be omitted if the allocation has only one task.
     #[serde(default)]
     task: String,
     #[serde(default)]
@@ -31,19 +31,19 @@ pub(crate) async fn signal(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(alloc): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<SignalBody>,
-) -> Result<Json<Signalled>, Failure> {
+) -> Result<Json<SignalResult>, HttpError> {
     let request = request_id(body.request_id.as_deref())?;
-    let query = TaskQuery { namespace: within.namespace, alloc, task: body.task };
+    let query = TaskQuery { namespace: params.namespace, alloc, task: body.task };
     Ok(Json(handlers::signal(&context.cluster, &context.hub, &caller, request, &query, &body.signal).await?))
 }
 
-/// What registries show of a service beside what its job file says.
+/// Tags and metadata to register in addition to those from the job file.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ServiceBody {
-    /// Which service; without one the only one.
+    /// May be omitted if the allocation has only one service.
     #[serde(default)]
     service: String,
     #[serde(default)]
@@ -58,12 +58,12 @@ pub(crate) async fn set_service(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(alloc): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<ServiceBody>,
-) -> Result<Json<ServiceView>, Failure> {
+) -> Result<Json<ServiceView>, HttpError> {
     let request = request_id(body.request_id.as_deref())?;
-    let query = TaskQuery { namespace: within.namespace, alloc, task: String::new() };
-    let addition = Addition { tags: body.tags, meta: body.meta };
+    let query = TaskQuery { namespace: params.namespace, alloc, task: String::new() };
+    let overlay = ServiceOverlay { tags: body.tags, meta: body.meta };
     let (cluster, hub) = (&context.cluster, &context.hub);
-    Ok(Json(handlers::set_service(cluster, hub, &caller, request, &query, &body.service, addition).await?))
+    Ok(Json(handlers::set_service(cluster, hub, &caller, request, &query, &body.service, overlay).await?))
 }

@@ -1,19 +1,18 @@
-//! Versions of a job over HTTP: shown, made again, changed in one number, planned.
+//! HTTP endpoints for job versions: history, export, scale, start, rollback, restart and plan.
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::error::Error;
 use proto::ids::{JobKey, JobVersion};
-use proto::view::{Export, History, List, Plan, Written};
+use proto::view::{Export, History, List, Plan, WriteResult};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::Failure;
-use super::query::{Body, Params, Within, request_id};
+use super::HttpError;
+use super::query::{Body, NamespaceParams, Params, request_id};
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 
-/// Which version.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ExportParams {
@@ -23,62 +22,62 @@ pub(crate) struct ExportParams {
     version: Option<u64>,
 }
 
-/// What to change of a group.
+/// The new count of a group.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ScaleBody {
-    /// The group; none: the job's only one.
+    /// May be omitted if the job has only one group.
     #[serde(default)]
     group: String,
-    /// Allocations wanted.
+    /// The desired number of allocations.
     count: u32,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// Where to go back to.
+/// A request to roll a job back.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RevertBody {
-    /// The version whose description is made a new one.
+    /// The version whose spec is submitted as a new version.
     version: u64,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// How to restart.
+/// The options of a job restart.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RestartBody {
-    /// All allocations together, not one by one.
+    /// Restarts all allocations at the same time instead of one by one.
     #[serde(default)]
     at_once: bool,
-    /// Only what has a newer image at its registry, and with that.
+    /// Restarts only the groups whose image has a newer digest in its registry, using the new image.
     #[serde(default)]
     pull: bool,
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
 }
 
-/// A write that says nothing more; the body may be empty.
+/// The body of a write that has no options. It may be empty.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlainBody {
-    /// Names the write.
+    /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     pub(super) request_id: Option<String>,
 }
 
-/// What might be submitted.
+/// A job file to plan.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlanBody {
     /// The job file's text.
     job_file: String,
-    /// What to call it in messages.
+    /// The file name to use in error messages.
     #[serde(default)]
     file: Option<String>,
 }
@@ -87,9 +86,9 @@ pub(crate) async fn history(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(within): Params<Within>,
-) -> Result<Json<History>, Failure> {
-    let key = JobKey::new(within.namespace, name);
+    Params(params): Params<NamespaceParams>,
+) -> Result<Json<History>, HttpError> {
+    let key = JobKey::new(params.namespace, name);
     Ok(Json(handlers::job_history(&context.cluster, &caller, &key)?))
 }
 
@@ -98,7 +97,7 @@ pub(crate) async fn export(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Params(params): Params<ExportParams>,
-) -> Result<Json<Export>, Failure> {
+) -> Result<Json<Export>, HttpError> {
     let key = JobKey::new(params.namespace, name);
     Ok(Json(handlers::export_job(&context.cluster, &caller, &key, params.version.map(JobVersion))?))
 }
@@ -107,10 +106,10 @@ pub(crate) async fn scale(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<ScaleBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
     Ok(Json(handlers::scale_job(&context.cluster, &caller, id, &key, &body.group, body.count).await?))
 }
 
@@ -118,10 +117,10 @@ pub(crate) async fn start(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<PlainBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
     Ok(Json(handlers::start_job(&context.cluster, &caller, id, &key).await?))
 }
 
@@ -129,10 +128,10 @@ pub(crate) async fn revert(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<RevertBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
     Ok(Json(handlers::revert_job(&context.cluster, &caller, id, &key, JobVersion(body.version)).await?))
 }
 
@@ -140,10 +139,10 @@ pub(crate) async fn restart(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(within): Params<Within>,
+    Params(params): Params<NamespaceParams>,
     Body(body): Body<RestartBody>,
-) -> Result<Json<Written>, Failure> {
-    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(within.namespace, name));
+) -> Result<Json<WriteResult>, HttpError> {
+    let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
     let (cluster, hub) = (&context.cluster, &context.hub);
     Ok(Json(match body.pull {
         true => handlers::renew_images((cluster, hub), &caller, id, &key, body.at_once).await?,
@@ -151,12 +150,12 @@ pub(crate) async fn restart(
     }))
 }
 
-/// Plans every job of a file, each on the present state.
+/// Plans each job of a file independently against the current state.
 pub(crate) async fn plan(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlanBody>,
-) -> Result<Json<List<Plan>>, Failure> {
+) -> Result<Json<List<Plan>>, HttpError> {
     let file = body.file.as_deref().unwrap_or("job file");
     let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
     let mut items = Vec::new();

@@ -13,7 +13,7 @@ pub(super) use table::{RPCS, endpoints};
 use super::Context;
 use crate::api::handlers::Capability;
 
-/// Who may call a route.
+/// The access rule of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     /// Anyone, without credentials.

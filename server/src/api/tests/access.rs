@@ -1,4 +1,4 @@
-//! Who is let in: every endpoint, with no token, a wrong one and the right one.
+//! Authentication of every endpoint with no token, a wrong token and the right token.
 
 use super::rig::Rig;
 
@@ -20,7 +20,7 @@ const ENDPOINTS: [&str; 14] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_endpoint_but_health_says_anything_without_the_token() {
+async fn only_health_endpoint_works_without_token() {
     let rig = Rig::leading().await;
     let file = "name: secret-job\ncommand: /bin/true\n";
     let put = rig.post("/v1/jobs", &serde_json::json!({ "job_file": file })).await;
@@ -29,31 +29,27 @@ async fn no_endpoint_but_health_says_anything_without_the_token() {
     let wrong = ["", "Authorization: Bearer", "Authorization: Bearer 00000000000000000000000000000000"];
     let almost = format!("Authorization: Bearer {}", &rig.token[..31]);
     let basic = format!("Authorization: Basic {}", rig.token);
-    let mut refusals = std::collections::BTreeSet::new();
+    let mut errors = std::collections::BTreeSet::new();
     for endpoint in ENDPOINTS {
         for auth in wrong.iter().copied().chain([almost.as_str(), basic.as_str()]) {
             let head: Vec<&str> = [host, auth].into_iter().filter(|line| !line.is_empty()).collect();
-            let answer = rig.send(endpoint, &head, "").await;
-            assert_eq!(answer.status, 403, "{endpoint} {auth}: {answer:?}");
-            assert_eq!(answer.json()["kind"], "forbidden");
-            assert!(!answer.body.contains("secret-job") && !answer.body.contains(&rig.token));
-            refusals.insert(answer.body);
+            let response = rig.send(endpoint, &head, "").await;
+            assert_eq!(response.status, 403, "{endpoint} {auth}: {response:?}");
+            assert_eq!(response.json()["kind"], "forbidden");
+            assert!(!response.body.contains("secret-job") && !response.body.contains(&rig.token));
+            errors.insert(response.body);
         }
-        let answer = rig.send(endpoint, &[host, &rig.bearer()], "").await;
-        assert_ne!(answer.status, 403, "{endpoint}: {answer:?}");
-        assert!(!answer.body.contains(&rig.token));
+        let response = rig.send(endpoint, &[host, &rig.bearer()], "").await;
+        assert_ne!(response.status, 403, "{endpoint}: {response:?}");
+        assert!(!response.body.contains(&rig.token));
     }
-    assert_eq!(
-        refusals.len(),
-        2,
-        "refusals differ by whether a token came, and by nothing else: {refusals:?}"
-    );
+    assert_eq!(errors.len(), 2, "errors depend only on whether a token was sent: {errors:?}");
     let health = rig.send("GET /health", &[host], "").await;
     assert_eq!((health.status, health.body.as_str()), (200, r#"{"status":"ok","leader":true}"#));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_hosts_origins_and_forms_are_refused_even_with_the_token() {
+async fn foreign_hosts_origins_and_forms_are_rejected() {
     let rig = Rig::leading().await;
     let bearer = rig.bearer();
     let get =
@@ -74,8 +70,8 @@ async fn foreign_hosts_origins_and_forms_are_refused_even_with_the_token() {
     for kind in
         ["Content-Type: text/plain", "Content-Type: application/x-www-form-urlencoded", "X-Nothing: 1"]
     {
-        let answer = rig.send("POST /v1/jobs", &["Host: localhost", &bearer, kind], body).await;
-        assert_eq!((answer.status, &answer.json()["kind"]), (400, &"invalid".into()), "{kind}");
+        let response = rig.send("POST /v1/jobs", &["Host: localhost", &bearer, kind], body).await;
+        assert_eq!((response.status, &response.json()["kind"]), (400, &"invalid".into()), "{kind}");
     }
     let kind = "Content-Type: application/json; charset=utf-8";
     assert_eq!(rig.send("POST /v1/jobs", &["Host: localhost", &bearer, kind], body).await.status, 200);

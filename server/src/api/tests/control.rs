@@ -15,7 +15,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::rig::{Live, Rig, SOON};
+use super::rig::{LiveCluster, Rig, TIMEOUT};
 use crate::testing::job;
 
 type Client = ControlClient<InterceptedService<Channel, Bearer>>;
@@ -45,7 +45,7 @@ fn put(name: &str, count: u32) -> v1::PutJobRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_method_answers_with_the_documents_of_http() {
+async fn grpc_returns_same_documents_as_http() {
     let rig = Rig::leading().await;
     rig.node(1).await;
     let mut client = client(&rig).await;
@@ -55,11 +55,11 @@ async fn every_method_answers_with_the_documents_of_http() {
     assert_eq!(placement.groups["web"].placed["n1"], 1);
 
     let name = "web".to_owned();
-    let asked = v1::JobStatusRequest { name: name.clone(), ..Default::default() };
-    let status: JobStatus = read(client.job_status(asked).await.unwrap());
-    assert_eq!(serde_json::to_value(&status).unwrap(), rig.ask("GET /v1/jobs/web").await.json());
-    let asked = v1::AllocStatusRequest { alloc: name.clone(), ..Default::default() };
-    let alloc: AllocView = read(client.alloc_status(asked).await.unwrap());
+    let query = v1::JobStatusRequest { name: name.clone(), ..Default::default() };
+    let status: JobStatus = read(client.job_status(query).await.unwrap());
+    assert_eq!(serde_json::to_value(&status).unwrap(), rig.request("GET /v1/jobs/web").await.json());
+    let query = v1::AllocStatusRequest { alloc: name.clone(), ..Default::default() };
+    let alloc: AllocView = read(client.alloc_status(query).await.unwrap());
     assert_eq!(alloc.name, "web.web.0");
     let jobs: JobList = read(client.list_jobs(v1::ListJobsRequest::default()).await.unwrap());
     assert_eq!(jobs.items.len(), 1);
@@ -71,14 +71,14 @@ async fn every_method_answers_with_the_documents_of_http() {
     let registered = list.items.iter().find(|event| event.kind == EventKind::NodeRegistered);
     let subject = &registered.expect("the node's event").subject;
     assert_eq!((subject.node.is_some(), subject.node_name.as_deref()), (true, Some("n1")));
-    assert!(events.message().await.unwrap().is_none(), "ends at once unless followed");
+    assert!(events.message().await.unwrap().is_none(), "the stream ends immediately without `follow`");
     assert_eq!(client.version(v1::VersionRequest {}).await.unwrap().into_inner().wire, 1);
 
-    let change = v1::set_settings_request::Change { name: "versions".into(), value: "3".into() };
+    let change = v1::set_settings_request::Change { name: "job_history_limit".into(), value: "3".into() };
     let ask = v1::SetSettingsRequest { changes: vec![change], ..Default::default() };
     assert!(client.set_settings(ask).await.unwrap().into_inner().changed);
     let one: SettingView =
-        read(client.get_setting(v1::GetSettingRequest { name: "versions".into() }).await.unwrap());
+        read(client.get_setting(v1::GetSettingRequest { name: "job_history_limit".into() }).await.unwrap());
     assert_eq!((one.value.as_str(), one.default.as_str()), ("3", "10"));
     let all: SettingList = read(client.list_settings(v1::ListSettingsRequest {}).await.unwrap());
     assert!(all.items.contains(&one));
@@ -90,15 +90,15 @@ async fn every_method_answers_with_the_documents_of_http() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_arrive_whole() {
+async fn errors_keep_kind_hint_and_details() {
     let rig = Rig::leading().await;
     let mut client = client(&rig).await;
     client.put_job(put("web", 1)).await.unwrap();
-    let asked = v1::JobStatusRequest { name: "wbe".into(), ..Default::default() };
-    let error = Error::from(&client.job_status(asked).await.unwrap_err());
+    let query = v1::JobStatusRequest { name: "wbe".into(), ..Default::default() };
+    let error = Error::from(&client.job_status(query).await.unwrap_err());
     assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "did you mean `web`?"));
     let error = Error::from(&client.put_job(v1::PutJobRequest::default()).await.unwrap_err());
-    assert_eq!((error.kind, error.message.as_str()), (Kind::Invalid, "the request holds no job"));
+    assert_eq!((error.kind, error.message.as_str()), (Kind::Invalid, "the request contains no job"));
     let error = Error::from(&client.put_job(put("web", 20_000)).await.unwrap_err());
     assert_eq!(
         error.details,
@@ -111,12 +111,12 @@ async fn refusals_arrive_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_are_followed_without_a_gap_and_without_doubles() {
+async fn followed_events_have_no_gaps_or_duplicates() {
     let rig = Rig::leading().await;
     let mut client = client(&rig).await;
     client.put_job(put("a", 1)).await.unwrap();
-    let asked = v1::EventsRequest { follow: true, ..Default::default() };
-    let mut events = client.events(asked).await.unwrap().into_inner();
+    let query = v1::EventsRequest { follow: true, ..Default::default() };
+    let mut events = client.events(query).await.unwrap().into_inner();
     let putting = tokio::spawn({
         let mut client = client.clone();
         async move {
@@ -127,7 +127,7 @@ async fn events_are_followed_without_a_gap_and_without_doubles() {
     });
     let (mut seen, mut updates) = (Vec::new(), 0);
     while updates < 28 {
-        let message = timeout(SOON, events.message()).await.expect("events in time").unwrap().unwrap();
+        let message = timeout(TIMEOUT, events.message()).await.expect("events in time").unwrap().unwrap();
         let list: EventList = serde_json::from_slice(&message.json).unwrap();
         updates += list.items.iter().filter(|event| event.kind == EventKind::JobUpdated).count();
         seen.extend(list.items.iter().map(|event| (event.revision, event.ordinal)));
@@ -137,10 +137,10 @@ async fn events_are_followed_without_a_gap_and_without_doubles() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_does_not_reign_still_reads() {
-    let rig = Rig::serving(Live::start(false).await).await;
+async fn reads_work_without_a_leader_epoch() {
+    let rig = Rig::serving(LiveCluster::start(false).await).await;
     let mut client = client(&rig).await;
     let jobs: JobList = read(client.list_jobs(v1::ListJobsRequest::default()).await.unwrap());
     assert!(jobs.items.is_empty());
-    assert_eq!(rig.ask("GET /v1/nodes").await.status, 200);
+    assert_eq!(rig.request("GET /v1/nodes").await.status, 200);
 }

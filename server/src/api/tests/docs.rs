@@ -1,6 +1,6 @@
-//! What `docs/api.md` says is what the port answers: its examples are documents of a small world, byte for byte the same JSON.
+//! Checks that the examples in `docs/api.md` equal the documents that the API returns for a small test state.
 //!
-//! With `MINIJOB_WRITE_DOCS=1` the examples are written anew instead; look at the difference before committing it.
+//! Run with `MINIJOB_WRITE_DOCS=1` to regenerate the examples, and review the diff before committing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,35 +8,36 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, Revision};
-use proto::model::{AllocState, EndReason, TaskPhase, TaskStatus};
-use proto::view::{EventList, List, ServerView, Written};
+use proto::model::{AllocState, ExitReason, TaskPhase, TaskStatus};
+use proto::view::{EventList, List, ServerView, WriteResult};
 use serde_json::{Value, json};
 use server_core::state::Outcome;
 
 use super::rig::Rig;
 use crate::api::handlers;
 use crate::api::views;
-use crate::testing::{World, end, job, running};
+use crate::testing::{World, job, running, task_exit};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/api.md");
 
-/// Two nodes, a service of which one half is healthy and the other crashes, and a job that has no place.
+/// Returns a state with two nodes, a service with one healthy and one crashing allocation, and a job that
+/// cannot be placed.
 fn world() -> (World, AllocId) {
     let mut world = World::new(2);
     world.put(&job("web", 2));
     let (first, second) = (world.place("web", 0, 1), world.place("web", 1, 2));
     world.healthy(first);
     world.healthy(second);
-    world.pass(3600);
+    world.advance(3600);
     let down = TaskStatus {
         phase: TaskPhase::Backoff(world.now.plus(Duration::from_secs(1))),
         pid: 0,
-        last_end: Some(end(EndReason::Exit(7), world.now, Duration::from_secs(3600))),
+        last_exit: Some(task_exit(ExitReason::Exit(7), world.now, Duration::from_secs(3600))),
         ..running("web", world.now)
     };
     world.report(second, AllocState::Running, vec![down]);
     world.put(&job("big", 1));
-    world.wait("big", 1, "2 of 2 nodes lack memory (16GiB asked, at most 8GiB free)");
+    world.wait("big", 1, "2 of 2 nodes lack memory (16GiB requested, at most 8GiB free)");
     (world, first)
 }
 
@@ -50,15 +51,20 @@ fn examples() -> BTreeMap<&'static str, Value> {
     let web = state.jobs.get(&JobKey::new("default", "web")).expect("the job");
     let mut events: Vec<_> = state.events_of_job(&web.key).map(|event| views::event(state, event)).collect();
     events.drain(1..events.len() - 1);
-    let error = Error::new(Kind::NotFound, "there is no job `wbe`").hint("did you mean `web`?");
+    let error = Error::new(Kind::NotFound, "job `wbe` not found").hint("did you mean `web`?");
     let put = json!({
         "job_file": "name: web\ncount: 2\ncommand: /usr/bin/server\n", "file": "web.yml",
         "message": "two of them", "expected_version": 0, "request_id": "4f1c0e0d9d9c4ce7a1f6a2b3c4d5e6f7"
     });
     let revision = web.current().revision;
     let placement = Some(views::placement(state, web, Revision(0)));
-    let written =
-        Written { changed: true, version: web.current().version, revision, placement, ..Written::default() };
+    let written = WriteResult {
+        changed: true,
+        version: web.current().version,
+        revision,
+        placement,
+        ..WriteResult::default()
+    };
     let mut item = json!({ "namespace": "default", "name": "web" });
     let fields = value(&written);
     item.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
@@ -80,12 +86,15 @@ fn examples() -> BTreeMap<&'static str, Value> {
     examples.extend(more(&world, alloc));
     let stop = server_core::state::Kind::StopJob { key: JobKey::new("default", "web"), purge: false };
     if let Outcome::Written { changed, version, revision } = world.apply(stop) {
-        examples.insert("stop-answer", value(&Written { changed, version, revision, ..Written::default() }));
+        examples.insert(
+            "stop-answer",
+            value(&WriteResult { changed, version, revision, ..WriteResult::default() }),
+        );
     }
     examples
 }
 
-/// The documents of what people ask for beside submitting and stopping.
+/// Returns the examples of operations other than submitting and stopping.
 fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
     let state = &world.state;
     let web = state.jobs.get(&JobKey::new("default", "web")).expect("the job");
@@ -93,10 +102,12 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
     for task in larger.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
         task.env.insert("COLOR".into(), "blue".into());
     }
-    let forecast = server_core::scheduler::dry_run(state, larger.clone(), world.now).expect("a forecast");
-    let plan = views::plan(state, &larger, &forecast);
+    let dry_run_result =
+        server_core::scheduler::dry_run(state, larger.clone(), world.now).expect("the dry run succeeds");
+    let plan = views::plan(state, &larger, &dry_run_result);
     let lost = [proto::ids::NodeId(1)].into();
-    let told = server_core::scheduler::simulate_loss(state, vec![], &lost, world.now).expect("it is told");
+    let outcome = server_core::scheduler::simulate_loss(state, vec![], &lost, world.now)
+        .expect("the simulation succeeds");
     let node = state.nodes.iter().next().expect("a node").1;
     let server = ServerView {
         id: proto::ids::ServerId(1),
@@ -108,19 +119,19 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         lag: Some(0),
         version: Some(crate::status::version()),
         free_disk: Some(40 << 30),
-        certificate_ends: Some(world.now),
+        certificate_expires_at: Some(world.now),
     };
-    let story = views::of_alloc(state, state.allocs.get(alloc).expect("it"));
+    let explanation = views::of_alloc(state, state.allocs.get(alloc).expect("it"));
     let version = web.current();
     BTreeMap::from([
         ("history", value(&views::history(state, web))),
         ("export", value(&views::export(web, version))),
-        ("loss", value(&views::loss(state, &lost, &told, |_| true))),
+        ("loss", value(&views::loss(state, &lost, &outcome, |_| true))),
         (
             "plan",
             value(&List { items: vec![plan], next: None, revision: state.revision, warnings: Vec::new() }),
         ),
-        ("story", value(&story)),
+        ("story", value(&explanation)),
         (
             "uptime-list",
             value(&List {
@@ -139,7 +150,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
     ])
 }
 
-/// Returns the examples of the text by name, with where their JSON begins and ends.
+/// Returns the byte range of each JSON example in `text`, by name.
 fn documented(text: &str) -> BTreeMap<String, std::ops::Range<usize>> {
     let mut found = BTreeMap::new();
     let mut from = 0;
@@ -154,7 +165,7 @@ fn documented(text: &str) -> BTreeMap<String, std::ops::Range<usize>> {
 }
 
 #[test]
-fn every_example_of_the_documentation_is_what_the_port_answers() {
+fn documented_examples_match_the_api() {
     let mut text = fs::read_to_string(DOCS).expect("the documentation");
     let examples = examples();
     let names: Vec<String> = documented(&text).into_keys().collect();
@@ -164,14 +175,14 @@ fn every_example_of_the_documentation_is_what_the_port_answers() {
         "the documentation has one example of each document"
     );
     for (name, expected) in &examples {
-        let place = documented(&text)[*name].clone();
+        let range = documented(&text)[*name].clone();
         if std::env::var_os("MINIJOB_WRITE_DOCS").is_some() {
             let shown = serde_json::to_string_pretty(expected).expect("JSON");
-            text.replace_range(place, &format!("{shown}\n"));
+            text.replace_range(range, &format!("{shown}\n"));
             continue;
         }
         let shown: Value =
-            serde_json::from_str(&text[place]).unwrap_or_else(|error| panic!("{name}: {error}"));
+            serde_json::from_str(&text[range]).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(shown, *expected, "{name}: run this test with MINIJOB_WRITE_DOCS=1");
     }
     if std::env::var_os("MINIJOB_WRITE_DOCS").is_some() {
@@ -180,12 +191,12 @@ fn every_example_of_the_documentation_is_what_the_port_answers() {
 }
 
 #[test]
-fn the_table_of_kinds_is_the_one_of_the_code() {
+fn documented_error_kinds_match_the_code() {
     let text = fs::read_to_string(DOCS).expect("the documentation");
     let mut seen = 0;
     for line in text.lines() {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let Some(kind) = cells.get(1).copied().and_then(Kind::from_word) else { continue };
+        let Some(kind) = cells.get(1).copied().and_then(Kind::from_name) else { continue };
         seen += 1;
         let grpc = format!("{:?}", tonic::Status::from(proto::error::Error::new(kind, "")).code());
         let real = [kind.http_status().to_string(), grpc, kind.exit_code().to_string()];
@@ -195,19 +206,19 @@ fn the_table_of_kinds_is_the_one_of_the_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_endpoint_of_the_documentation_is_there() {
+async fn documented_endpoints_exist() {
     let rig = Rig::leading().await;
     let text = fs::read_to_string(DOCS).expect("the documentation");
     let requests = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     let requests = requests.map(|(request, _)| request).filter(|request| request.contains(" /"));
     let mut seen = 0;
     for request in requests {
-        let answer = rig
-            .ask(&request.replace("{name}", "none").replace("{id}", "none").replace("{target}", "none"))
+        let response = rig
+            .request(&request.replace("{name}", "none").replace("{id}", "none").replace("{target}", "none"))
             .await;
-        assert!(!answer.body.contains("there is nothing at"), "{request}: {answer:?}");
-        assert!(!answer.body.contains("is not possible at"), "{request}: {answer:?}");
+        assert!(!response.body.contains("path `/"), "{request}: {response:?}");
+        assert!(!response.body.contains("is not supported for"), "{request}: {response:?}");
         seen += 1;
     }
-    assert_eq!(seen, crate::api::routes::endpoints().count(), "all of them, and nothing else");
+    assert_eq!(seen, crate::api::routes::endpoints().count(), "every endpoint is documented exactly once");
 }

@@ -1,4 +1,4 @@
-//! Whatever comes over the wire costs little and breaks nothing.
+//! Malformed and malicious input must be cheap to reject and must not affect other clients.
 
 use std::time::{Duration, Instant};
 
@@ -7,18 +7,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::rig::{Rig, SOON};
+use super::rig::{Rig, TIMEOUT};
 use crate::api::HTTP_BODY_BYTES;
 use crate::api::serve::AUTH_TIMEOUT;
 use crate::api::serve::MAX_UNAUTHENTICATED;
 use crate::api::serve::UNAUTHENTICATED_CLOSE_TIMEOUT;
 
-async fn still_well(rig: &Rig) {
-    assert_eq!(rig.ask("GET /v1/jobs").await.status, 200);
+async fn assert_still_serving(rig: &Rig) {
+    assert_eq!(rig.request("GET /v1/jobs").await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_is_answered_or_cut_off_and_nothing_else_happens() {
+async fn garbage_input_does_not_affect_the_server() {
     let rig = Rig::leading().await;
     let noise: Vec<u8> = (0..100_000u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let endless_head = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(1 << 20));
@@ -34,25 +34,30 @@ async fn garbage_is_answered_or_cut_off_and_nothing_else_happens() {
         b"GET /v1/jobs HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n",
     ];
     for (number, bytes) in cases.into_iter().enumerate() {
-        let answer = rig.raw(bytes).await;
-        assert!(!answer.contains(" 200 "), "case {number}: {answer}");
+        let response = rig.raw(bytes).await;
+        assert!(!response.contains(" 200 "), "case {number}: {response}");
     }
-    still_well(&rig).await;
+    assert_still_serving(&rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_that_is_too_large_is_refused_by_its_length() {
+async fn oversized_body_is_rejected() {
     let rig = Rig::leading().await;
     let body = json!({ "job_file": "x".repeat(HTTP_BODY_BYTES) });
-    let answer = rig.post("/v1/jobs", &body).await;
-    assert_eq!((answer.status, answer.json()["kind"].as_str()), (413, Some("too_large")), "{}", answer.head);
-    still_well(&rig).await;
+    let response = rig.post("/v1/jobs", &body).await;
+    assert_eq!(
+        (response.status, response.json()["kind"].as_str()),
+        (413, Some("too_large")),
+        "{}",
+        response.head
+    );
+    assert_still_serving(&rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_says_little_or_nothing_is_cut_off_in_seconds() {
+async fn unauthenticated_connection_is_closed_after_timeout() {
     let rig = Rig::leading().await;
-    let most = AUTH_TIMEOUT + UNAUTHENTICATED_CLOSE_TIMEOUT + Duration::from_secs(4);
+    let limit = AUTH_TIMEOUT + UNAUTHENTICATED_CLOSE_TIMEOUT + Duration::from_secs(4);
     let silence = |first: &'static [u8]| {
         let addr = rig.addr;
         async move {
@@ -60,40 +65,40 @@ async fn a_stranger_that_says_little_or_nothing_is_cut_off_in_seconds() {
             stream.write_all(first).await.unwrap();
             let since = Instant::now();
             let mut rest = Vec::new();
-            timeout(SOON, stream.read_to_end(&mut rest)).await.expect("an end").ok();
+            timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.expect("an end").ok();
             since.elapsed()
         }
     };
     let health = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let took = tokio::join!(
+    let elapsed = tokio::join!(
         silence(b""),
         silence(b"G"),
         silence(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
         silence(health)
     );
-    for took in [took.0, took.1, took.2, took.3] {
-        assert!(took < most, "{took:?}");
+    for elapsed in [elapsed.0, elapsed.1, elapsed.2, elapsed.3] {
+        assert!(elapsed < limit, "{elapsed:?}");
     }
-    still_well(&rig).await;
+    assert_still_serving(&rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_showed_the_token_stays_and_many_strangers_do_not_take_its_place() {
+async fn authenticated_connection_survives_unauthenticated_flood() {
     let rig = Rig::leading().await;
-    let mut known = TcpStream::connect(rig.addr).await.unwrap();
+    let mut authenticated = TcpStream::connect(rig.addr).await.unwrap();
     let revision = rig.cluster.snapshot().revision.0;
     let wait = (AUTH_TIMEOUT + UNAUTHENTICATED_CLOSE_TIMEOUT).as_secs() + 2;
     let head = format!(
         "GET /v1/jobs?wait={wait}s&revision={revision} HTTP/1.1\r\nHost: localhost\r\n{}\r\n\r\n",
         rig.bearer()
     );
-    known.write_all(head.as_bytes()).await.unwrap();
-    let mut strangers = Vec::new();
+    authenticated.write_all(head.as_bytes()).await.unwrap();
+    let mut unauthenticated = Vec::new();
     for _ in 0..MAX_UNAUTHENTICATED / 2 {
-        strangers.push(TcpStream::connect(rig.addr).await.unwrap());
+        unauthenticated.push(TcpStream::connect(rig.addr).await.unwrap());
     }
-    still_well(&rig).await;
-    let mut answer = [0; 15];
-    timeout(SOON, known.read_exact(&mut answer)).await.expect("an answer").unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 200 OK", "the long read outlived the time that strangers have");
+    assert_still_serving(&rig).await;
+    let mut response = [0; 15];
+    timeout(TIMEOUT, authenticated.read_exact(&mut response)).await.expect("an answer").unwrap();
+    assert_eq!(&response, b"HTTP/1.1 200 OK", "the blocking read outlasts the authentication timeout");
 }

@@ -1,4 +1,4 @@
-//! The port as its clients see it: a real socket, a real log, a leader.
+//! API tests against a running leader, over a real socket and with a real Raft log.
 
 mod access;
 mod control;
@@ -6,7 +6,7 @@ mod docs;
 mod hostile;
 mod http;
 mod openapi;
-mod people;
+mod operations;
 mod rig;
 mod routes;
 mod settings;

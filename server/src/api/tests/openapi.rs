@@ -1,4 +1,4 @@
-//! The document of the endpoints: complete, and true.
+//! Checks that the OpenAPI document is complete and accurate.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::rig::Rig;
 use crate::api::routes::endpoints;
 
-/// Calls a function with every value of a document, and the path to it.
+/// Calls `visit` with every value in a document and its path.
 fn walk(value: &Value, at: &str, visit: &mut impl FnMut(&str, &Value)) {
     visit(at, value);
     match value {
@@ -18,19 +18,19 @@ fn walk(value: &Value, at: &str, visit: &mut impl FnMut(&str, &Value)) {
 }
 
 async fn document(rig: &Rig) -> Value {
-    let answer = rig.ask("GET /v1/openapi.json").await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    answer.json()
+    let response = rig.request("GET /v1/openapi.json").await;
+    assert_eq!(response.status, 200, "{response:?}");
+    response.json()
 }
 
-/// What a request looks like to the router.
+/// Builds a request line for a route, with placeholders filled in.
 fn request(method: &str, path: &str) -> String {
     let path = path.replace("{name}", "none").replace("{id}", "none").replace("{target}", "none");
     format!("{} {path}", method.to_uppercase())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_is_in_the_document_and_nothing_else() {
+async fn document_lists_exactly_the_routes() {
     let rig = Rig::leading().await;
     let document = document(&rig).await;
     let paths = document["paths"].as_object().expect("paths");
@@ -38,14 +38,14 @@ async fn every_route_is_in_the_document_and_nothing_else() {
     for (path, methods) in paths {
         for method in methods.as_object().expect("methods").keys() {
             documented.insert((method.clone(), path.clone()));
-            let answer = rig.ask(&request(method, path)).await;
-            assert!(!answer.body.contains("there is nothing at"), "{method} {path}: {answer:?}");
-            assert!(!answer.body.contains("is not possible at"), "{method} {path}: {answer:?}");
+            let response = rig.request(&request(method, path)).await;
+            assert!(!response.body.contains("path `/"), "{method} {path}: {response:?}");
+            assert!(!response.body.contains("is not supported for"), "{method} {path}: {response:?}");
         }
         for method in ["get", "post", "delete", "put", "patch"] {
             if methods.get(method).is_none() {
-                let answer = rig.ask(&request(method, path)).await;
-                assert!(answer.status >= 400, "{method} {path} is not documented: {answer:?}");
+                let response = rig.request(&request(method, path)).await;
+                assert!(response.status >= 400, "{method} {path} is not documented: {response:?}");
             }
         }
     }
@@ -54,7 +54,7 @@ async fn every_route_is_in_the_document_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_document_is_openapi() {
+async fn document_is_valid_openapi() {
     let rig = Rig::leading().await;
     let document = document(&rig).await;
     assert_eq!(document["openapi"], "3.1.0");
@@ -85,7 +85,7 @@ async fn the_document_is_openapi() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_documented_word_of_a_query_string_is_understood() {
+async fn documented_query_parameters_are_accepted() {
     let rig = Rig::leading().await;
     for endpoint in endpoints() {
         for param in endpoint.params {
@@ -97,23 +97,23 @@ async fn every_documented_word_of_a_query_string_is_understood() {
                 (_, "boolean") => "true",
                 _ => "default",
             };
-            let asked = format!("{}?{}={value}", request(endpoint.method, endpoint.path), param.0);
-            let answer = rig.ask(&asked).await;
-            assert!(!answer.body.contains("query string"), "{asked}: {answer:?}");
+            let query = format!("{}?{}={value}", request(endpoint.method, endpoint.path), param.0);
+            let response = rig.request(&query).await;
+            assert!(!response.body.contains("query string"), "{query}: {response:?}");
         }
         if endpoint.path.starts_with("/v1/") && endpoint.method == "get" && !endpoint.params.is_empty() {
-            let answer = rig.ask(&format!("{}?nonsense=1", request("get", endpoint.path))).await;
-            assert!(answer.body.contains("unknown field `nonsense`"), "{}: {answer:?}", endpoint.path);
+            let response = rig.request(&format!("{}?nonsense=1", request("get", endpoint.path))).await;
+            assert!(response.body.contains("unknown field `nonsense`"), "{}: {response:?}", endpoint.path);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_endpoint_of_the_table_answers_a_stranger() {
+async fn every_endpoint_rejects_unauthenticated_requests() {
     let rig = Rig::leading().await;
     for endpoint in endpoints().filter(|endpoint| endpoint.path != "/health") {
         let request = request(endpoint.method, endpoint.path);
-        let answer = rig.send(&request, &["Host: localhost"], "").await;
-        assert_eq!(answer.status, 403, "{request}: {answer:?}");
+        let response = rig.send(&request, &["Host: localhost"], "").await;
+        assert_eq!(response.status, 403, "{request}: {response:?}");
     }
 }

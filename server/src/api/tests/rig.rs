@@ -1,4 +1,4 @@
-//! One server in this process with its port on loopback.
+//! An in-process test server that listens on loopback.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -12,10 +12,10 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 
 use crate::alerts::secrets::SecretStore;
-use crate::api::{Context, Forward, Token, router, serve};
+use crate::api::{Context, Forwarder, Token, router, serve};
 use crate::metrics::Metrics;
-use crate::raft::Plain;
-pub(super) use crate::testing::live::{Live, SOON};
+use crate::raft::PlainDialer;
+pub(super) use crate::testing::live::{LiveCluster, TIMEOUT};
 
 /// Paths that have a handler in the test server but no row in the route table.
 pub(super) const UNLISTED: [&str; 2] = ["/minijob.v1.Unlisted/Call", "/v1/unlisted"];
@@ -23,43 +23,43 @@ pub(super) const UNLISTED: [&str; 2] = ["/minijob.v1.Unlisted/Call", "/v1/unlist
 pub(super) struct Rig {
     pub(super) addr: SocketAddr,
     pub(super) token: String,
-    live: Live,
+    live: LiveCluster,
 }
 
 impl Deref for Rig {
-    type Target = Live;
-    fn deref(&self) -> &Live {
+    type Target = LiveCluster;
+    fn deref(&self) -> &LiveCluster {
         &self.live
     }
 }
 
-/// What came back.
+/// A parsed HTTP response.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: u16,
     pub(super) head: String,
     pub(super) body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     pub(super) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
 
 impl Rig {
-    /// A server that leads.
+    /// Starts a server that is the leader.
     pub(super) async fn leading() -> Self {
-        Self::serving(Live::leading().await).await
+        Self::serving(LiveCluster::leading().await).await
     }
 
-    /// Opens the port.
-    pub(super) async fn serving(live: Live) -> Self {
+    /// Starts listening without TLS.
+    pub(super) async fn serving(live: LiveCluster) -> Self {
         Self::serving_with(live, None).await
     }
 
-    /// Opens the port, with TLS if there is something to show.
-    pub(super) async fn serving_with(live: Live, tls: Option<Acceptor>) -> Self {
+    /// Starts listening, with TLS if `tls` is given.
+    pub(super) async fn serving_with(live: LiveCluster, tls: Option<Acceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address");
         let token = Token::random();
@@ -69,11 +69,11 @@ impl Rig {
             sources: Arc::new(live.hub.clone()),
             hub: live.hub.clone(),
             token: Arc::new(token),
-            enrolment: None,
+            enrollment: None,
             members: None,
-            vault: SecretStore::new(None, "token"),
-            forward: Forward::new(Arc::new(Plain)),
-            forming: None,
+            secret_store: SecretStore::new(None, "token"),
+            forward: Forwarder::new(Arc::new(PlainDialer)),
+            membership: None,
             hosts: Arc::new(["s1.example".to_owned()]),
             name: "s1".into(),
             address: addr.to_string().into(),
@@ -88,18 +88,18 @@ impl Rig {
         Self { addr, token: shown, live }
     }
 
-    /// Sends bytes on a connection of their own and returns all that comes back until the server closes it.
+    /// Sends bytes on a new connection and returns everything received until the server closes it.
     pub(super) async fn raw(&self, bytes: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.addr).await.expect("a connection");
         stream.write_all(bytes).await.ok();
         let mut all = Vec::new();
-        // A reset after the answer is an end too.
-        timeout(SOON, stream.read_to_end(&mut all)).await.expect("an end in time").ok();
+        // A connection reset after the response also ends the read.
+        timeout(TIMEOUT, stream.read_to_end(&mut all)).await.expect("an end in time").ok();
         String::from_utf8_lossy(&all).into_owned()
     }
 
-    /// Sends one HTTP/1.1 request with those lines in its head.
-    pub(super) async fn send(&self, request: &str, head: &[&str], body: &str) -> Answer {
+    /// Sends one HTTP/1.1 request with the given header lines.
+    pub(super) async fn send(&self, request: &str, head: &[&str], body: &str) -> HttpResponse {
         let lines: String = head.iter().map(|line| format!("{line}\r\n")).collect();
         let length =
             if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
@@ -109,16 +109,16 @@ impl Rig {
         let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
         let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
         let body = if chunked { unchunked(body) } else { body.to_owned() };
-        Answer { status, head: head.to_owned(), body }
+        HttpResponse { status, head: head.to_owned(), body }
     }
 
-    /// Asks as somebody who may.
-    pub(super) async fn ask(&self, request: &str) -> Answer {
+    /// Sends a request with the operator token.
+    pub(super) async fn request(&self, request: &str) -> HttpResponse {
         self.send(request, &["Host: localhost", &self.bearer()], "").await
     }
 
-    /// Posts JSON as somebody who may.
-    pub(super) async fn post(&self, path: &str, body: &Value) -> Answer {
+    /// Posts JSON with the operator token.
+    pub(super) async fn post(&self, path: &str, body: &Value) -> HttpResponse {
         let head = ["Host: localhost", &self.bearer(), "Content-Type: application/json"];
         self.send(&format!("POST {path}"), &head, &body.to_string()).await
     }

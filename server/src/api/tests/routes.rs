@@ -69,12 +69,12 @@ async fn an_unlisted_route_is_denied_even_to_the_operator() {
         let status = call(&rig, path, Some(&rig.token)).await;
         assert_eq!(status.code(), Code::PermissionDenied, "{path}: {status:?}");
     }
-    let response = rig.ask(&format!("GET {http}")).await;
+    let response = rig.request(&format!("GET {http}")).await;
     assert_eq!((response.status, &response.json()["kind"]), (404, &"not_found".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_grpc_method_but_enrollment_needs_credentials() {
+async fn every_grpc_method_except_enroll_needs_credentials() {
     let rig = Rig::leading().await;
     let protected: Vec<_> = RPCS.iter().filter(|(_, access, _)| *access != Access::Enrollment).collect();
     assert_eq!(protected.len(), RPCS.len() - 1);

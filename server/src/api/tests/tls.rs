@@ -1,10 +1,10 @@
-//! The port with TLS: who shows a certificate, who shows none, and what changes while the server runs.
+//! The API over TLS: clients with and without certificates, and certificate reloads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pki::tls::{Credentials, Expected, Trust, explain};
-use pki::{Ca, Identity, Member, Pending, Role};
+use pki::tls::{Credentials, ExpectedServer, Trust, explain};
+use pki::{Ca, Identity, Member, PendingIdentity, Role};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::control_client::ControlClient;
 use proto::wire::v1::{self, server_message};
@@ -12,48 +12,48 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tower::ServiceExt as _;
 
-use super::rig::{Live, Rig};
-use crate::api::forward::{self, CALLER, Forward};
+use super::rig::{LiveCluster, Rig};
+use crate::api::forward::{self, CALLER, Forwarder};
 use crate::api::handlers::{Caller, Capabilities, Capability};
 use crate::api::routes::{GRPC_PREFIX, RPCS};
 use crate::api::serve::AUTH_TIMEOUT;
-use crate::raft::{Dial, Purpose, Secured};
+use crate::raft::{Dial, Purpose, TlsDialer};
 
-/// A cluster's CA and a server with its certificate.
-struct Secure {
+/// A cluster CA and a server with a certificate from it.
+struct TlsRig {
     ca: Ca,
-    shown: Credentials,
+    credentials: Credentials,
     rig: Rig,
 }
 
 fn issue(ca: &Ca, role: Role, name: &str, id: u64) -> Identity {
-    let (pending, member) = (Pending::new().unwrap(), Member { role, name: name.into(), id });
+    let (pending, member) = (PendingIdentity::new().unwrap(), Member { role, name: name.into(), id });
     let certificate = ca.issue(pending.request(), &member, &[], proto::time::now()).unwrap();
-    pending.certified(certificate).unwrap()
+    pending.with_certificate(certificate).unwrap()
 }
 
 fn trust(ca: &Ca) -> Trust {
     Trust::from_pem(&ca.certificate_pem()).unwrap()
 }
 
-impl Secure {
+impl TlsRig {
     async fn leading() -> Self {
         let ca = Ca::create("c1", proto::time::now()).unwrap();
-        let shown = Credentials::of_member(issue(&ca, Role::Server, "s1", 1), trust(&ca));
-        let rig = Rig::serving_with(Live::leading().await, Some(shown.acceptor())).await;
-        Self { ca, shown, rig }
+        let credentials = Credentials::for_member(issue(&ca, Role::Server, "s1", 1), trust(&ca));
+        let rig = Rig::serving_with(LiveCluster::leading().await, Some(credentials.acceptor())).await;
+        Self { ca, credentials, rig }
     }
 
     fn member(&self, role: Role, name: &str, id: u64) -> Credentials {
-        Credentials::of_member(issue(&self.ca, role, name, id), trust(&self.ca))
+        Credentials::for_member(issue(&self.ca, role, name, id), trust(&self.ca))
     }
 
-    fn person(&self) -> Credentials {
-        Credentials::of_person(trust(&self.ca))
+    fn user(&self) -> Credentials {
+        Credentials::for_client(trust(&self.ca))
     }
 
     fn channel(&self, credentials: Credentials) -> Channel {
-        Secured::new(credentials).dial(&self.rig.addr.to_string(), Purpose::Log).unwrap()
+        TlsDialer::new(credentials).dial(&self.rig.addr.to_string(), Purpose::Log).unwrap()
     }
 
     fn with_token<T>(&self, body: T) -> Request<T> {
@@ -62,84 +62,90 @@ impl Secure {
         request
     }
 
-    /// Returns why a connection is refused, as a person is told.
-    async fn refusal(&self, credentials: &Credentials, expected: Expected) -> Option<String> {
+    /// Returns the human-readable error if the connection is rejected.
+    async fn connect_error(&self, credentials: &Credentials, expected: ExpectedServer) -> Option<String> {
         let dialled = credentials.connector(expected).dial(&self.rig.addr.to_string()).await;
         dialled.err().map(|error| explain(&error).unwrap_or_else(|| error.to_string()))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_need_the_token_and_no_certificate() {
-    let secure = Secure::leading().await;
-    let mut control = ControlClient::new(secure.channel(secure.person()));
-    let refused = control.list_jobs(v1::ListJobsRequest::default()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
+async fn users_need_a_token_and_no_certificate() {
+    let secure = TlsRig::leading().await;
+    let mut control = ControlClient::new(secure.channel(secure.user()));
+    let error = control.list_jobs(v1::ListJobsRequest::default()).await.unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied);
     control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_need_their_certificate_and_no_token() {
-    let secure = Secure::leading().await;
+    let secure = TlsRig::leading().await;
     let nothing = tokio_stream::pending::<v1::AgentMessage>;
-    for credentials in [secure.person(), secure.member(Role::Server, "s2", 2)] {
+    for credentials in [secure.user(), secure.member(Role::Server, "s2", 2)] {
         let mut agent = AgentClient::new(secure.channel(credentials));
-        let refused = agent.session(secure.with_token(nothing())).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "the token does not open it: {refused:?}");
+        let error = agent.session(secure.with_token(nothing())).await.unwrap_err();
+        assert_eq!(error.code(), Code::PermissionDenied, "the token must not grant agent access: {error:?}");
     }
     let channel = secure.channel(secure.member(Role::Agent, "vm7", 7));
     let mut session = AgentClient::new(channel.clone()).session(nothing()).await.unwrap().into_inner();
     let first = session.message().await.unwrap().and_then(|message| message.kind);
     assert!(matches!(first, Some(server_message::Kind::Hello(_))), "{first:?}");
     let mut control = ControlClient::new(channel);
-    let refused = control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied, "an agent is an agent and nothing else");
+    let error = control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied, "an agent certificate grants only agent access");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_certificate_takes_effect_without_a_restart() {
-    let secure = Secure::leading().await;
-    let meant = |name: &str| Expected { name: Some(name.into()), id: None };
-    let mut before = ControlClient::new(secure.channel(secure.person()));
+    let secure = TlsRig::leading().await;
+    let expected = |name: &str| ExpectedServer { name: Some(name.into()), id: None };
+    let mut before = ControlClient::new(secure.channel(secure.user()));
     before.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
-    assert_eq!(secure.refusal(&secure.person(), meant("s1")).await, None);
-    secure.shown.replace(&issue(&secure.ca, Role::Server, "s9", 1));
-    assert_eq!(secure.refusal(&secure.person(), meant("s9")).await, None);
-    let refused = secure.refusal(&secure.person(), meant("s1")).await.unwrap();
-    assert!(refused.contains("server `s9` answers there, `s1` is meant"), "{refused}");
+    assert_eq!(secure.connect_error(&secure.user(), expected("s1")).await, None);
+    secure.credentials.set_identity(&issue(&secure.ca, Role::Server, "s9", 1));
+    assert_eq!(secure.connect_error(&secure.user(), expected("s9")).await, None);
+    let error = secure.connect_error(&secure.user(), expected("s1")).await.unwrap();
+    assert!(error.contains("the peer is server `s9`, expected `s1`"), "{error}");
     before.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_clusters_ca_and_a_port_without_tls_are_named() {
-    let secure = Secure::leading().await;
+async fn errors_identify_foreign_ca_and_plaintext_port() {
+    let secure = TlsRig::leading().await;
     let other = Ca::create("c2", proto::time::now()).unwrap();
-    let refused = secure.refusal(&Credentials::of_person(trust(&other)), Expected::default()).await.unwrap();
-    assert!(refused.contains("another cluster") && refused.contains("ca.pem"), "{refused}");
-    let answer = secure.rig.send("GET /health", &["Host: localhost"], "").await;
-    assert_eq!((answer.status, answer.body.contains("https://")), (400, true), "{answer:?}");
+    let error = secure
+        .connect_error(&Credentials::for_client(trust(&other)), ExpectedServer::default())
+        .await
+        .unwrap();
+    assert!(error.contains("another cluster") && error.contains("ca.pem"), "{error}");
+    let response = secure.rig.send("GET /health", &["Host: localhost"], "").await;
+    assert_eq!((response.status, response.body.contains("https://")), (400, true), "{response:?}");
     let plain = Rig::leading().await;
-    let dialled = secure.person().connector(Expected::default()).dial(&plain.addr.to_string()).await;
-    let refused = explain(&dialled.map(drop).unwrap_err()).unwrap();
-    assert!(refused.contains("does not speak TLS"), "{refused}");
+    let dialled = secure.user().connector(ExpectedServer::default()).dial(&plain.addr.to_string()).await;
+    let error = explain(&dialled.map(drop).unwrap_err()).unwrap();
+    assert!(error.contains("does not speak TLS"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_never_shakes_hands_is_let_go() {
-    let secure = Secure::leading().await;
+async fn stalled_handshake_is_closed_after_timeout() {
+    let secure = TlsRig::leading().await;
     let began = Instant::now();
-    let half_a_greeting = [22, 3, 1, 2, 0, 1];
-    let (silent, slow) = tokio::join!(secure.rig.raw(&[]), secure.rig.raw(&half_a_greeting));
+    let partial_client_hello = [22, 3, 1, 2, 0, 1];
+    let (silent, slow) = tokio::join!(secure.rig.raw(&[]), secure.rig.raw(&partial_client_hello));
     assert_eq!((silent.as_str(), slow.as_str()), ("", ""));
-    assert!(began.elapsed() >= AUTH_TIMEOUT - Duration::from_millis(500), "both were waited for");
-    let mut control = ControlClient::new(secure.channel(secure.person()));
+    assert!(
+        began.elapsed() >= AUTH_TIMEOUT - Duration::from_millis(500),
+        "both connections stayed open until the timeout"
+    );
+    let mut control = ControlClient::new(secure.channel(secure.user()));
     control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forwarded_request_keeps_the_limits_of_its_caller() {
-    let secure = Secure::leading().await;
-    let follower = Forward::new(Arc::new(Secured::new(secure.member(Role::Server, "s2", 2))));
+    let secure = TlsRig::leading().await;
+    let follower = Forwarder::new(Arc::new(TlsDialer::new(secure.member(Role::Server, "s2", 2))));
     let leader = secure.rig.addr.to_string();
     let status = async |caller: &Caller, method: &str, path: &str| {
         let request = http::Request::builder().method(method).uri(path);
@@ -157,7 +163,7 @@ async fn a_forwarded_request_keeps_the_limits_of_its_caller() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_server_may_name_the_caller() {
-    let secure = Secure::leading().await;
+    let secure = TlsRig::leading().await;
     let list_jobs = async |credentials, caller: Option<&'static str>| {
         let mut request = secure.with_token(v1::ListJobsRequest::default());
         if let Some(caller) = caller {
@@ -169,19 +175,19 @@ async fn only_a_server_may_name_the_caller() {
     };
     let reader = Some(r#"{"actor":"ann","capabilities":["read"]}"#);
     let (server, denied) = (secure.member(Role::Server, "s2", 2), Err(Code::PermissionDenied));
-    assert_eq!(list_jobs(secure.person(), reader).await, denied);
+    assert_eq!(list_jobs(secure.user(), reader).await, denied);
     assert_eq!(list_jobs(secure.member(Role::Agent, "vm7", 7), reader).await, denied);
     assert_eq!(list_jobs(server.clone(), reader).await, Ok(()));
     assert_eq!(list_jobs(server, None).await, denied, "a server has no client capabilities of its own");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neither_a_token_nor_an_agent_certificate_opens_the_methods_for_servers() {
-    let secure = Secure::leading().await;
+async fn server_methods_reject_tokens_and_agent_certificates() {
+    let secure = TlsRig::leading().await;
     let for_servers = |method: &&str| method.starts_with("Raft/") || method.starts_with("Peer/");
     let methods: Vec<&str> = RPCS.iter().map(|(method, ..)| *method).filter(for_servers).collect();
     assert!(!methods.is_empty());
-    for credentials in [secure.person(), secure.member(Role::Agent, "vm7", 7)] {
+    for credentials in [secure.user(), secure.member(Role::Agent, "vm7", 7)] {
         let channel = secure.channel(credentials);
         for method in &methods {
             let request = http::Request::post(format!("{GRPC_PREFIX}{method}"))

@@ -10,7 +10,7 @@ use server_core::state::State;
 
 use crate::alerts::no_channel_warning;
 
-/// Shows all alerts that are kept.
+/// Builds the list of all retained alerts, with channels and mutes.
 #[must_use]
 pub fn alert_list(state: &State) -> AlertList {
     let alerts = &state.alerts;
@@ -26,26 +26,26 @@ pub fn alert_list(state: &State) -> AlertList {
         if record.is_some_and(|record| {
             matches!(evaluate_job(state, record, state.now), SubjectStatus::Resolved(_))
         }) {
-            alert.summary.push_str("; it is well by now, and looked at a little longer");
+            alert.summary.push_str("; recovered, and will be resolved if it stays healthy");
         }
     }
-    items.extend(alerts.ended.iter().rev().map(|alert| alert.as_ref().clone()));
+    items.extend(alerts.resolved.iter().rev().map(|alert| alert.as_ref().clone()));
     let file = alertfile::read("alerts.yml", &alerts.text).unwrap_or_default();
     let channels = alerts.channels.iter().map(|(name, outbox)| ChannelView {
         name: name.clone(),
         kind: file.channels.get(name).map_or("", |channel| channel.kind()).to_owned(),
         waiting: u32::try_from(outbox.queue.len()).unwrap_or(u32::MAX),
         dropped: outbox.dropped,
-        taken_at: outbox.taken,
+        delivered_at: outbox.delivered_at,
         failing_since: outbox.failing.as_ref().map(|(since, _)| *since),
-        why: outbox.failing.as_ref().map(|(_, why)| why.clone()).unwrap_or_default(),
+        message: outbox.failing.as_ref().map(|(_, reason)| reason.clone()).unwrap_or_default(),
     });
     AlertList {
         items,
         channels: channels.collect(),
         mutes: alerts.mutes.iter().filter(|mute| mute.until > state.now).cloned().collect(),
         file: alerts.text.to_string(),
-        version: alerts.put.0,
+        version: alerts.config_revision.0,
         revision: state.revision,
         warnings: no_channel_warning(state).into_iter().collect(),
     }

@@ -1,24 +1,24 @@
 //! The allocation document.
 
-use proto::model::{Desired, EndReason, TaskEnd, TaskPhase, TaskStatus};
+use proto::model::{Desired, ExitReason, TaskExit, TaskPhase, TaskStatus};
 use proto::view::{AllocView, TaskView};
-use server_core::format::{node_name, rough};
+use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
-use server_core::state::{Alloc, State, stop_word};
+use server_core::state::{Alloc, State, stop_reason_code};
 
-/// Shows an allocation.
+/// Builds the view of an allocation.
 #[must_use]
 pub fn alloc(state: &State, alloc: &Alloc) -> AllocView {
     let record = state.jobs.get(alloc.job.as_ref());
-    let prospect = record.and_then(|record| RescheduleInfo::of(state, record, &alloc.group));
-    alloc_of(state, alloc, prospect.as_ref())
+    let reschedule = record.and_then(|record| RescheduleInfo::new(state, record, &alloc.group));
+    alloc_of(state, alloc, reschedule.as_ref())
 }
 
-/// The same where it is known already how its group goes on.
-pub(super) fn alloc_of(state: &State, alloc: &Alloc, prospect: Option<&RescheduleInfo<'_>>) -> AllocView {
+/// Like `alloc`, but reuses the reschedule information of the allocation's group.
+pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> AllocView {
     let (desired, stop_reason) = match alloc.desired {
         Desired::Run => ("run", ""),
-        Desired::Stop(reason) => ("stop", stop_word(reason)),
+        Desired::Stop(reason) => ("stop", stop_reason_code(reason)),
     };
     AllocView {
         id: alloc.id,
@@ -41,7 +41,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, prospect: Option<&Reschedul
         ports: alloc.ports.iter().cloned().collect(),
         replaces: alloc.previous,
         replacements: alloc.replacements,
-        next: after_failure(alloc, prospect),
+        next: after_failure(alloc, reschedule),
         tasks: alloc.tasks.iter().map(task).collect(),
     }
 }
@@ -53,25 +53,25 @@ fn task(task: &TaskStatus) -> TaskView {
     };
     TaskView {
         name: task.name.clone(),
-        phase: task.phase.word().to_owned(),
+        phase: task.phase.as_str().to_owned(),
         attempt: task.attempt,
-        window_try: task.window_try,
-        window_tries: task.window_tries,
+        restart_attempt: task.restart_attempt,
+        max_attempts: task.max_attempts,
         pid: Some(task.pid).filter(|pid| *pid != 0),
         started_at: task.started_at,
         next_start_at,
-        last_end: task.last_end.clone(),
-        last_end_text: task.last_end.as_ref().map_or(String::new(), end_text),
-        checked: task.checked.clone(),
+        last_exit: task.last_exit.clone(),
+        last_exit_text: task.last_exit.as_ref().map_or(String::new(), exit_text),
+        health: task.health.clone(),
         usage: None,
         pull: None,
     }
 }
 
-/// Says how a try ended: `exit code 7 after 2.3s`. What never ran took no time.
-fn end_text(end: &TaskEnd) -> String {
-    if matches!(end.reason, EndReason::StartFailed { .. }) {
+/// Describes an exit, such as `exit code 7 after 2.3s`. A failed start has no duration.
+fn exit_text(end: &TaskExit) -> String {
+    if matches!(end.reason, ExitReason::StartFailed { .. }) {
         return end.reason.to_string();
     }
-    format!("{} after {}", end.reason, rough(end.ran))
+    format!("{} after {}", end.reason, approx_duration(end.ran))
 }

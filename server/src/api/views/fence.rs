@@ -1,19 +1,22 @@
 //! Computes until when a lost allocation may still run under its fence.
 
 use proto::time::Timestamp;
-use server_core::fence::wait_out;
+use server_core::fence::fence_wait;
 use server_core::state::{Alloc, JobRecord, State};
 
-/// Returns when the replacement of a lost allocation may start at about; none: nothing waits for its fence. It is counted from when the
-/// node was taken for lost, so that it is rather sooner, or later if another server has begun to lead since.
-pub(super) fn runs_out_at(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Timestamp> {
-    let waits = alloc.lost && !alloc.has_ended() && record.filler_of(&alloc.group, alloc.index).is_none();
-    let at = alloc.lost_at?.plus(wait_out(alloc.fence?));
+/// Returns the approximate time at which the fence of a lost allocation expires and its replacement may
+/// start, or `None` if nothing is waiting for the fence.
+///
+/// The estimate counts from when the node was marked lost. The actual time may be earlier, or later if the
+/// leader has changed since.
+pub(super) fn expires_at(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Timestamp> {
+    let waits = alloc.lost && !alloc.is_terminal() && record.occupant_of(&alloc.group, alloc.index).is_none();
+    let at = alloc.lost_at?.plus(fence_wait(alloc.fence?));
     (waits && at > state.now).then_some(at)
 }
 
-/// Returns the same for the last of a group.
-pub(super) fn last_runs_out_at(state: &State, record: &JobRecord, group: &str) -> Option<Timestamp> {
+/// Returns the latest fence expiry among the lost allocations of a group.
+pub(super) fn last_expires_at(state: &State, record: &JobRecord, group: &str) -> Option<Timestamp> {
     let lost = record.lost.iter().filter(|(of, ..)| **of == *group);
-    lost.filter_map(|(.., id)| runs_out_at(state, record, state.allocs.get(*id)?)).max()
+    lost.filter_map(|(.., id)| expires_at(state, record, state.allocs.get(*id)?)).max()
 }

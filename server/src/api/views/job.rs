@@ -9,12 +9,12 @@ use proto::time::Timestamp;
 use proto::view::{
     AllocView, GroupPlacement, GroupStatus, JobList, JobStatus, JobSummary, Placement, Waiting,
 };
-use server_core::controllers::mass_loss::sentence;
+use server_core::controllers::mass_loss::pause_warning;
 use server_core::format::node_name;
 use server_core::health::{
     GroupCounts, JobHealth, RescheduleInfo, group_counts, is_current, job_health, live, waiting,
 };
-use server_core::scheduler::{advice, wanted};
+use server_core::scheduler::{advice, desired_slots};
 use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State};
 
@@ -26,127 +26,130 @@ const ALLOCS_SHOWN: usize = 5_000;
 /// Maximum output of failed attempts in one document: enough for 128 failures.
 pub(crate) const TAILS_SHOWN_BYTES: usize = 512 << 10;
 
-/// Shows all jobs that `shown` accepts, the unhealthy first, then by namespace and name.
+/// Builds the list of jobs that `include` accepts, with unhealthy jobs first, then sorted by namespace and
+/// name.
 #[must_use]
-pub fn job_list(state: &State, shown: impl Fn(&JobRecord) -> bool, now: Timestamp) -> JobList {
-    let records = state.jobs.iter().map(|(_, record)| record).filter(|record| shown(record));
+pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timestamp) -> JobList {
+    let records = state.jobs.iter().map(|(_, record)| record).filter(|record| include(record));
     let mut items: Vec<JobSummary> = records.map(|record| brief_summary(state, record, now)).collect();
     items.sort_by(|a, b| (a.health, &a.namespace, &a.name).cmp(&(b.health, &b.namespace, &b.name)));
-    let brake = state.brake.as_ref().map(|brake| sentence(brake, state.settings.brake_pause, now));
-    let warnings = brake.into_iter().chain(no_channel_warning(state)).collect();
+    let pause = state
+        .reschedule_pause
+        .as_ref()
+        .map(|pause| pause_warning(pause, state.settings.reschedule_pause, now));
+    let warnings = pause.into_iter().chain(no_channel_warning(state)).collect();
     JobList { items, next: None, revision: state.revision, warnings }
 }
 
-/// Shows everything about one job. Of a very large one only `ALLOCS_SHOWN` allocations, those that are not healthy first.
+/// Builds the detailed status of a job. Lists at most `ALLOCS_SHOWN` allocations, preferring unhealthy ones.
 #[must_use]
 pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatus {
-    let tallies = group_counts(state, record);
-    let shown =
-        |(name, tally): (&&str, &GroupCounts)| ((*name).to_owned(), group_status(state, record, name, tally));
+    let counts = group_counts(state, record);
+    let shown = |(name, group_count): (&&str, &GroupCounts)| {
+        ((*name).to_owned(), group_status(state, record, name, group_count))
+    };
     JobStatus {
-        summary: summary(record, &tallies, job_health(state, record, &tallies, now)),
+        summary: summary(record, &counts, job_health(state, record, &counts, now)),
         created_at: record.created_at,
         submitted_at: record.current().at,
         revision: state.revision,
         images: all(&record.current().job),
-        groups: tallies.iter().map(shown).collect(),
+        groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }
 }
 
-/// Shows where the present version of a job was placed, what waits, and what came of the write of that revision beside it.
+/// Builds the placement of a job's current version. The unchanged and stopped counts are relative to the
+/// revision `write`.
 #[must_use]
 pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placement {
     let mut groups: BTreeMap<String, GroupPlacement> = BTreeMap::new();
     for name in record.current().job.groups.keys() {
-        let wanted = if record.stopped { 0 } else { wanted(state, record, name).slots };
-        let wait = record.group(name).and_then(|memory| memory.wait.as_ref());
+        let desired = if record.stopped { 0 } else { desired_slots(state, record, name).slots };
+        let wait = record.group(name).and_then(|group_state| group_state.wait.as_ref());
         let advised =
             |wait| Waiting { advice: advice(state, record, name), ..waiting(state, record, name, wait) };
         let waiting = wait.map(advised);
-        groups.insert(name.clone(), GroupPlacement { wanted, waiting, ..GroupPlacement::default() });
+        groups.insert(name.clone(), GroupPlacement { desired, waiting, ..GroupPlacement::default() });
     }
     for alloc in live(state, record).filter(|alloc| alloc.is_active() && is_current(record, alloc)) {
         if let Some(group) = groups.get_mut(&*alloc.group) {
             *group.placed.entry(node_name(state, alloc.node).into_owned()).or_default() += 1;
-            group.stays += u32::from(alloc.created <= write);
+            group.unchanged += u32::from(alloc.created <= write);
         }
     }
-    // What the write has stopped may have ended already.
-    let all = record.live.iter().chain(&record.ended).filter_map(|id| state.allocs.get(*id));
+    // Allocations that the write stopped may already be terminal.
+    let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
     let stopped = all.filter(|alloc| alloc.desired != Desired::Run && !alloc.lost && alloc.modified > write);
     for alloc in stopped {
         if let Some(group) = groups.get_mut(&*alloc.group) {
-            group.stops += 1;
+            group.stopped += 1;
         }
     }
     Placement { groups }
 }
 
-/// In a list of many stands the cause; what to do about it is told with the job.
+/// Builds the summary for the job list, which has the cause of a problem but not the advice.
 fn brief_summary(state: &State, record: &JobRecord, now: Timestamp) -> JobSummary {
-    let tallies = group_counts(state, record);
-    let verdict = job_health(state, record, &tallies, now);
-    JobSummary { why: verdict.in_short.clone(), ..summary(record, &tallies, verdict) }
+    let counts = group_counts(state, record);
+    let health_info = job_health(state, record, &counts, now);
+    JobSummary { message: health_info.summary.clone(), ..summary(record, &counts, health_info) }
 }
 
-fn summary(record: &JobRecord, tallies: &BTreeMap<&str, GroupCounts>, verdict: JobHealth) -> JobSummary {
-    let total = tallies.values().fold(GroupCounts::default(), |sum, tally| sum.plus(*tally));
+fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info: JobHealth) -> JobSummary {
+    let total = counts.values().fold(GroupCounts::default(), |sum, group_count| sum.plus(*group_count));
     JobSummary {
         namespace: record.key.namespace.clone(),
         name: record.key.name.clone(),
         kind: record.current().job.kind,
         version: record.current().version,
-        health: verdict.health,
-        wanted: total.wanted,
+        health: health_info.health,
+        desired: total.desired,
         running: total.running,
         healthy: total.healthy,
-        down_since: verdict.down_since,
-        why: verdict.why,
+        down_since: health_info.down_since,
+        message: health_info.message,
         origin: record.current().job.origin.clone(),
     }
 }
 
-fn group_status(state: &State, record: &JobRecord, name: &str, tally: &GroupCounts) -> GroupStatus {
-    let prospect = RescheduleInfo::of(state, record, name);
+fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &GroupCounts) -> GroupStatus {
+    let reschedule = RescheduleInfo::new(state, record, name);
     GroupStatus {
-        wanted: tally.wanted,
-        running: tally.running,
-        healthy: tally.healthy,
-        complete: tally.complete,
-        waiting: prospect.as_ref().and_then(RescheduleInfo::waiting_advised),
-        next_at: prospect.as_ref().and_then(RescheduleInfo::next_at),
+        desired: group_count.desired,
+        running: group_count.running,
+        healthy: group_count.healthy,
+        complete: group_count.complete,
+        waiting: reschedule.as_ref().and_then(RescheduleInfo::waiting_with_advice),
+        next_at: reschedule.as_ref().and_then(RescheduleInfo::next_at),
     }
 }
 
-/// Shows at most `most` allocations with at most `tail_bytes` of output: live ones first, then by group, index and age.
-pub(super) fn allocs(
-    state: &State,
-    record: &JobRecord,
-    most: usize,
-    mut tail_bytes: usize,
-) -> Vec<AllocView> {
-    let ended = record.ended.iter().filter_map(|id| state.allocs.get(*id));
+/// Builds at most `max` allocation views with at most `tail_bytes` of output in total. Live allocations come
+/// first, then sorted by group, index and age.
+pub(super) fn allocs(state: &State, record: &JobRecord, max: usize, mut tail_bytes: usize) -> Vec<AllocView> {
+    let ended = record.terminal.iter().filter_map(|id| state.allocs.get(*id));
     let mut rows: Vec<&Alloc> = live(state, record).chain(ended).collect();
-    if rows.len() > most {
-        rows.sort_by_key(|alloc| (alloc.has_ended(), alloc.healthy, Reverse(alloc.id)));
-        rows.truncate(most);
+    if rows.len() > max {
+        rows.sort_by_key(|alloc| (alloc.is_terminal(), alloc.healthy, Reverse(alloc.id)));
+        rows.truncate(max);
     }
-    rows.sort_by_key(|alloc| (alloc.has_ended(), alloc.group.clone(), alloc.index, Reverse(alloc.id)));
+    rows.sort_by_key(|alloc| (alloc.is_terminal(), alloc.group.clone(), alloc.index, Reverse(alloc.id)));
     let groups = &record.current().job.groups;
-    let prospects: BTreeMap<&str, RescheduleInfo<'_>> = groups
+    let reschedules: BTreeMap<&str, RescheduleInfo<'_>> = groups
         .keys()
-        .filter_map(|name| Some((name.as_str(), RescheduleInfo::of(state, record, name)?)))
+        .filter_map(|name| Some((name.as_str(), RescheduleInfo::new(state, record, name)?)))
         .collect();
-    let shown = |row: &Alloc| alloc_of(state, row, prospects.get(&*row.group));
-    rows.into_iter().map(|row| with_less_output(shown(row), &mut tail_bytes)).collect()
+    let shown = |row: &Alloc| alloc_of(state, row, reschedules.get(&*row.group));
+    rows.into_iter().map(|row| limit_output(shown(row), &mut tail_bytes)).collect()
 }
 
-/// Leaves out the output of failed tries once a document holds enough of it; `alloc status` shows it.
-pub(super) fn with_less_output(mut alloc: AllocView, left: &mut usize) -> AllocView {
-    for end in alloc.tasks.iter_mut().filter_map(|task| task.last_end.as_mut()) {
-        match left.checked_sub(end.tail.len()) {
-            Some(rest) => *left = rest,
+/// Drops the output of failed attempts once the document's budget is exhausted. The allocation's own status
+/// still has it.
+pub(super) fn limit_output(mut alloc: AllocView, budget: &mut usize) -> AllocView {
+    for end in alloc.tasks.iter_mut().filter_map(|task| task.last_exit.as_mut()) {
+        match budget.checked_sub(end.tail.len()) {
+            Some(rest) => *budget = rest,
             None => end.tail.clear(),
         }
     }

@@ -9,27 +9,33 @@ use server_core::health::shortage;
 use server_core::scheduler::{GroupLoss, Loss};
 use server_core::state::State;
 
-/// Shows what would become of the jobs of namespaces that `sees` accepts; the others are counted.
+/// Builds the view of a simulated node loss. Jobs in namespaces that `can_access` rejects are only counted.
 #[must_use]
-pub fn loss(state: &State, lost: &BTreeSet<NodeId>, told: &Loss, sees: impl Fn(&str) -> bool) -> LossView {
+pub fn loss(
+    state: &State,
+    lost: &BTreeSet<NodeId>,
+    outcome: &Loss,
+    can_access: impl Fn(&str) -> bool,
+) -> LossView {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let jobs_with =
-        |has: fn(&GroupLoss) -> bool| count(told.jobs.values().filter(|job| job.values().any(has)).count());
+    let jobs_with = |has: fn(&GroupLoss) -> bool| {
+        count(outcome.jobs.values().filter(|job| job.values().any(has)).count())
+    };
     let mut nodes: Vec<String> = lost.iter().map(|id| node_name(state, *id).into_owned()).collect();
     nodes.sort_unstable();
-    let seen = told.jobs.iter().filter(|(key, _)| sees(&key.namespace));
-    let jobs = seen.map(|(key, groups)| JobLoss {
+    let visible = outcome.jobs.iter().filter(|(key, _)| can_access(&key.namespace));
+    let jobs = visible.map(|(key, groups)| JobLoss {
         namespace: key.namespace.clone(),
         name: key.name.clone(),
         groups: groups.iter().map(|(name, group)| (name.clone(), of_group(state, group))).collect(),
     });
     LossView {
         nodes,
-        fits: told.without_place() == 0,
-        moves: count(told.moves()),
+        fits: outcome.unplaced() == 0,
+        moves: count(outcome.moves()),
         jobs_moved: jobs_with(|group| !group.moves.is_empty()),
-        without_place: u32::try_from(told.without_place()).unwrap_or(u32::MAX),
-        jobs_without_place: jobs_with(|group| group.without_place.is_some()),
+        unplaced: u32::try_from(outcome.unplaced()).unwrap_or(u32::MAX),
+        jobs_unplaced: jobs_with(|group| group.unplaced.is_some()),
         jobs: jobs.collect(),
         revision: state.revision,
     }
@@ -42,5 +48,5 @@ fn of_group(state: &State, group: &GroupLoss) -> GroupLossView {
         *counts.entry(names).or_default() += 1;
     }
     let moves = counts.into_iter().map(|((from, to), count)| Move { from, to, count }).collect();
-    GroupLossView { moves, waiting: group.without_place.clone().map(shortage) }
+    GroupLossView { moves, waiting: group.unplaced.clone().map(shortage) }
 }

@@ -22,7 +22,7 @@ pub use loss::loss;
 pub use node::{node, node_list, node_status};
 pub use prometheus::{NAMESPACE, targets};
 pub use uptime::uptime;
-pub use versions::{export, history, kept, plan, version_of};
+pub use versions::{export, history, plan, retained_versions, version_of};
 pub use volume::volume_list;
 
 #[cfg(test)]

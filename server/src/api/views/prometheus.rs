@@ -7,14 +7,14 @@ use proto::model::{AllocState, Group, NodeIdentity, Service};
 use proto::view::ScrapeGroup;
 use server_core::state::{Alloc, JobRecord, State};
 
-/// The key of a service's `meta` by which it asks to be found: the path at which its metrics are.
+/// The service `meta` key that opts a service into scraping. Its value is the metrics path.
 const PATH: &str = "metrics_path";
 
-/// The label that says whose a target is.
+/// The label that holds a target's namespace.
 pub const NAMESPACE: &str = "__meta_minijob_namespace";
 
-/// Shows the services that have metrics, one by one, while their allocation runs: also one that fails its checks, because that is when its
-/// metrics are looked at.
+/// Returns one target per running service that exposes metrics. Unhealthy services are included, because
+/// their metrics matter most.
 #[must_use]
 pub fn targets(state: &State) -> Vec<ScrapeGroup> {
     let of_job = |record: &JobRecord| {
@@ -34,7 +34,7 @@ fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup
         let name = group.service_name(&record.key.name, service);
         let mut labels =
             BTreeMap::from([("__metrics_path__".to_owned(), path.clone()), ("job".to_owned(), name.clone())]);
-        let facts = [
+        let discovery_labels = [
             ("service", name),
             ("job", record.key.name.clone()),
             ("namespace", record.key.namespace.clone()),
@@ -44,7 +44,7 @@ fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup
             ("node", node.identity.name.clone()),
             ("tags", format!(",{},", service.tags.join(","))),
         ];
-        labels.extend(facts.map(|(key, text)| (format!("__meta_minijob_{key}"), text)));
+        labels.extend(discovery_labels.map(|(key, text)| (format!("__meta_minijob_{key}"), text)));
         let meta = service.meta.iter().filter(|(key, _)| *key != PATH);
         labels.extend(
             meta.map(|(key, text)| (format!("__meta_minijob_meta_{}", key.replace('-', "_")), text.clone())),
@@ -55,14 +55,14 @@ fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup
     group.services.iter().filter_map(target).collect()
 }
 
-/// Returns the address at which a service is reached, where that is not its node's.
+/// Returns the service's address, or `None` if it uses its node's address.
 fn host(group: &Group, service: &Service, node: &NodeIdentity) -> Option<String> {
     let of_port = || group.ports.get(service.port.as_ref()?)?.address;
     let address = match service.address {
         Address::Private => of_port(),
         Address::Public => node.attributes.get("network.public").and_then(|address| address.parse().ok()),
         Address::At(address) => Some(address),
-        // Who scrapes from outside reaches a container at its node.
+        // An external scraper reaches a container through its node's address.
         Address::Node | Address::Container => None,
     };
     address.filter(|address| !address.is_unspecified()).map(|address| bracketed(&address.to_string()))

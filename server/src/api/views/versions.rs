@@ -3,11 +3,11 @@
 use jobspec::jobfile::explain;
 use proto::ids::{JobVersion, NodeId};
 use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
-use server_core::format::{behind, node_name};
+use server_core::format::{node_name, runner_up_reason};
 use server_core::health::shortage;
 use server_core::job_diff::{CHANGES_IN_HISTORY, Difference, differences};
-use server_core::scheduler::{DryRun, GroupDryRun, Placed, Scored};
-use server_core::state::passwords::hidden;
+use server_core::scheduler::{DryRun, GroupDryRun, NodeScore, PlacementInfo};
+use server_core::state::passwords::redact;
 use server_core::state::{JobRecord, State, VersionRecord};
 
 /// Maximum changed keys in a plan. Each carries both values, and a message is limited to 8 MiB.
@@ -16,7 +16,7 @@ const CHANGES_IN_PLAN: usize = 200;
 /// Values in a plan are truncated to this many characters.
 const VALUE_CHARS: usize = 200;
 
-/// Shows the versions of a job that are kept, the newest first.
+/// Builds the list of a job's retained versions, newest first.
 #[must_use]
 pub fn history(state: &State, record: &JobRecord) -> History {
     let befores = std::iter::once(None).chain(record.versions.iter().map(Some));
@@ -30,7 +30,7 @@ pub fn history(state: &State, record: &JobRecord) -> History {
                 actor: version.actor.clone(),
                 message: version.message.clone(),
                 changes: changes.iter().take(CHANGES_IN_HISTORY).map(|change| change.key.clone()).collect(),
-                changes_left_out: left_out(&changes, CHANGES_IN_HISTORY),
+                changes_omitted: omitted_count(&changes, CHANGES_IN_HISTORY),
             }
         };
     let mut items: Vec<VersionView> = record.versions.iter().zip(befores).map(shown).collect();
@@ -38,20 +38,20 @@ pub fn history(state: &State, record: &JobRecord) -> History {
     History { items, next: None, revision: state.revision, warnings: Vec::new() }
 }
 
-/// Shows one version as a job file, without its passwords.
+/// Exports a version as a job file, with its passwords hidden.
 #[must_use]
 pub fn export(record: &JobRecord, version: &VersionRecord) -> Export {
     Export {
         namespace: record.key.namespace.clone(),
         name: record.key.name.clone(),
         version: version.version,
-        job_file: explain(&hidden(&version.job)),
+        job_file: explain(&redact(&version.job)),
     }
 }
 
-/// Shows what submitting a job would change.
+/// Builds the plan for submitting `job` from the result of a dry run.
 #[must_use]
-pub fn plan(state: &State, job: &proto::model::Job, forecast: &DryRun) -> Plan {
+pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
     let record = state.jobs.get(&job.key);
     let changes = record.map_or(Vec::new(), |record| differences(&record.current().job, job));
     let group = |(name, group): (&String, &GroupDryRun)| (name.clone(), group_plan(state, group));
@@ -59,13 +59,13 @@ pub fn plan(state: &State, job: &proto::model::Job, forecast: &DryRun) -> Plan {
         namespace: job.key.namespace.clone(),
         name: job.key.name.clone(),
         present: record.map(|record| record.current().version),
-        version: forecast.version,
-        changed: forecast.changed,
+        version: outcome.version,
+        changed: outcome.changed,
         starts: record.is_some_and(|record| record.stopped),
         changes: changes.iter().take(CHANGES_IN_PLAN).map(change).collect(),
-        changes_left_out: left_out(&changes, CHANGES_IN_PLAN),
-        groups: forecast.groups.iter().map(group).collect(),
-        preempted: forecast.preempted.iter().map(|(key, count)| (key.to_string(), *count)).collect(),
+        changes_omitted: omitted_count(&changes, CHANGES_IN_PLAN),
+        groups: outcome.groups.iter().map(group).collect(),
+        preempted: outcome.preempted.iter().map(|(key, count)| (key.to_string(), *count)).collect(),
         revision: state.revision,
     }
 }
@@ -73,7 +73,7 @@ pub fn plan(state: &State, job: &proto::model::Job, forecast: &DryRun) -> Plan {
 fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
     let place = |(node, count): (&NodeId, &u32)| (node_name(state, *node).into_owned(), *count);
     GroupPlan {
-        wanted: group.wanted,
+        desired: group.desired,
         unchanged: group.unchanged,
         in_place: group.in_place,
         replaced: group.replaced,
@@ -84,16 +84,16 @@ fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
     }
 }
 
-fn choice(state: &State, placed: &Placed) -> Choice {
-    let candidate = |one: &Scored| Candidate {
+fn choice(state: &State, placed: &PlacementInfo) -> Choice {
+    let candidate = |one: &NodeScore| Candidate {
         node: node_name(state, one.node).into_owned(),
-        liking: one.liking,
+        affinity: one.affinity,
         spread_cost: one.spread_cost,
         in_domain: one.in_domain,
-        copies: one.copies,
+        anti_affinity: one.anti_affinity,
         cpu_percent: one.cpu_permille / 10,
         memory_percent: one.memory_permille / 10,
-        behind: one.behind.map(behind).unwrap_or_default().to_owned(),
+        behind: one.lost_on.map(runner_up_reason).unwrap_or_default().to_owned(),
     };
     Choice {
         name: format!("{}.{}.{}", placed.job.name, placed.group, placed.index),
@@ -116,21 +116,21 @@ fn change(difference: &Difference) -> Change {
     Change { key: difference.key.clone(), before: short(&difference.before), after: short(&difference.after) }
 }
 
-fn left_out(changes: &[Difference], most: usize) -> u32 {
-    u32::try_from(changes.len().saturating_sub(most)).unwrap_or(u32::MAX)
+fn omitted_count(changes: &[Difference], max: usize) -> u32 {
+    u32::try_from(changes.len().saturating_sub(max)).unwrap_or(u32::MAX)
 }
 
-/// Lists versions for a message: `1, 2, 3`.
+/// Formats the retained version numbers for a message, such as `1, 2, 3`.
 #[must_use]
-pub fn kept(record: &JobRecord) -> String {
+pub fn retained_versions(record: &JobRecord) -> String {
     let numbers: Vec<String> = record.versions.iter().map(|kept| kept.version.to_string()).collect();
     numbers.join(", ")
 }
 
-/// Returns the version asked for, or the present one.
+/// Returns the requested version if it is retained. Defaults to the current version.
 #[must_use]
-pub fn version_of(record: &JobRecord, asked: Option<JobVersion>) -> Option<&VersionRecord> {
-    match asked {
+pub fn version_of(record: &JobRecord, requested: Option<JobVersion>) -> Option<&VersionRecord> {
+    match requested {
         Some(version) => record.version(version).map(AsRef::as_ref),
         None => Some(record.current().as_ref()),
     }

@@ -4,7 +4,7 @@ use proto::view::{VolumeList, VolumeView};
 use server_core::format::node_name;
 use server_core::state::{JobRecord, State};
 
-/// Shows where the data of all slots is, by job and slot.
+/// Builds the list of all volume bindings, sorted by job and slot.
 #[must_use]
 pub fn volume_list(state: &State) -> VolumeList {
     let items = state.jobs.iter().flat_map(|(_, record)| of_job(state, record)).collect();
@@ -13,13 +13,13 @@ pub fn volume_list(state: &State) -> VolumeList {
 
 fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = VolumeView> + 's {
     let groups = &record.current().job.groups;
-    record.homes.iter().map(move |(group, index, node)| {
+    record.volume_bindings.iter().map(move |(group, index, node)| {
         let spec = groups.get(group);
-        let is_wanted = !record.stopped && spec.is_some_and(|spec| spec.has_slot(index));
-        let word = match record.filler_of(group, index) {
+        let is_desired = !record.stopped && spec.is_some_and(|spec| spec.has_slot(index));
+        let status = match record.occupant_of(group, index) {
             Some(_) => "used",
-            None if is_wanted && record.home_of(group, index).is_some() => "awaited",
-            None => "kept",
+            None if is_desired && record.bound_node(group, index).is_some() => "pending",
+            None => "released",
         };
         let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
         VolumeView {
@@ -28,7 +28,7 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
             node,
             node_name: node_name(state, node).into_owned(),
             volumes: names.map(|volume| volume.source.name().to_owned()).collect(),
-            state: word.to_owned(),
+            state: status.to_owned(),
         }
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::ids::{Incarnation, Reign, random_u64};
+use proto::ids::{ClusterEpoch, LeaderEpoch, random_u64};
 use server_core::controllers::{AllocHealthController, DrainController, GcController, MassLossController};
 use server_core::state::{Kind, Settings};
 use tokio::sync::watch;
@@ -11,140 +11,145 @@ use tokio_util::sync::CancellationToken;
 
 use super::{controller_loop, external_services, job_health, liveness, scheduler_loop, template_restarts};
 use crate::alerts::{self, Alerting};
-use crate::backup::scheduled::{self, Scheduled};
+use crate::backup::scheduled::{self, ScheduledBackups};
 use crate::cluster::Cluster;
 use crate::raft::Leadership;
 use crate::sessions::{ExternalServiceReports, LeaseTable, PendingRestarts};
 
-/// After a reign: one that ends at once, again and again, must not fill the log with beginnings.
-const RETRY: Duration = Duration::from_millis(500);
+/// Delay between leader epochs, so that epochs that keep failing do not flood the log.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a leader works with.
+/// The dependencies of the leader loops.
 #[derive(Clone)]
-pub struct Duties {
-    /// The state.
+pub struct LeaderContext {
     pub cluster: Cluster,
-    /// The leases that sessions renew.
+    /// Node leases, renewed by agent sessions.
     pub leases: LeaseTable,
-    /// Who waits for a restart.
-    pub turns: PendingRestarts,
-    /// What nodes run beside the servers' work.
-    pub neighbours: ExternalServiceReports,
-    /// Settings that a reign begins with.
+    /// Allocations that wait for a template restart.
+    pub pending_restarts: PendingRestarts,
+    /// The external services and node conditions that agents report.
+    pub monitored: ExternalServiceReports,
+    /// Settings to apply at the start of each leader epoch.
     pub overrides: Overrides,
-    /// Snapshots that it takes by itself.
-    pub snapshots: Option<Scheduled>,
-    /// What is needed to tell people what goes wrong.
+    /// Scheduled backups, if configured.
+    pub snapshots: Option<ScheduledBackups>,
+    /// The dependencies of the alerting loops.
     pub alerts: Alerting,
 }
 
-/// Settings that a server puts into the state when it begins to lead; what is none stays as it is.
+/// Cluster settings that a server applies when it becomes the leader. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Overrides {
-    /// How often an agent asks for its lease.
+    /// Interval between agent heartbeats.
     pub heartbeat: Option<Duration>,
-    /// How long a lease lasts.
+    /// Duration of a node lease.
     pub node_timeout: Option<Duration>,
 }
 
-/// Leads whenever the log says that this server does, until it is told to stop. When it returns, nothing of it runs.
-pub async fn run(duties: Duties, mut leadership: watch::Receiver<Leadership>, stop: CancellationToken) {
+/// Runs the leader loops whenever this server is the Raft leader, until `stop` is canceled. All loops have
+/// stopped when this returns.
+pub async fn run(
+    context: LeaderContext,
+    mut leadership: watch::Receiver<Leadership>,
+    stop: CancellationToken,
+) {
     loop {
-        let elected = leadership.wait_for(|now| now.leading);
+        let elected = leadership.wait_for(|now| now.is_leader);
         tokio::select! {
             () = stop.cancelled() => return,
             elected = elected => if elected.is_err() { return },
         }
-        let lost = deposed(leadership.clone());
-        reign(&duties, lost, &stop).await;
+        let lost = leadership_lost(leadership.clone());
+        run_epoch(&context, lost, &stop).await;
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
     }
 }
 
-/// Waits until the term in which this server leads is over.
-async fn deposed(mut leadership: watch::Receiver<Leadership>) {
+/// Waits until this server is no longer the leader of the current Raft term.
+async fn leadership_lost(mut leadership: watch::Receiver<Leadership>) {
     let term = leadership.borrow().term;
-    // The consensus core being gone ends the term too.
-    leadership.wait_for(|now| !now.leading || now.term != term).await.ok();
+    // A closed channel means that Raft has stopped, which also ends leadership.
+    leadership.wait_for(|now| !now.is_leader || now.term != term).await.ok();
 }
 
-async fn reign(duties: &Duties, lost: impl Future<Output = ()>, stop: &CancellationToken) {
-    let cluster = &duties.cluster;
+async fn run_epoch(context: &LeaderContext, lost: impl Future<Output = ()>, stop: &CancellationToken) {
+    let cluster = &context.cluster;
     tokio::pin!(lost);
-    let begun = tokio::select! {
-        begun = begin(duties) => begun,
+    let epoch = tokio::select! {
+        epoch = begin(context) => epoch,
         () = &mut lost => None,
         () = stop.cancelled() => None,
     };
-    let Some(reign) = begun else { return };
-    tracing::info!(%reign, "this server leads");
-    duties.leases.begin(&cluster.snapshot());
-    cluster.set_reign(Some(reign));
-    let mut loops = spawn_loops(duties, reign);
+    let Some(leader_epoch) = epoch else { return };
+    tracing::info!(%leader_epoch, "became the leader");
+    context.leases.begin(&cluster.snapshot());
+    cluster.set_leader_epoch(Some(leader_epoch));
+    let mut loops = spawn_loops(context, leader_epoch);
     tokio::select! {
-        () = &mut lost => tracing::info!(%reign, "this server does not lead any more"),
-        () = overthrown(cluster, reign) => tracing::info!(%reign, "another reign has begun"),
-        ended = loops.join_next() => tracing::error!(?ended, "a loop of the leader ended; its reign begins anew"),
+        () = &mut lost => tracing::info!(%leader_epoch, "lost leadership"),
+        () = epoch_superseded(cluster, leader_epoch) => tracing::info!(%leader_epoch, "a newer leader epoch has started"),
+        ended = loops.join_next() => tracing::error!(?ended, "a leader loop exited; starting a new leader epoch"),
         () = stop.cancelled() => {}
     }
-    cluster.set_reign(None);
-    // A loop that outlived its reign could close what the next one has opened.
+    cluster.set_leader_epoch(None);
+    // Wait for the loops to stop. A leftover loop could close resources that the next epoch has opened.
     loops.shutdown().await;
-    duties.leases.end();
+    context.leases.end();
 }
 
-fn spawn_loops(duties: &Duties, reign: Reign) -> JoinSet<()> {
-    let cluster = || duties.cluster.clone();
+fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()> {
+    let cluster = || context.cluster.clone();
     let mut loops = JoinSet::new();
-    loops.spawn(scheduler_loop::run(cluster(), duties.leases.clone(), reign));
-    loops.spawn(liveness::run(cluster(), duties.leases.clone()));
+    loops.spawn(scheduler_loop::run(cluster(), context.leases.clone(), leader_epoch));
+    loops.spawn(liveness::run(cluster(), context.leases.clone()));
     loops.spawn(controller_loop::run(cluster(), "health", AllocHealthController));
-    loops.spawn(controller_loop::run(cluster(), "collect", GcController));
+    loops.spawn(controller_loop::run(cluster(), "gc", GcController));
     loops.spawn(controller_loop::run(cluster(), "drain", DrainController));
-    loops.spawn(controller_loop::run(cluster(), "brake", MassLossController));
-    loops.spawn(template_restarts::run(cluster(), duties.turns.clone()));
-    loops.spawn(external_services::run(cluster(), duties.neighbours.clone()));
+    loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));
+    loops.spawn(template_restarts::run(cluster(), context.pending_restarts.clone()));
+    loops.spawn(external_services::run(cluster(), context.monitored.clone()));
     loops.spawn(job_health::run(cluster()));
-    alerts::spawn(&mut loops, &duties.alerts, duties.snapshots.as_ref());
-    if let Some(scheduled) = duties.snapshots.clone() {
+    alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());
+    if let Some(scheduled) = context.snapshots.clone() {
         loops.spawn(scheduled::run(cluster(), scheduled));
     }
     loops
 }
 
-/// Proposes the beginning of a reign and returns its revision; none when that could not be applied.
-async fn begin(duties: &Duties) -> Option<Reign> {
-    let cluster = &duties.cluster;
+/// Starts a leader epoch and applies the settings overrides. Returns `None` if a proposal fails or another
+/// server's epoch followed.
+async fn begin(context: &LeaderContext) -> Option<LeaderEpoch> {
+    let cluster = &context.cluster;
     cluster.clock().reset(cluster.snapshot().now);
     let member = cluster.member();
-    let kind = Kind::BeginReign {
+    let kind = Kind::EstablishLeadership {
         server: member.server,
         boot_nonce: member.boot_nonce,
-        incarnation: Incarnation(random_u64()),
+        cluster_epoch: ClusterEpoch(random_u64()),
     };
     if let Err(error) = cluster.propose(kind).await {
-        tracing::debug!(%error, "the reign could not begin");
+        tracing::debug!(%error, "cannot start a leader epoch");
         return None;
     }
-    let settings = duties.overrides.over(cluster.snapshot().settings.clone());
+    let settings = context.overrides.apply_to(cluster.snapshot().settings.clone());
     if settings != cluster.snapshot().settings
         && let Err(error) = cluster.propose(Kind::PutSettings(settings)).await
     {
-        tracing::debug!(%error, "the settings could not be put");
+        tracing::debug!(%error, "cannot apply the settings overrides");
         return None;
     }
-    // A reign of another server, or one of ours whose outcome was not known, may have followed.
-    let record = cluster.snapshot().reign?;
-    (record.server == member.server && record.boot_nonce == member.boot_nonce).then_some(record.reign)
+    // Another epoch may have followed: another server's, or one of ours whose outcome was unknown.
+    let record = cluster.snapshot().leader_epoch?;
+    (record.server == member.server && record.boot_nonce == member.boot_nonce).then_some(record.epoch)
 }
 
-/// Waits until the state shows another reign.
-async fn overthrown(cluster: &Cluster, reign: Reign) {
+/// Waits until the state shows a different leader epoch.
+async fn epoch_superseded(cluster: &Cluster, leader_epoch: LeaderEpoch) {
     let mut revisions = cluster.revisions();
-    while cluster.snapshot().reign.is_some_and(|record| record.reign == reign) {
+    while cluster.snapshot().leader_epoch.is_some_and(|record| record.epoch == leader_epoch) {
         if revisions.changed().await.is_err() {
             return;
         }
@@ -152,7 +157,7 @@ async fn overthrown(cluster: &Cluster, reign: Reign) {
 }
 
 impl Overrides {
-    fn over(self, settings: Settings) -> Settings {
+    fn apply_to(self, settings: Settings) -> Settings {
         Settings {
             heartbeat: self.heartbeat.unwrap_or(settings.heartbeat),
             node_timeout: self.node_timeout.unwrap_or(settings.node_timeout),

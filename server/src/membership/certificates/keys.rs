@@ -9,37 +9,35 @@ use pki::tls::Keys;
 use proto::key::ClusterKey;
 use proto::token::{self, TokenHash};
 
-/// What is derived of one key.
+/// The values derived from one cluster key.
 pub(super) struct Key {
-    /// What tells it from others.
-    pub(super) mark: u64,
-    /// Of the token that follows from it.
+    pub(super) fingerprint: u64,
+    /// Hash of the token derived from this key.
     pub(super) token: TokenHash,
-    enrol: Secret,
-    /// What the CA is sealed with.
+    enroll: Secret,
+    /// The secret that encrypts the CA.
     pub(super) authority: Secret,
 }
 
-/// The keys.
-pub(super) struct Held {
+pub(super) struct KeyRing {
     peer: Keys,
     keys: Mutex<Arc<Vec<Key>>>,
 }
 
-impl Held {
+impl KeyRing {
     pub(super) fn new(keys: &[ClusterKey]) -> Self {
-        let held = Self { peer: Keys::new(Vec::new()), keys: Mutex::default() };
-        held.replace(keys);
-        held
+        let ring = Self { peer: Keys::new(Vec::new()), keys: Mutex::default() };
+        ring.replace(keys);
+        ring
     }
 
-    /// Goes by these from now on.
+    /// Replaces the keys. Only the first `KEYS_MAX` are used.
     pub(super) fn replace(&self, keys: &[ClusterKey]) {
         let keys = &keys[..keys.len().min(KEYS_MAX)];
         let derived = |key: &ClusterKey| Key {
-            mark: key.mark(),
+            fingerprint: key.fingerprint(),
             token: token::hash(key.token().as_bytes()),
-            enrol: key.secret(purpose::ENROL),
+            enroll: key.secret(purpose::ENROLL),
             authority: key.secret(purpose::AUTHORITY),
         };
         *self.keys.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -47,22 +45,22 @@ impl Held {
         self.peer.replace(keys.iter().map(|key| key.secret(purpose::PEER)).collect());
     }
 
-    /// What servers prove to each other.
+    /// Returns the secrets that authenticate servers to each other.
     pub(super) fn peer(&self) -> &Keys {
         &self.peer
     }
 
-    pub(super) fn now(&self) -> Arc<Vec<Key>> {
+    pub(super) fn current(&self) -> Arc<Vec<Key>> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What is proven by who wants a first certificate.
-    pub(super) fn to_enrol(&self) -> Vec<Secret> {
-        self.now().iter().map(|key| key.enrol).collect()
+    /// Returns the secrets that authorize enrollment.
+    pub(super) fn enroll_secrets(&self) -> Vec<Secret> {
+        self.current().iter().map(|key| key.enroll).collect()
     }
 
-    /// What the CA is sealed with.
-    pub(super) fn of_authority(&self) -> Vec<Secret> {
-        self.now().iter().map(|key| key.authority).collect()
+    /// Returns the secrets that encrypt the CA.
+    pub(super) fn authority_secrets(&self) -> Vec<Secret> {
+        self.current().iter().map(|key| key.authority).collect()
     }
 }

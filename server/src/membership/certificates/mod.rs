@@ -12,281 +12,279 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pki::ca;
 use pki::enroll_client::{self, Enrolled};
-use pki::files::{self, Folder};
+use pki::files::{self, PkiDir};
 use pki::proof::{Secret, mac};
-use pki::tls::{Acceptor, BadTrust, Credentials, Keys, Trust};
-use pki::{Ca, Identity, Member, Pending, identity, purpose, seal};
+use pki::tls::{Acceptor, Credentials, Keys, Trust, TrustError};
+use pki::{Ca, Identity, Member, PendingIdentity, identity, purpose, seal};
 use proto::key::ClusterKey;
 use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
-use proto::wire::v1::enrol_server::EnrolServer;
+use proto::wire::v1::enrollment_server::EnrollmentServer;
 
 pub use service::Service;
 
 use server_core::state::{Authority, State};
 
-use self::keys::{Held, Key};
+use self::keys::{Key, KeyRing};
 use crate::cluster::Cluster;
 
 /// The largest enrollment message. Four CA certificates and the encrypted CA key take 8 KiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// What a server goes by.
+/// The configuration for a server's certificates.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where certificates and keys are kept.
+    /// The directory that stores certificates and keys.
     pub data_dir: PathBuf,
-    /// Who it is.
+    /// This server's identity.
     pub own: Member,
-    /// Its names and addresses, for programs that go by them.
+    /// Host names and addresses to put in the certificate.
     pub hosts: Vec<String>,
-    /// The keys of the cluster that hold, the newest first.
+    /// The valid cluster keys, newest first.
     pub keys: Vec<ClusterKey>,
 }
 
-/// See the module. Clones are the same.
+/// Manages this server's certificate and the cluster CA. Cheap to clone.
 #[derive(Clone)]
 pub struct Certificates {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    folder: Folder,
+    dir: PkiDir,
     own: Member,
     hosts: Vec<String>,
-    keys: Held,
-    /// Of what lets people in at first: it follows from the oldest key, which their machines had when they were set up.
+    keys: KeyRing,
+    /// Hash of the initial operator token, derived from the oldest cluster key.
     first_token: Option<TokenHash>,
     credentials: Credentials,
-    /// As in the data directory.
-    kept: Mutex<Option<Arc<Ca>>>,
-    /// The state's, as it was last opened.
-    opened: Mutex<Option<(Arc<Authority>, Arc<Ca>)>>,
+    /// The CA stored in the data directory, until the state has it.
+    local_ca: Mutex<Option<Arc<Ca>>>,
+    /// Cache of the state's CA in decrypted form.
+    decrypted_ca: Mutex<Option<(Arc<Authority>, Arc<Ca>)>>,
 }
 
-/// Why there is no certificate.
+/// An error obtaining or issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The data directory's files.
     #[error(transparent)]
     Files(files::Error),
-    /// It cannot be made.
-    #[error("cannot make a certificate: {0}")]
-    Make(ca::Error),
-    /// The key for it cannot be made.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
+    Issue(ca::Error),
+    #[error("cannot create a certificate: {0}")]
     Identity(identity::Error),
-    /// Another server gave none, or the CA cannot be opened.
+    /// Enrollment failed, or the CA cannot be decrypted.
     #[error(transparent)]
-    Asked(enroll_client::Error),
-    /// The CA cannot be sealed.
-    #[error("cannot seal the cluster's CA: {0}")]
+    Enroll(enroll_client::Error),
+    #[error("cannot encrypt the cluster CA: {0}")]
     Seal(seal::Error),
-    /// What the state says to trust is nothing.
+    /// The trusted CA certificates are invalid.
     #[error("the cluster's CA cannot be used: {0}")]
-    Trust(BadTrust),
-    /// The CA that came is not the one to trust.
-    #[error("the server at {addr} gave a CA that it does not go by itself: ask another one")]
-    AnotherCa {
-        /// Where.
-        addr: String,
-    },
-    /// There is none yet.
-    #[error("this server has no certificate itself yet: ask again in a moment")]
-    None,
+    Trust(TrustError),
+    /// The received CA is not among the certificates that its sender trusts.
+    #[error("the server at {addr} sent a CA that it does not trust itself; try another server")]
+    UntrustedCa { addr: String },
+    /// This server does not have the CA yet.
+    #[error("this server has no certificate yet; try again in a moment")]
+    NotReady,
 }
 
 impl Certificates {
-    /// Reads what the data directory has. A server without a certificate is reached all the same, by who has the key.
+    /// Loads the certificates from the data directory. Without one, the server uses a provisional certificate
+    /// that peers verify with the cluster key.
     ///
     /// # Errors
-    /// [`Error::Files`] for a file that cannot be used; [`Error::Make`].
+    /// [`Error::Files`] if a file is unusable, or [`Error::Issue`] if the provisional certificate cannot be
+    /// created.
     pub fn open(config: Config, now: Timestamp) -> Result<Self, Error> {
         let Config { data_dir, own, hosts, keys } = config;
-        let folder = Folder::new(data_dir);
-        let credentials =
-            match (folder.member().map_err(Error::Files)?, folder.trust().map_err(Error::Files)?) {
-                // After a change of the name it shows another one.
-                (Some(shown), Some(trust)) if shown.info().member == own => {
-                    Credentials::of_member(shown, trust)
-                }
-                _ => Credentials::provisional(&own, now).map_err(Error::Make)?,
-            };
+        let dir = PkiDir::new(data_dir);
+        let credentials = match (dir.member().map_err(Error::Files)?, dir.trust().map_err(Error::Files)?) {
+            // Ignore a stored certificate that was issued for a different name.
+            (Some(stored), Some(trust)) if stored.info().member == own => {
+                Credentials::for_member(stored, trust)
+            }
+            _ => Credentials::provisional(&own, now).map_err(Error::Issue)?,
+        };
         let shared = Shared {
-            kept: Mutex::new(folder.authority().map_err(Error::Files)?.map(Arc::new)),
-            folder,
+            local_ca: Mutex::new(dir.authority().map_err(Error::Files)?.map(Arc::new)),
+            dir,
             own,
             hosts,
-            keys: Held::new(&keys),
+            keys: KeyRing::new(&keys),
             first_token: keys.last().map(|key| token::hash(key.token().as_bytes())),
             credentials,
-            opened: Mutex::default(),
+            decrypted_ca: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Returns what this server shows and whom it believes.
+    /// Returns this server's certificate and trusted CAs.
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
         &self.shared.credentials
     }
 
-    /// Returns when this server's certificate ends; none: it has none yet.
+    /// Returns the expiry time of this server's certificate, if it has one.
     #[must_use]
-    pub fn certificate_ends(&self) -> Option<Timestamp> {
+    pub fn certificate_expires_at(&self) -> Option<Timestamp> {
         Some(self.credentials().identity()?.expires_at)
     }
 
-    /// Returns what servers prove to each other before there are certificates.
+    /// Returns the secrets that authenticate servers before they have certificates.
     #[must_use]
     pub fn keys(&self) -> &Keys {
         self.shared.keys.peer()
     }
 
-    /// Goes by these keys from now on, the newest first: connections that are there go on. The same ones again change nothing.
+    /// Replaces the cluster keys, given newest first. Existing connections stay open.
     pub fn rekey(&self, keys: &[ClusterKey]) {
         self.shared.keys.replace(keys);
     }
 
-    /// Returns the marks of the keys that hold, the newest first.
+    /// Returns the fingerprints of the valid keys, newest first.
     #[must_use]
-    pub fn marks(&self) -> Vec<u64> {
-        self.shared.keys.now().iter().map(|key| key.mark).collect()
+    pub fn key_fingerprints(&self) -> Vec<u64> {
+        self.shared.keys.current().iter().map(|key| key.fingerprint).collect()
     }
 
-    /// Returns the hashes of the tokens that follow from the keys that hold.
+    /// Returns the hashes of the tokens derived from the valid keys.
     #[must_use]
     pub fn tokens(&self) -> Vec<TokenHash> {
-        self.shared.keys.now().iter().map(|key| key.token).collect()
+        self.shared.keys.current().iter().map(|key| key.token).collect()
     }
 
-    /// Returns the mark of the key that the state's CA is sealed with; none: it has no CA, or not one that this server can open.
+    /// Returns the fingerprint of the key that encrypts the state's CA, or `None` if there is no CA or no key
+    /// decrypts it.
     #[must_use]
     pub fn sealed_with(&self, state: &State) -> Option<u64> {
         let sealed = &state.authority.as_ref()?.sealed;
-        let keys = self.shared.keys.now();
+        let keys = self.shared.keys.current();
         let opens = |key: &&Key| seal::open(&[key.authority], purpose::AUTHORITY, sealed).is_ok();
-        keys.iter().find(opens).map(|key| key.mark)
+        keys.iter().find(opens).map(|key| key.fingerprint)
     }
 
-    /// Returns the state's CA as it is, sealed with the newest key.
+    /// Returns the state's CA, encrypted with the newest key.
     ///
     /// # Errors
-    /// When none of the keys that hold opens it; [`Error::Seal`].
-    pub fn sealed_anew(&self, state: &State) -> Result<Authority, Error> {
-        let trust = state.authority.as_ref().ok_or(Error::None)?.trust.clone();
+    /// Fails if no valid key decrypts the CA, or with [`Error::Seal`] if encryption fails.
+    pub fn reseal(&self, state: &State) -> Result<Authority, Error> {
+        let trust = state.authority.as_ref().ok_or(Error::NotReady)?.trust.clone();
         Ok(Authority { trust, ..self.sealed(&*self.authority(state)?)? })
     }
 
-    /// Returns a secret that all servers of the cluster have, and nobody else. It stays the same when the cluster's key is changed: it follows from the CA's.
+    /// Derives a secret that all servers share. It is based on the CA key, so it survives a rotation of the
+    /// cluster key.
     ///
     /// # Errors
-    /// When there is no CA yet, or none of the keys that hold opens it.
+    /// Fails if there is no CA yet or no valid key decrypts it.
     pub fn secret(&self, state: &State, purpose: &str) -> Result<Secret, Error> {
         Ok(mac(self.authority(state)?.secret_pem().as_bytes(), purpose.as_bytes()))
     }
 
-    /// Returns what accepts connections of members, people and those who only have the key.
+    /// Returns the TLS acceptor for members, operators and peers that have only the cluster key.
     #[must_use]
     pub fn acceptor(&self) -> Acceptor {
-        self.shared.credentials.acceptor_for(self.shared.keys.peer().clone())
+        self.shared.credentials.acceptor_with_keys(self.shared.keys.peer().clone())
     }
 
-    /// Returns the gRPC service for whoever wants a certificate. It checks by itself who may have one.
+    /// Returns the enrollment gRPC service. The service authorizes its own requests.
     #[must_use]
-    pub fn service(&self, cluster: Cluster) -> EnrolServer<Service> {
-        EnrolServer::new(Service::new(self.clone(), cluster))
+    pub fn service(&self, cluster: Cluster) -> EnrollmentServer<Service> {
+        EnrollmentServer::new(Service::new(self.clone(), cluster))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Keeps CA, certificate and the list of who is thrown out as the state has them, and renews the certificate, until it is dropped.
+    /// Syncs the CA and the revocation list with the state, and renews this server's certificate. Runs until
+    /// canceled.
     pub async fn run(self, cluster: Cluster) {
         reconcile::run(&self, &cluster).await;
     }
 
-    /// Makes the cluster's CA, unless it is there, and a certificate for this server: for the one that makes the cluster. A second
-    /// call changes nothing. Blocks for a few syncs.
+    /// Creates the cluster CA and this server's certificate, unless they exist. Blocks on disk I/O.
     ///
     /// # Errors
-    /// See [`Error`].
-    pub fn found(&self, cluster: &str, now: Timestamp) -> Result<(), Error> {
-        let ca = self.keep_made(cluster, now)?;
+    /// Fails if a certificate cannot be created or written.
+    pub fn bootstrap_ca(&self, cluster: &str, now: Timestamp) -> Result<(), Error> {
+        let ca = self.load_or_create_ca(cluster, now)?;
         if self.shared.credentials.is_enrolled() {
             return Ok(());
         }
         self.issue_own(&ca, &ca.certificate_pem(), now)
     }
 
-    /// Gets a certificate, and the CA, from the server at `addr`, unless this server has one.
+    /// Obtains a certificate and the CA from the server at `addr`, unless this server is already enrolled.
     ///
     /// # Errors
-    /// See [`Error`]; to be tried again.
-    pub async fn enrol_at(&self, addr: &str) -> Result<(), Error> {
+    /// Fails if enrollment fails or the files cannot be written. The caller should retry.
+    pub async fn enroll_at(&self, addr: &str) -> Result<(), Error> {
         let shared = &self.shared;
         if shared.credentials.is_enrolled() {
             return Ok(());
         }
-        let (enrol, authority) = (shared.keys.to_enrol(), shared.keys.of_authority());
-        let asked = enroll_client::enroll(addr, &enrol, &authority, &shared.own, &shared.hosts);
-        let Enrolled { own, trust, authority } = asked.await.map_err(Error::Asked)?;
+        let (secrets, authority) = (shared.keys.enroll_secrets(), shared.keys.authority_secrets());
+        let enrollment = enroll_client::enroll(addr, &secrets, &authority, &shared.own, &shared.hosts);
+        let Enrolled { identity, trust, authority } = enrollment.await.map_err(Error::Enroll)?;
         if let Some(ca) = authority {
             if !trust.pem().contains(&ca.certificate_pem()) {
-                return Err(Error::AnotherCa { addr: addr.to_owned() });
+                return Err(Error::UntrustedCa { addr: addr.to_owned() });
             }
-            shared.folder.keep_authority(&ca).map_err(Error::Files)?;
-            *lock(&shared.kept) = Some(Arc::new(ca));
+            shared.dir.save_authority(&ca).map_err(Error::Files)?;
+            *lock(&shared.local_ca) = Some(Arc::new(ca));
         }
-        self.adopt(&own, trust)
+        self.install(&identity, trust)
     }
 
-    /// Makes a CA and keeps it, on disk first: what it issues must not outlive it.
-    fn keep_made(&self, cluster: &str, now: Timestamp) -> Result<Arc<Ca>, Error> {
-        let mut kept = lock(&self.shared.kept);
-        if let Some(ca) = &*kept {
+    /// Returns the local CA, creating it if necessary. A new CA is written to disk before it issues any
+    /// certificate.
+    fn load_or_create_ca(&self, cluster: &str, now: Timestamp) -> Result<Arc<Ca>, Error> {
+        let mut local_ca = lock(&self.shared.local_ca);
+        if let Some(ca) = &*local_ca {
             return Ok(ca.clone());
         }
-        let ca = Arc::new(Ca::create(cluster, now).map_err(Error::Make)?);
-        self.shared.folder.keep_authority(&ca).map_err(Error::Files)?;
-        *kept = Some(ca.clone());
+        let ca = Arc::new(Ca::create(cluster, now).map_err(Error::Issue)?);
+        self.shared.dir.save_authority(&ca).map_err(Error::Files)?;
+        *local_ca = Some(ca.clone());
         Ok(ca)
     }
 
     fn issue_own(&self, ca: &Ca, trust: &str, now: Timestamp) -> Result<(), Error> {
-        let pending = Pending::new().map_err(Error::Identity)?;
+        let pending = PendingIdentity::new().map_err(Error::Identity)?;
         let issued = ca.issue(pending.request(), &self.shared.own, &self.shared.hosts, now);
-        let own = pending.certified(issued.map_err(Error::Make)?).map_err(Error::Identity)?;
-        self.adopt(&own, Trust::from_pem(trust).map_err(Error::Trust)?)
+        let own = pending.with_certificate(issued.map_err(Error::Issue)?).map_err(Error::Identity)?;
+        self.install(&own, Trust::from_pem(trust).map_err(Error::Trust)?)
     }
 
-    /// Shows and believes these. After a crash between the files the trust is the old one, and all is done again.
-    fn adopt(&self, own: &Identity, trust: Trust) -> Result<(), Error> {
-        let Shared { folder, credentials, .. } = &*self.shared;
-        folder.keep_member(own).map_err(Error::Files)?;
-        folder.keep_trust(&trust).map_err(Error::Files)?;
-        credentials.trust(trust);
-        credentials.replace(own);
+    /// Stores and activates a certificate and the trusted CAs. After a crash between the two writes, the old
+    /// trust file causes a new certificate to be issued.
+    fn install(&self, own: &Identity, trust: Trust) -> Result<(), Error> {
+        let Shared { dir, credentials, .. } = &*self.shared;
+        dir.save_member(own).map_err(Error::Files)?;
+        dir.save_trust(&trust).map_err(Error::Files)?;
+        credentials.set_trust(trust);
+        credentials.set_identity(own);
         Ok(())
     }
 
-    /// Returns the CA: the state's, else the one that is kept until the state has it.
+    /// Returns the state's CA, or the local CA if the state has none yet.
     fn authority(&self, state: &State) -> Result<Arc<Ca>, Error> {
         let Some(authority) = &state.authority else {
-            return lock(&self.shared.kept).clone().ok_or(Error::None);
+            return lock(&self.shared.local_ca).clone().ok_or(Error::NotReady);
         };
-        let mut opened = lock(&self.shared.opened);
+        let mut opened = lock(&self.shared.decrypted_ca);
         if let Some((_, ca)) = opened.as_ref().filter(|(of, _)| Arc::ptr_eq(of, authority)) {
             return Ok(ca.clone());
         }
-        let ca = enroll_client::open_authority(&self.shared.keys.of_authority(), &authority.sealed)
-            .map_err(Error::Asked)?;
+        let ca = enroll_client::open_authority(&self.shared.keys.authority_secrets(), &authority.sealed)
+            .map_err(Error::Enroll)?;
         let ca = Arc::new(ca);
         *opened = Some((authority.clone(), ca.clone()));
         Ok(ca)
     }
 
-    /// Returns the CAs to trust, and the CA as servers get it.
-    fn granted(&self, state: &State, ca: &Ca) -> Result<Authority, Error> {
+    /// Returns the trusted CA certificates and the encrypted CA key, for an enrolling member.
+    fn authority_for_grant(&self, state: &State, ca: &Ca) -> Result<Authority, Error> {
         match state.authority.as_deref() {
             Some(authority) => Ok(authority.clone()),
             None => self.sealed(ca),
@@ -294,8 +292,8 @@ impl Certificates {
     }
 
     fn sealed(&self, ca: &Ca) -> Result<Authority, Error> {
-        // Without a key there is no server with certificates.
-        let secret = *self.shared.keys.of_authority().first().ok_or(Error::None)?;
+        // A server with certificates always has a cluster key.
+        let secret = *self.shared.keys.authority_secrets().first().ok_or(Error::NotReady)?;
         let sealed =
             seal::seal(&secret, purpose::AUTHORITY, ca.secret_pem().as_bytes()).map_err(Error::Seal)?;
         Ok(Authority { sealed, trust: ca.certificate_pem() })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pki::renew::{self, Renewal};
 use proto::time::now;
-use server_core::membership::enrollment::{Facts, Step, decide};
+use server_core::membership::enrollment::{PkiStatus, PkiStep, decide};
 use server_core::state::{Kind, OperatorToken, Outcome, State};
 use tokio::time::sleep;
 
@@ -16,22 +16,25 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Rate limit for reacting to state changes. A revocation takes effect within this time.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(enrolment: &Certificates, cluster: &Cluster) {
-    let (mut revisions, mut reigns) = (cluster.revisions(), cluster.reigns());
-    let mut told = None;
+pub(super) async fn run(certificates: &Certificates, cluster: &Cluster) {
+    let (mut revisions, mut epochs) = (cluster.revisions(), cluster.leader_epochs());
+    let mut last_logged = None;
     loop {
         revisions.borrow_and_update();
-        reigns.borrow_and_update();
-        let wait = match step(enrolment, cluster).await {
+        epochs.borrow_and_update();
+        let wait = match step(certificates, cluster).await {
             Ok(wait) => {
-                told = None;
+                last_logged = None;
                 wait
             }
             Err(error) => {
-                let why = error.to_string();
-                if told.as_ref() != Some(&why) {
-                    tracing::error!(why, "this server's certificates cannot be kept as the cluster has them");
-                    told = Some(why);
+                let reason = error.to_string();
+                if last_logged.as_ref() != Some(&reason) {
+                    tracing::error!(
+                        error = reason,
+                        "cannot sync this server's certificates with the cluster state"
+                    );
+                    last_logged = Some(reason);
                 }
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -39,84 +42,87 @@ pub(super) async fn run(enrolment: &Certificates, cluster: &Cluster) {
         };
         tokio::select! {
             changed = revisions.changed() => if changed.is_err() { return },
-            changed = reigns.changed() => if changed.is_err() { return },
+            changed = epochs.changed() => if changed.is_err() { return },
             () = sleep(wait) => {}
         }
-        // A thousand commands a second are looked at together.
+        // Handle a burst of commands in one pass.
         sleep(CHECK_INTERVAL_MIN).await;
     }
 }
 
-/// Does what is next, and returns when to look again if nothing changes.
-async fn step(enrolment: &Certificates, cluster: &Cluster) -> Result<Duration, Error> {
+/// Performs the next step and returns the delay until the next check if nothing changes.
+async fn step(certificates: &Certificates, cluster: &Cluster) -> Result<Duration, Error> {
     let state = cluster.snapshot();
-    let credentials = enrolment.credentials();
-    credentials.deny(state.denied.iter().map(|(id, _)| *id).collect());
-    let (facts, wait) = facts(enrolment, cluster, &state);
-    match decide(facts) {
-        Step::Rest => return Ok(wait),
-        Step::Make => enrolment.found(&name(&state), now())?,
-        Step::PutToken => return put_token(enrolment, cluster).await.map(|()| wait),
-        Step::Put => return put(enrolment, cluster).await.map(|()| wait),
-        Step::Issue => {
-            let ca = enrolment.authority(&state)?;
+    let credentials = certificates.credentials();
+    credentials.set_revoked(state.revoked.iter().map(|(id, _)| *id).collect());
+    let (status, wait) = observe(certificates, cluster, &state);
+    match decide(status) {
+        PkiStep::Idle => return Ok(wait),
+        PkiStep::CreateCa => certificates.bootstrap_ca(&name(&state), now())?,
+        PkiStep::StoreToken => return put_token(certificates, cluster).await.map(|()| wait),
+        PkiStep::StoreCa => return put_ca(certificates, cluster).await.map(|()| wait),
+        PkiStep::IssueCertificate => {
+            let ca = certificates.authority(&state)?;
             let trust = state.authority.as_ref().map_or_else(|| ca.certificate_pem(), |it| it.trust.clone());
-            enrolment.issue_own(&ca, &trust, now())?;
-            tracing::info!("this server has a new certificate");
+            certificates.issue_own(&ca, &trust, now())?;
+            tracing::info!("issued a new certificate for this server");
         }
-        Step::Forget => {
-            enrolment.shared.folder.forget_authority().map_err(Error::Files)?;
-            *lock(&enrolment.shared.kept) = None;
+        PkiStep::RemoveLocalCa => {
+            certificates.shared.dir.remove_authority().map_err(Error::Files)?;
+            *lock(&certificates.shared.local_ca) = None;
         }
     }
-    // There may be more to do.
+    // Run again immediately, because another step may be due.
     Ok(Duration::ZERO)
 }
 
-fn facts(enrolment: &Certificates, cluster: &Cluster, state: &State) -> (Facts, Duration) {
-    let credentials = enrolment.credentials();
+fn observe(certificates: &Certificates, cluster: &Cluster, state: &State) -> (PkiStatus, Duration) {
+    let credentials = certificates.credentials();
     let renewal =
-        credentials.identity().map(|identity| renew::decide(&identity, now(), enrolment.shared.own.id));
-    let believes = state.authority.as_ref().is_none_or(|there| there.trust == credentials.trust_pem());
-    let facts = Facts {
-        leads: cluster.reign().is_some(),
-        is_in_state: state.authority.is_some(),
+        credentials.identity().map(|identity| renew::decide(&identity, now(), certificates.shared.own.id));
+    let is_trust_current =
+        state.authority.as_ref().is_none_or(|authority| authority.trust == credentials.trust_pem());
+    let status = PkiStatus {
+        is_leader: cluster.leader_epoch().is_some(),
+        has_cluster_ca: state.authority.is_some(),
         has_token: state.operator_token.is_some(),
-        is_kept: lock(&enrolment.shared.kept).is_some(),
-        is_enrolled: credentials.is_enrolled() && believes,
-        is_due: matches!(renewal, Some(Renewal::Due(_) | Renewal::Expired(_))),
+        has_local_ca: lock(&certificates.shared.local_ca).is_some(),
+        is_enrolled: credentials.is_enrolled() && is_trust_current,
+        is_renewal_due: matches!(renewal, Some(Renewal::Due(_) | Renewal::Expired(_))),
     };
     let wait = match renewal {
         Some(Renewal::Fresh(wait) | Renewal::Due(wait) | Renewal::Expired(wait)) => wait,
         None => RETRY_DELAY,
     };
-    (facts, wait)
+    (status, wait)
 }
 
-/// The cluster, as people know it, for the CA's name.
+/// Returns the cluster id as a string, for the name of the CA.
 pub(super) fn name(state: &State) -> String {
     state.cluster_id().map(|id| id.to_string()).unwrap_or_default()
 }
 
-/// Puts the CA into the state. Which one was first is what the state says next.
-async fn put(enrolment: &Certificates, cluster: &Cluster) -> Result<(), Error> {
-    let ca = lock(&enrolment.shared.kept).clone().ok_or(Error::None)?;
-    let kind = Kind::PutAuthority(enrolment.sealed(&ca)?);
+/// Stores the local CA in the state. If another CA was stored first, that CA is used.
+async fn put_ca(certificates: &Certificates, cluster: &Cluster) -> Result<(), Error> {
+    let ca = lock(&certificates.shared.local_ca).clone().ok_or(Error::NotReady)?;
+    let kind = Kind::PutAuthority(certificates.sealed(&ca)?);
     match cluster.propose(kind).await {
-        Ok(Outcome::Refused(refusal)) => tracing::warn!(why = refusal.message, "another CA was first"),
-        Ok(_) => tracing::info!("the cluster's CA is in its state"),
-        // Who leads next does it.
-        Err(error) => tracing::debug!(why = error.message, "the CA is not in the state yet"),
+        Ok(Outcome::Rejected(refusal)) => {
+            tracing::warn!(reason = refusal.message, "the cluster already has a different CA")
+        }
+        Ok(_) => tracing::info!("stored the cluster CA in the replicated state"),
+        // The next pass, or the next leader, tries again.
+        Err(error) => tracing::debug!(error = error.message, "cannot store the cluster CA; retrying"),
     }
     Ok(())
 }
 
-/// Puts the token that every server has from the cluster's key into the state, so that it is the same whatever becomes of the key.
-async fn put_token(enrolment: &Certificates, cluster: &Cluster) -> Result<(), Error> {
-    let Some(hash) = enrolment.shared.first_token else { return Ok(()) };
-    if let Err(error) = cluster.propose(Kind::PutOperatorToken(OperatorToken { hash, first: true })).await {
-        // Who leads next does it.
-        tracing::debug!(why = error.message, "the first token is not in the state yet");
+/// Stores the initial operator token in the state, so that it survives a rotation of the cluster key.
+async fn put_token(certificates: &Certificates, cluster: &Cluster) -> Result<(), Error> {
+    let Some(hash) = certificates.shared.first_token else { return Ok(()) };
+    if let Err(error) = cluster.propose(Kind::PutOperatorToken(OperatorToken { hash, initial: true })).await {
+        // The next pass, or the next leader, tries again.
+        tracing::debug!(error = error.message, "cannot store the initial operator token; retrying");
     }
     Ok(())
 }

@@ -8,50 +8,53 @@ use proto::time::now;
 use proto::wire::v1;
 use tonic::{Request, Response, Status};
 
-use super::{Certificates, Error as Failed};
+use super::{Certificates, Error as CertificateError};
 use crate::cluster::Cluster;
 
-/// The service.
 pub struct Service {
-    enrolment: Certificates,
+    certificates: Certificates,
     cluster: Cluster,
 }
 
 impl Service {
-    pub(super) fn new(enrolment: Certificates, cluster: Cluster) -> Self {
-        Self { enrolment, cluster }
+    pub(super) fn new(certificates: Certificates, cluster: Cluster) -> Self {
+        Self { certificates, cluster }
     }
 
-    /// Refuses who was thrown out; it would be shut out with the new certificate, too.
-    fn may_be_a_member(&self, member: &Member) -> Result<(), Error> {
-        if self.enrolment.credentials().denies(member.id) {
-            let error = Error::new(Kind::Forbidden, format!("{member} was thrown out of the cluster"));
-            return Err(
-                error.hint("`minijob operator member allow`, with its name or its id, takes that back")
-            );
+    /// Rejects a revoked member. A new certificate would be revoked too.
+    fn check_not_revoked(&self, member: &Member) -> Result<(), Error> {
+        if self.certificates.credentials().is_revoked(member.id) {
+            let error = Error::new(Kind::Forbidden, format!("{member} is revoked"));
+            return Err(error.hint(
+                "to undo the revocation, run `minijob operator member reinstate` with its name or id",
+            ));
         }
         Ok(())
     }
 }
 
 #[tonic::async_trait]
-impl v1::enrol_server::Enrol for Service {
-    async fn enrol(&self, request: Request<v1::EnrolAsk>) -> Result<Response<v1::EnrolGrant>, Status> {
+impl v1::enrollment_server::Enrollment for Service {
+    async fn enroll(
+        &self,
+        request: Request<v1::EnrollRequest>,
+    ) -> Result<Response<v1::EnrollResponse>, Status> {
         let binding = peer(&request)?.binding;
-        let ask = read(request.into_inner())?;
-        let secrets = self.enrolment.shared.keys.to_enrol();
-        let secret = ask.check(&secrets, &binding);
-        let secret = secret.map_err(|refused| Error::new(Kind::Forbidden, refused.to_string()))?;
-        self.may_be_a_member(&ask.member)?;
+        let enrollment = parse_request(request.into_inner())?;
+        let secrets = self.certificates.shared.keys.enroll_secrets();
+        let secret = enrollment.check(&secrets, &binding);
+        let secret = secret.map_err(|error| Error::new(Kind::Forbidden, error.to_string()))?;
+        self.check_not_revoked(&enrollment.member)?;
         let state = self.cluster.snapshot();
-        let ca = self.enrolment.authority(&state).map_err(failed)?;
-        let granted = self.enrolment.granted(&state, &ca).map_err(failed)?;
-        let certificate = ca.issue(&ask.request, &ask.member, &ask.hosts, now());
+        let ca = self.certificates.authority(&state).map_err(to_api_error)?;
+        let granted = self.certificates.authority_for_grant(&state, &ca).map_err(to_api_error)?;
+        let certificate = ca.issue(&enrollment.request, &enrollment.member, &enrollment.hosts, now());
         let certificate = certificate.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
-        tracing::info!(member = %ask.member, "enrolled");
-        let Grant { certificate, trust, proof } = ask.grant(secret, &binding, certificate, granted.trust);
-        let authority = if ask.member.role == Role::Server { granted.sealed } else { Vec::new() };
-        Ok(Response::new(v1::EnrolGrant {
+        tracing::info!(member = %enrollment.member, "enrolled");
+        let Grant { certificate, trust, proof } =
+            enrollment.grant(secret, &binding, certificate, granted.trust);
+        let authority = if enrollment.member.role == Role::Server { granted.sealed } else { Vec::new() };
+        Ok(Response::new(v1::EnrollResponse {
             certificate: certificate.into(),
             trust,
             proof: proof.to_vec().into(),
@@ -59,44 +62,49 @@ impl v1::enrol_server::Enrol for Service {
         }))
     }
 
-    async fn renew(&self, request: Request<v1::RenewAsk>) -> Result<Response<v1::RenewGrant>, Status> {
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
         let member = peer(&request)?.identity.as_ref().map(|identity| identity.member.clone());
         let member = member.ok_or_else(|| {
-            Error::new(Kind::Forbidden, "only a member renews its certificate, and shows the one that it has")
+            Error::new(Kind::Forbidden, "renewing a certificate requires a valid member certificate")
         })?;
-        self.may_be_a_member(&member)?;
+        self.check_not_revoked(&member)?;
         let state = self.cluster.snapshot();
-        let ca = self.enrolment.authority(&state).map_err(failed)?;
+        let ca = self.certificates.authority(&state).map_err(to_api_error)?;
         let certificate = ca.issue(&request.get_ref().request, &member, &[], now());
         let certificate = certificate.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
-        let trust = self.enrolment.granted(&state, &ca).map_err(failed)?.trust;
-        tracing::info!(%member, "its certificate is renewed");
-        Ok(Response::new(v1::RenewGrant { certificate: certificate.into(), trust }))
+        let trust = self.certificates.authority_for_grant(&state, &ca).map_err(to_api_error)?.trust;
+        tracing::info!(%member, "renewed a member certificate");
+        Ok(Response::new(v1::RenewResponse { certificate: certificate.into(), trust }))
     }
 }
 
 fn peer<T>(request: &Request<T>) -> Result<&Peer, Error> {
     let peer = request.extensions().get::<Peer>();
-    peer.ok_or_else(|| Error::new(Kind::Refused, "certificates are asked for over TLS"))
+    peer.ok_or_else(|| Error::new(Kind::Refused, "certificate requests require TLS"))
 }
 
-fn read(ask: v1::EnrolAsk) -> Result<EnrollRequest, Error> {
-    let bad = || Error::new(Kind::Invalid, "what is asked cannot be read: are both of the same version?");
-    let role = Role::of_word(&ask.role).ok_or_else(bad)?;
+fn parse_request(message: v1::EnrollRequest) -> Result<EnrollRequest, Error> {
+    let bad = || {
+        Error::new(
+            Kind::Invalid,
+            "invalid enrollment request; check that both sides run the same minijob version",
+        )
+    };
+    let role = Role::parse(&message.role).ok_or_else(bad)?;
     Ok(EnrollRequest {
-        member: Member { role, name: ask.name, id: ask.id },
-        hosts: ask.hosts,
-        request: ask.request.to_vec(),
-        proof: ask.proof.as_ref().try_into().map_err(|_| bad())?,
+        member: Member { role, name: message.name, id: message.id },
+        hosts: message.hosts,
+        request: message.request.to_vec(),
+        proof: message.proof.as_ref().try_into().map_err(|_| bad())?,
     })
 }
 
-/// What a member is told: it can do nothing about this server's troubles but ask another one.
-fn failed(error: Failed) -> Error {
-    let is_early = matches!(error, Failed::None);
+/// Converts a local failure to `unavailable`, so that the member tries another server.
+fn to_api_error(error: CertificateError) -> Error {
+    let is_early = matches!(error, CertificateError::NotReady);
     let message = error.to_string();
     if !is_early {
-        tracing::error!(why = message, "nobody can enrol with this server");
+        tracing::error!(error = message, "this server cannot enroll members");
     }
     Error::new(Kind::Unavailable, message)
 }

@@ -1,7 +1,7 @@
-//! Tests of one server and its certificates.
+//! Tests of a single server's certificates.
 
 use pki::Role;
-use pki::ca::CERTIFICATE_LASTS;
+use pki::ca::CERTIFICATE_VALIDITY;
 use tempfile::TempDir;
 
 use super::*;
@@ -18,44 +18,44 @@ fn state_of(authority: Authority) -> State {
 }
 
 #[test]
-fn the_ca_is_made_once_and_found_again_after_a_restart() {
+fn ca_is_created_once_and_reloaded_after_restart() {
     let (dir, key) = (tempfile::tempdir().unwrap(), ClusterKey::generate().unwrap());
     let first = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
     assert!(!first.credentials().is_enrolled());
-    assert!(matches!(first.authority(&State::default()), Err(Error::None)));
-    first.found("c", NOW).unwrap();
-    let made = first.credentials().trust_pem();
-    first.found("c", NOW).unwrap();
-    assert!(first.credentials().is_enrolled() && first.credentials().trust_pem() == made);
+    assert!(matches!(first.authority(&State::default()), Err(Error::NotReady)));
+    first.bootstrap_ca("c", NOW).unwrap();
+    let trust_pem = first.credentials().trust_pem();
+    first.bootstrap_ca("c", NOW).unwrap();
+    assert!(first.credentials().is_enrolled() && first.credentials().trust_pem() == trust_pem);
     let again = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
     assert!(again.credentials().is_enrolled());
-    assert_eq!(again.authority(&State::default()).unwrap().certificate_pem(), made);
+    assert_eq!(again.authority(&State::default()).unwrap().certificate_pem(), trust_pem);
     let renamed = Certificates::open(config(&dir, "s2", &key), NOW).unwrap();
-    assert!(!renamed.credentials().is_enrolled(), "its certificate names another");
+    assert!(!renamed.credentials().is_enrolled(), "the stored certificate has the old name");
 }
 
 #[test]
-fn the_states_ca_is_opened_by_the_key_it_was_sealed_with_and_by_no_other() {
+fn state_ca_decrypts_only_with_its_cluster_key() {
     let (dir, key) = (tempfile::tempdir().unwrap(), ClusterKey::generate().unwrap());
-    let enrolment = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
-    let made = Ca::create("c", NOW).unwrap();
-    let state = state_of(enrolment.sealed(&made).unwrap());
-    assert_eq!(enrolment.authority(&state).unwrap().certificate_pem(), made.certificate_pem());
+    let certificates = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
+    let ca = Ca::create("c", NOW).unwrap();
+    let state = state_of(certificates.sealed(&ca).unwrap());
+    assert_eq!(certificates.authority(&state).unwrap().certificate_pem(), ca.certificate_pem());
     let sealed = &state.authority.as_ref().unwrap().sealed;
-    assert!(!sealed.windows(7).any(|part| part == b"PRIVATE"));
-    let stranger = config(&tempfile::tempdir().unwrap(), "s1", &ClusterKey::generate().unwrap());
+    assert!(!sealed.windows(7).any(|collector| collector == b"PRIVATE"));
+    let other = config(&tempfile::tempdir().unwrap(), "s1", &ClusterKey::generate().unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let stranger = Certificates::open(Config { data_dir: dir.path().into(), ..stranger }, NOW).unwrap();
-    let refused = stranger.authority(&state).err().unwrap().to_string();
-    assert!(refused.contains("sealed with another cluster key"), "{refused}");
+    let other = Certificates::open(Config { data_dir: dir.path().into(), ..other }, NOW).unwrap();
+    let refused = other.authority(&state).err().unwrap().to_string();
+    assert!(refused.contains("encrypted with a different cluster key"), "{refused}");
 }
 
 #[test]
-fn a_certificate_names_this_server_where_it_is_reached_and_lasts_a_month() {
+fn certificate_has_server_identity_and_standard_lifetime() {
     let (dir, key) = (tempfile::tempdir().unwrap(), ClusterKey::generate().unwrap());
-    let enrolment = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
-    enrolment.found("c", NOW).unwrap();
-    let identity = enrolment.credentials().identity().unwrap();
+    let certificates = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
+    certificates.bootstrap_ca("c", NOW).unwrap();
+    let identity = certificates.credentials().identity().unwrap();
     assert_eq!((identity.member.name.as_str(), identity.member.id), ("s1", 7));
-    assert_eq!(identity.expires_at, NOW.plus(CERTIFICATE_LASTS));
+    assert_eq!(identity.expires_at, NOW.plus(CERTIFICATE_VALIDITY));
 }

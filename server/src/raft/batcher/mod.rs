@@ -27,43 +27,43 @@ const ENTRIES_IN_FLIGHT: usize = 2;
 /// Capacity of the proposal queue.
 pub(super) const PROPOSALS_QUEUED: usize = 4 * ENTRY_COMMANDS_MAX;
 
-/// A command and who waits for its outcome.
+/// A command and the channel for its outcome.
 pub(super) struct Proposal<O> {
     command: Bytes,
-    fate: Fate,
+    state: ProposalState,
     reply: oneshot::Sender<Result<O, ProposeError>>,
 }
 
 impl<O> Proposal<O> {
-    /// A proposal, its fate, and where the outcome arrives.
-    pub(super) fn new(command: Bytes) -> (Self, Fate, oneshot::Receiver<Result<O, ProposeError>>) {
+    /// Returns a proposal, its shared state, and the receiver for its outcome.
+    pub(super) fn new(command: Bytes) -> (Self, ProposalState, oneshot::Receiver<Result<O, ProposeError>>) {
         let (reply, outcome) = oneshot::channel();
-        let fate = Fate::default();
-        (Proposal { command, fate: fate.clone(), reply }, fate, outcome)
+        let state = ProposalState::default();
+        (Proposal { command, state: state.clone(), reply }, state, outcome)
     }
 }
 
-/// Whether a proposal has gone into an entry or its proposer has given up, whichever came first.
+/// Records whether a proposal was added to an entry or abandoned by its proposer, whichever happened first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fate(Arc<AtomicU8>);
+pub(super) struct ProposalState(Arc<AtomicU8>);
 
 const WAITING: u8 = 0;
 const PROPOSED: u8 = 1;
 const ABANDONED: u8 = 2;
 
-impl Fate {
-    /// Gives up; false when the command has already gone into an entry and may be committed.
+impl ProposalState {
+    /// Abandons the proposal. Returns false if the command is already in an entry and may be committed.
     pub(super) fn abandon(&self) -> bool {
-        self.settle(ABANDONED)
+        self.transition(ABANDONED)
     }
 
-    fn settle(&self, fate: u8) -> bool {
-        self.0.compare_exchange(WAITING, fate, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    fn transition(&self, state: u8) -> bool {
+        self.0.compare_exchange(WAITING, state, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
-/// Proposes what comes through the queue until it is closed and empty. `submit` makes one entry and waits until it is
-/// applied.
+/// Batches and submits proposals until the queue is closed and empty. `submit` must append one entry and wait
+/// until it is applied.
 pub(super) async fn run<O, F>(
     mut queue: mpsc::Receiver<Proposal<O>>,
     submit: impl Fn(Batch) -> F + Clone + Send + 'static,
@@ -72,23 +72,24 @@ pub(super) async fn run<O, F>(
     F: Future<Output = Result<Vec<O>, ProposeError>> + Send,
 {
     let in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT));
-    let mut gathered = VecDeque::new();
+    let mut pending = VecDeque::new();
     let mut received = Vec::new();
     loop {
-        // First the permit, then the commands: what arrives while all entries are in flight shares the next one.
+        // Acquire the permit first, so that commands that arrive while waiting share the next entry.
         let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
-        if gathered.is_empty() && queue.recv_many(&mut received, ENTRY_COMMANDS_MAX).await == 0 {
+        if pending.is_empty() && queue.recv_many(&mut received, ENTRY_COMMANDS_MAX).await == 0 {
             return;
         }
-        gathered.extend(received.drain(..).filter(|proposal: &Proposal<O>| proposal.fate.settle(PROPOSED)));
-        let (commands, replies) = next_entry(&mut gathered);
+        pending
+            .extend(received.drain(..).filter(|proposal: &Proposal<O>| proposal.state.transition(PROPOSED)));
+        let (commands, replies) = next_entry(&mut pending);
         if commands.is_empty() {
             continue;
         }
         let submit = submit.clone();
         tokio::spawn(async move {
             let result = submit(Batch::new(commands)).await;
-            answer(result, replies);
+            send_replies(result, replies);
             drop(permit);
         });
     }
@@ -96,20 +97,20 @@ pub(super) async fn run<O, F>(
 
 type Replies<O> = Vec<oneshot::Sender<Result<O, ProposeError>>>;
 
-/// Takes as many commands as fit into one entry; one at least.
-fn next_entry<O>(gathered: &mut VecDeque<Proposal<O>>) -> (Vec<Bytes>, Replies<O>) {
+/// Takes as many commands as fit into one entry, and at least one if any is pending.
+fn next_entry<O>(pending: &mut VecDeque<Proposal<O>>) -> (Vec<Bytes>, Replies<O>) {
     let mut bytes = 0;
     let mut fits = |proposal: &Proposal<O>| {
         let first = bytes == 0;
         bytes += proposal.command.len().max(1);
         first || bytes <= ENTRY_BYTES_MAX
     };
-    let count = gathered.iter().take_while(|proposal| fits(proposal)).count();
-    gathered.drain(..count).map(|proposal| (proposal.command, proposal.reply)).unzip()
+    let count = pending.iter().take_while(|proposal| fits(proposal)).count();
+    pending.drain(..count).map(|proposal| (proposal.command, proposal.reply)).unzip()
 }
 
-fn answer<O>(result: Result<Vec<O>, ProposeError>, replies: Replies<O>) {
-    // A proposer that has stopped waiting does not need its answer.
+fn send_replies<O>(result: Result<Vec<O>, ProposeError>, replies: Replies<O>) {
+    // Ignore proposers that have stopped waiting.
     match result {
         Ok(outcomes) => {
             debug_assert_eq!(outcomes.len(), replies.len(), "one outcome per command");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 
-/// A log that is held back by the test and answers each command with its length.
+/// A fake log that blocks until the test releases it. The outcome of each command is its length.
 #[derive(Clone)]
 struct Disk {
     gate: Arc<Semaphore>,
@@ -55,7 +55,7 @@ fn command(len: usize) -> Bytes {
 }
 
 #[tokio::test]
-async fn what_arrives_while_the_disk_is_busy_shares_entries_within_their_bounds() {
+async fn commands_queued_while_busy_share_bounded_entries() {
     let disk = Disk::new(0);
     let proposals = disk.start();
     let mut outcomes = Vec::new();
@@ -84,7 +84,7 @@ async fn what_arrives_while_the_disk_is_busy_shares_entries_within_their_bounds(
 }
 
 #[tokio::test]
-async fn an_entry_that_fails_fails_nobody_elses_commands() {
+async fn failed_entry_does_not_affect_other_entries() {
     let disk = Disk::new(1000);
     let proposals = disk.start();
     let (first, _, bad) = Proposal::new(command(666));
@@ -97,31 +97,31 @@ async fn an_entry_that_fails_fails_nobody_elses_commands() {
 }
 
 #[tokio::test]
-async fn an_abandoned_command_never_enters_the_log_and_a_proposed_one_cannot_be_abandoned() {
+async fn proposal_can_be_abandoned_only_before_entering_the_log() {
     let disk = Disk::new(0);
     let proposals = disk.start();
-    let mut fates = Vec::new();
+    let mut states = Vec::new();
     for len in 1..=ENTRIES_IN_FLIGHT + 1 {
-        let (proposal, fate, outcome) = Proposal::new(command(len));
+        let (proposal, state, outcome) = Proposal::new(command(len));
         proposals.send(proposal).await.map_err(|_| ()).unwrap();
         disk.wait_for_entries(len.min(ENTRIES_IN_FLIGHT)).await;
-        fates.push((fate, outcome));
+        states.push((state, outcome));
     }
-    assert!(!fates[0].0.abandon());
-    assert!(fates[ENTRIES_IN_FLIGHT].0.abandon());
+    assert!(!states[0].0.abandon());
+    assert!(states[ENTRIES_IN_FLIGHT].0.abandon());
     disk.gate.add_permits(1000);
     drop(proposals);
-    let abandoned = fates.pop().unwrap().1.await;
-    assert!(abandoned.is_err(), "nobody answers it");
+    let abandoned = states.pop().unwrap().1.await;
+    assert!(abandoned.is_err(), "an abandoned command gets no reply");
     assert_eq!(*disk.entries.lock().unwrap(), [[1], [2]]);
 }
 
 #[tokio::test]
-async fn only_abandoned_commands_do_not_stop_the_batcher() {
+async fn batch_of_abandoned_commands_does_not_stop_the_batcher() {
     let disk = Disk::new(1000);
     let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
-    let (dead, fate, _gone) = Proposal::new(command(1));
-    assert!(fate.abandon());
+    let (dead, state, _gone) = Proposal::new(command(1));
+    assert!(state.abandon());
     proposals.send(dead).await.map_err(|_| ()).unwrap();
     let (alive, _, outcome) = Proposal::new(command(2));
     proposals.send(alive).await.map_err(|_| ()).unwrap();

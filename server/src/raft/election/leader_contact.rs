@@ -2,129 +2,135 @@
 
 use std::time::Duration;
 
-use server_core::membership::election::Backing;
+use server_core::membership::election::PreVoteGrant;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::raft::types::Vote;
 
-/// When this server last heard a leader, and which candidate it has backed since. Where it leads itself, it counts as heard when a
-/// majority has answered. Clones share it.
+/// The time of the last leader contact, and the candidate that this server has supported since. On the
+/// leader, a response from a quorum counts as contact. Clones share the state.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderContact(watch::Sender<ContactState>);
 
-/// What was heard. Who watches it is told only when somebody is lost, or found again.
+/// The state of a `LeaderContact`. Subscribers are notified only when the leader is lost or found again, or
+/// `is_cut_off` changes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ContactState {
     leader_at: Instant,
-    /// Its times count from `leader_at`.
-    backing: Backing,
-    /// Whose lead is not heard any more, and since when.
+    /// The pre-vote granted to a candidate. Its times are relative to `leader_at`.
+    grant: PreVoteGrant,
+    /// The vote of the leader that is considered lost, and the time of its last contact.
     lost: Option<(Vote, Instant)>,
-    /// Whether too few others answered, when they were asked last, to decide anything together with us.
+    /// Whether the last poll got responses from fewer servers than a quorum.
     pub(crate) is_cut_off: bool,
 }
 
 impl ContactState {
-    /// Returns since when nobody hears a leader whom this vote made; none: it was heard a moment ago, or nothing is known against it.
+    /// Returns the time of the last contact with the leader of `vote`, if that leader is considered lost.
     pub(crate) fn lost_since(&self, vote: &Vote) -> Option<Instant> {
         self.lost.filter(|(lost, _)| lost == vote).map(|(_, since)| since)
     }
 }
 
 impl LeaderContact {
-    /// The start counts as a sign of life: whoever has just started knows nothing.
+    /// Counts the start as leader contact, so that a new process waits a full election timeout.
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(ContactState {
             leader_at: Instant::now(),
-            backing: Backing::default(),
+            grant: PreVoteGrant::default(),
             lost: None,
             is_cut_off: false,
         }))
     }
 
-    /// The leader has said something; or we lead, and a majority has.
-    pub(crate) fn leader(&self) {
-        self.0.send_if_modified(|heard| {
-            heard.leader_at = Instant::now();
-            heard.backing = Backing::default();
-            heard.is_cut_off = false;
-            heard.lost.take().is_some()
+    /// Records a message from the leader or, on the leader, a response from a quorum.
+    pub(crate) fn record_contact(&self) {
+        self.0.send_if_modified(|contact_state| {
+            contact_state.leader_at = Instant::now();
+            contact_state.grant = PreVoteGrant::default();
+            contact_state.is_cut_off = false;
+            contact_state.lost.take().is_some()
         });
     }
 
-    /// Whoever leads by this vote has been silent for so long that it does not count any more, until it is heard.
-    pub(crate) fn lose(&self, vote: Vote, silent_for: Duration) {
-        self.0.send_if_modified(|heard| {
-            let is_news = heard.lost_since(&vote).is_none();
-            if is_news {
+    /// Marks the leader of `vote` as lost until the next contact.
+    pub(crate) fn mark_lost(&self, vote: Vote, silent_for: Duration) {
+        self.0.send_if_modified(|contact_state| {
+            let changed = contact_state.lost_since(&vote).is_none();
+            if changed {
                 let now = Instant::now();
-                heard.lost = Some((vote, now.checked_sub(silent_for).unwrap_or(now)));
+                contact_state.lost = Some((vote, now.checked_sub(silent_for).unwrap_or(now)));
             }
-            is_news
+            changed
         });
     }
 
-    /// Whoever leads by this vote is there after all.
-    pub(crate) fn found(&self, vote: &Vote) {
-        self.0.send_if_modified(|heard| {
-            let is_news = heard.lost_since(vote).is_some();
-            if is_news {
-                (heard.lost, heard.is_cut_off) = (None, false);
+    /// Clears the lost mark of the leader of `vote`.
+    pub(crate) fn mark_found(&self, vote: &Vote) {
+        self.0.send_if_modified(|contact_state| {
+            let changed = contact_state.lost_since(vote).is_some();
+            if changed {
+                (contact_state.lost, contact_state.is_cut_off) = (None, false);
             }
-            is_news
+            changed
         });
     }
 
-    /// The others were asked something: so many answered that they decide together with us, or not.
-    pub(crate) fn asked(&self, enough: bool) {
-        self.0.send_if_modified(|heard| std::mem::replace(&mut heard.is_cut_off, !enough) == enough);
+    /// Records whether a quorum responded to the last poll.
+    pub(crate) fn record_poll(&self, has_quorum: bool) {
+        self.0.send_if_modified(|contact_state| {
+            std::mem::replace(&mut contact_state.is_cut_off, !has_quorum) == has_quorum
+        });
     }
 
-    /// Another candidate has our vote: it is given this time to win.
-    pub(crate) fn voted(&self, candidate: u64, time: Duration) {
-        self.back(|backing, silent_for| backing.voted(candidate, silent_for + time));
+    /// Records a vote for another candidate and gives it `time` to win.
+    pub(crate) fn record_vote(&self, candidate: u64, time: Duration) {
+        self.update_grant(|grant, silent_for| grant.record_vote(candidate, silent_for + time));
     }
 
-    /// A candidate would get our vote; returns whether it may go first, and gives it this time to stand.
-    pub(crate) fn lets_go_first(&self, candidate: u64, time: Duration) -> bool {
-        self.back(|backing, silent_for| backing.asked(candidate, silent_for, time))
+    /// Returns whether a pre-vote can be granted to `candidate`. If so, gives it `time` to start its
+    /// election.
+    pub(crate) fn try_grant_pre_vote(&self, candidate: u64, time: Duration) -> bool {
+        self.update_grant(|grant, silent_for| grant.try_grant(candidate, silent_for, time))
     }
 
-    /// A majority would vote for us; returns whether that still holds, and gives us this time to win. Their answers were on their way for some
-    /// time: they are void if the silence is shorter than our `patience` now, or if we have let another one go first.
-    pub(crate) fn goes_first(&self, own: u64, patience: Duration, time: Duration) -> bool {
-        self.back(|backing, silent_for| {
-            let holds = silent_for >= patience && backing.holds_back(own, silent_for).is_zero();
-            if holds {
-                backing.voted(own, silent_for + time);
+    /// Returns whether a successful pre-vote is still valid and, if so, gives this server `time` to win. It
+    /// is invalid if a leader made contact or another candidate was granted a pre-vote while the responses
+    /// were in flight.
+    pub(crate) fn try_become_candidate(&self, own: u64, election_timeout: Duration, time: Duration) -> bool {
+        self.update_grant(|grant, silent_for| {
+            let is_valid = silent_for >= election_timeout && grant.hold_off(own, silent_for).is_zero();
+            if is_valid {
+                grant.record_vote(own, silent_for + time);
             }
-            holds
+            is_valid
         })
     }
 
-    /// Changes whom we back, by how long the leader has been silent, in one step: questions of others come at any time.
-    fn back<T: Default>(&self, change: impl FnOnce(&mut Backing, Duration) -> T) -> T {
-        let mut said = T::default();
-        self.0.send_if_modified(|heard| {
-            said = change(&mut heard.backing, heard.leader_at.elapsed());
+    /// Updates the pre-vote grant atomically, because requests from other candidates can arrive at any time.
+    /// `change` also receives the time since the last leader contact.
+    fn update_grant<T: Default>(&self, change: impl FnOnce(&mut PreVoteGrant, Duration) -> T) -> T {
+        let mut result = T::default();
+        self.0.send_if_modified(|contact_state| {
+            result = change(&mut contact_state.grant, contact_state.leader_at.elapsed());
             false
         });
-        said
+        result
     }
 
-    /// Time since the leader said something.
+    /// Returns the time since the last leader contact.
     pub(crate) fn silent_for(&self) -> Duration {
         self.0.borrow().leader_at.elapsed()
     }
 
-    /// How long we still stand back.
-    pub(crate) fn stands_back_for(&self, own: u64) -> Duration {
-        let heard = self.0.borrow();
-        heard.backing.holds_back(own, heard.leader_at.elapsed())
+    /// Returns how much longer this server defers to another candidate.
+    pub(crate) fn defer_for(&self, own: u64) -> Duration {
+        let contact_state = self.0.borrow();
+        contact_state.grant.hold_off(own, contact_state.leader_at.elapsed())
     }
 
-    /// Returns what was heard, to be told when a leader is lost or found.
+    /// Subscribes to the loss and recovery of leader contact.
     pub(crate) fn watch(&self) -> watch::Receiver<ContactState> {
         self.0.subscribe()
     }

@@ -12,7 +12,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ids::random_u64;
 use proto::wire::v1;
-use server_core::membership::election::{Answer, Asked, Standing, Step, Voters, answer, decide, successor};
+use server_core::membership::election::{
+    ElectionState, ElectionStep, PreVoteResult, VoterState, Voters, answer_pre_vote, decide, successor,
+};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::raft::codec;
@@ -22,18 +24,18 @@ use crate::raft::fsm::Fsm;
 use crate::raft::storage::log::Log;
 use crate::raft::transport::dial::Purpose;
 use crate::raft::transport::links::{Link, Links};
-use crate::raft::transport::wire::place;
+use crate::raft::transport::wire::log_position;
 use crate::raft::types::{LogId, Membership, Peer, Raft, StorageError};
 
 /// How long a leader waits for its successor: two election attempts and the expiry of a lease.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the target of a leadership transfer campaigns.
+/// Number of elections that the target of a leadership transfer starts at most.
 const TRANSFER_ATTEMPTS: u32 = 4;
 
-/// The part of a server that stands for election, and answers those that want to. Clones are the same.
+/// Starts elections and answers the pre-vote requests of other servers. Cheap to clone.
 pub(crate) struct Elections<M: Fsm> {
-    own: u64,
+    own_id: u64,
     raft: Raft<M>,
     log: Log<M>,
     links: Links,
@@ -44,7 +46,7 @@ pub(crate) struct Elections<M: Fsm> {
 impl<M: Fsm> Clone for Elections<M> {
     fn clone(&self) -> Self {
         Self {
-            own: self.own,
+            own_id: self.own_id,
             raft: self.raft.clone(),
             log: self.log.clone(),
             links: self.links.clone(),
@@ -56,14 +58,14 @@ impl<M: Fsm> Clone for Elections<M> {
 
 impl<M: Fsm> Elections<M> {
     pub(super) fn new(
-        own: u64,
+        own_id: u64,
         raft: Raft<M>,
         log: Log<M>,
         links: Links,
         contact: LeaderContact,
         timings: Timings,
     ) -> Self {
-        Self { own, raft, log, links, contact, timings }
+        Self { own_id, raft, log, links, contact, timings }
     }
 
     #[cfg(test)]
@@ -71,12 +73,12 @@ impl<M: Fsm> Elections<M> {
         &self.contact
     }
 
-    /// How long a candidate is given to win.
-    pub(super) fn vote_within(&self) -> Duration {
-        self.timings.vote_within()
+    /// Returns how long a candidate waits for votes.
+    pub(super) fn vote_timeout(&self) -> Duration {
+        self.timings.vote_timeout()
     }
 
-    /// Stands for election whenever that is due, until the consensus core is gone.
+    /// Runs the election timer and the leader's quorum check until Raft stops.
     pub(super) async fn run(self) {
         let mut metrics = self.raft.server_metrics();
         let mut election_timeout = self.election_timeout();
@@ -85,44 +87,46 @@ impl<M: Fsm> Elections<M> {
                 let metrics = metrics.borrow_and_update();
                 (voters(metrics.membership_config.membership()), metrics.state, metrics.vote)
             };
-            let leads = state.is_leader();
-            let silent_for = self.silent_for(&voters);
-            let step = decide(Standing {
-                own: self.own,
+            let is_leader = state.is_leader();
+            let since_contact = self.silent_for(&voters);
+            let step = decide(ElectionState {
+                own_id: self.own_id,
                 voters: &voters,
-                leads,
-                stands: state.is_candidate(),
-                silent_for,
-                patience: if leads { self.timings.election_min } else { election_timeout },
-                stands_back_for: self.contact.stands_back_for(self.own),
+                is_leader,
+                is_candidate: state.is_candidate(),
+                since_contact,
+                timeout: if is_leader { self.timings.election_min } else { election_timeout },
+                hold_off: self.contact.defer_for(self.own_id),
             });
-            if leads && matches!(step, Step::Wait(_)) {
-                // It may have been given up a moment ago, and a majority has taken its messages since: then nobody is asked any more.
-                self.contact.found(&vote);
+            if is_leader && matches!(step, ElectionStep::Wait(_)) {
+                // The leader may have been marked as lost just before a quorum acknowledged its messages. No
+                // quorum check follows in that case, so clear the mark here.
+                self.contact.mark_found(&vote);
             }
             let pause = match step {
-                Step::Rest => None,
-                Step::Wait(time) => Some(time),
-                Step::StandAtOnce => {
+                ElectionStep::Idle => None,
+                ElectionStep::Wait(time) => Some(time),
+                ElectionStep::CampaignNow => {
                     self.campaign().await;
-                    Some(self.timings.vote_within())
+                    Some(self.timings.vote_timeout())
                 }
-                Step::AskWhoFollows => {
+                ElectionStep::CheckQuorum => {
                     if !self.check_quorum(&voters).await {
-                        self.contact.lose(vote, silent_for);
+                        self.contact.mark_lost(vote, since_contact);
                     }
                     Some(self.timings.heartbeat / 4)
                 }
-                Step::Canvass => {
-                    self.contact.lose(vote, silent_for);
+                ElectionStep::PreVote => {
+                    self.contact.mark_lost(vote, since_contact);
                     election_timeout = self.election_timeout();
                     Some(self.pre_vote(&voters).await.unwrap_or(self.timings.heartbeat / 4))
                 }
             };
             let changed = match pause {
                 None => metrics.changed().await,
-                // A pause after an election is kept whatever changes, or two candidates would chase each other.
-                Some(pause) if step == Step::Canvass => {
+                // Always sleep for the full delay after a pre-vote, or two candidates could keep interrupting
+                // each other.
+                Some(pause) if step == ElectionStep::PreVote => {
                     sleep(pause).await;
                     Ok(())
                 }
@@ -134,58 +138,64 @@ impl<M: Fsm> Elections<M> {
         }
     }
 
-    /// Time since somebody was known to lead: we heard it, or a majority took our messages.
+    /// Returns the time since the last contact with a leader or, on the leader, since a quorum last
+    /// acknowledged it.
     fn silent_for(&self, voters: &Voters) -> Duration {
-        self.contact.silent_for().min(voters.silence(self.own, &self.links.followed()))
+        self.contact.silent_for().min(voters.time_since_quorum(self.own_id, &self.links.ack_ages()))
     }
 
-    /// The silence that this server waits for, anew each time: the shortest and some chance.
+    /// Returns a new random election timeout between `election_min` and `election_max`.
     fn election_timeout(&self) -> Duration {
         let Timings { election_min, election_max, .. } = self.timings;
-        election_min + chance(election_max.saturating_sub(election_min))
+        election_min + jitter(election_max.saturating_sub(election_min))
     }
 
-    /// How long a candidate that asks is given to stand. By chance, because two that ask at once let each other go first.
+    /// Returns how long this server defers to a candidate after granting its pre-vote. Randomized, because
+    /// two simultaneous candidates defer to each other.
     fn head_start(&self) -> Duration {
-        self.timings.heartbeat / 2 + chance(self.timings.heartbeat / 2)
+        self.timings.heartbeat / 2 + jitter(self.timings.heartbeat / 2)
     }
 
-    /// Asks for votes in earnest.
+    /// Starts a real election.
     async fn campaign(&self) {
-        // The core being gone is seen by who waits for its next change.
+        // If Raft has stopped, the caller finds out on its next wait for metrics.
         self.raft.trigger().elect().await.ok();
     }
 
-    /// Asks the other voters whether they would vote for us, and stands if a majority would; then returns how long to wait before anything else is
-    /// tried.
+    /// Runs a pre-vote and starts an election if a quorum grants it. Returns how long to wait for the result,
+    /// or `None` if no election was started.
     async fn pre_vote(&self, voters: &Voters) -> Option<Duration> {
-        let within = self.timings.vote_within();
+        let time_limit = self.timings.vote_timeout();
         let last_log = self.log.last().await.ok()?;
-        let grants = |answer: &v1::RaftPreVoted| answer.result() == v1::RaftPreVoteResult::Granted;
-        let would = self.poll(voters, last_log, grants, Purpose::Log, within).await;
-        let to_win = within / 4 + chance(within * 3 / 4);
-        if !(would && self.contact.goes_first(self.own, self.timings.election_min, to_win)) {
+        let grants = |answer: &v1::PreVoteResponse| answer.result() == v1::RaftPreVoteResult::Granted;
+        let has_quorum = self.poll(voters, last_log, grants, Purpose::Log, time_limit).await;
+        let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4);
+        if !(has_quorum
+            && self.contact.try_become_candidate(self.own_id, self.timings.election_min, election_wait))
+        {
             return None;
         }
-        tracing::info!("the leader is silent: standing for election");
+        tracing::info!("lost contact with the leader; starting an election");
         self.campaign().await;
-        Some(to_win)
+        Some(election_wait)
     }
 
-    /// Finds out whether a majority still follows us, and takes as long for it as others may take before they stand. Their disks may be slow, or
-    /// we may have stood still ourselves: so what counts is not how long they have been silent, but what they say now.
+    /// Asks the voters whether they still follow this leader, for at most `election_max - election_min`.
+    /// Missed acknowledgments alone prove nothing, because their disks may be slow or this process may have
+    /// been paused.
     async fn check_quorum(&self, voters: &Voters) -> bool {
         let Timings { heartbeat, election_min, election_max, .. } = self.timings;
         let deadline = Instant::now() + election_max.saturating_sub(election_min);
-        // The leader that lives may be our successor.
-        let hears_us = |answer: &v1::RaftPreVoted| {
-            answer.result() == v1::RaftPreVoteResult::LeaderLives && answer.follows == self.own
+        // The live leader that a voter reports may be this server's successor, so check its id.
+        let follows_us = |answer: &v1::PreVoteResponse| {
+            answer.result() == v1::RaftPreVoteResult::LeaderAlive && answer.follows == self.own_id
         };
         while self.silent_for(voters) >= election_min {
-            let left = deadline.saturating_duration_since(Instant::now());
-            // On the connection that no entries wait for; and as one without a log, whom nobody takes for a candidate.
-            if self.poll(voters, None, hears_us, Purpose::Snapshots, left).await {
-                self.contact.leader();
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            // Use the snapshot connection, which has no entries queued. Report an empty log, so that no voter
+            // treats this server as a candidate.
+            if self.poll(voters, None, follows_us, Purpose::Snapshots, remaining).await {
+                self.contact.record_contact();
             } else if Instant::now() + heartbeat / 4 >= deadline {
                 return false;
             } else {
@@ -195,104 +205,107 @@ impl<M: Fsm> Elections<M> {
         true
     }
 
-    /// Asks the other voters whether they would vote for a log that ends there; returns whether so many agree that they decide together with us.
+    /// Sends a pre-vote request to the other voters. Returns whether this server and the voters whose
+    /// response satisfies `agrees` form a quorum.
     async fn poll(
         &self,
         voters: &Voters,
         last_log: Option<LogId>,
-        agrees: impl Fn(&v1::RaftPreVoted) -> bool,
-        over: Purpose,
-        within: Duration,
+        agrees: impl Fn(&v1::PreVoteResponse) -> bool,
+        purpose: Purpose,
+        time_limit: Duration,
     ) -> bool {
-        let (mut agreed, mut there) = (BTreeSet::from([self.own]), BTreeSet::from([self.own]));
-        let mut asked: FuturesUnordered<_> =
-            self.others(voters).map(|link| ask(link, over, last_log, within)).collect();
+        let (mut agreed, mut responded) = (BTreeSet::from([self.own_id]), BTreeSet::from([self.own_id]));
+        let mut requests: FuturesUnordered<_> =
+            self.others(voters).map(|link| request_pre_vote(link, purpose, last_log, time_limit)).collect();
         while !voters.is_majority(&agreed)
-            && let Some((voter, answer)) = asked.next().await
+            && let Some((voter, answer)) = requests.next().await
         {
-            there.extend(answer.map(|_| voter));
+            responded.extend(answer.map(|_| voter));
             agreed.extend(answer.filter(&agrees).map(|_| voter));
         }
-        self.contact.asked(voters.is_majority(&there));
+        self.contact.record_poll(voters.is_majority(&responded));
         voters.is_majority(&agreed)
     }
 
-    /// Says whether we would vote for a server whose log ends there.
-    pub(super) async fn answer(
+    /// Answers a pre-vote request from a candidate whose log ends at `candidate_log`.
+    pub(super) async fn handle_pre_vote(
         &self,
         candidate: u64,
-        its_log: Option<LogId>,
+        candidate_log: Option<LogId>,
     ) -> Result<v1::RaftPreVoteResult, StorageError> {
-        let last_log = self.log.last().await?.map(place);
+        let last_log = self.log.last().await?.map(log_position);
         let voters = voters(self.raft.server_metrics().borrow().membership_config.membership());
-        let silent_for = self.silent_for(&voters);
-        let asked = Asked { silent_for, lease: self.timings.lease(), last_log };
-        Ok(match answer(asked, its_log.map(place)) {
-            Answer::Granted if self.contact.lets_go_first(candidate, self.head_start()) => {
+        let since_contact = self.silent_for(&voters);
+        let voter_state = VoterState { since_contact, lease: self.timings.lease(), last_log };
+        Ok(match answer_pre_vote(voter_state, candidate_log.map(log_position)) {
+            PreVoteResult::Granted if self.contact.try_grant_pre_vote(candidate, self.head_start()) => {
                 v1::RaftPreVoteResult::Granted
             }
-            Answer::Granted => v1::RaftPreVoteResult::AnotherStands,
-            Answer::LeaderLives => v1::RaftPreVoteResult::LeaderLives,
-            Answer::LogIsBehind => v1::RaftPreVoteResult::LogIsBehind,
+            PreVoteResult::Granted => v1::RaftPreVoteResult::OtherCandidate,
+            PreVoteResult::LeaderAlive => v1::RaftPreVoteResult::LeaderAlive,
+            PreVoteResult::LogIsBehind => v1::RaftPreVoteResult::LogIsBehind,
         })
     }
 
-    /// Stands at once, because the leader asks us to; a few times, because another voter may still wait for the end of its lease.
-    pub(super) async fn take_over(&self, from: u64) {
+    /// Starts an election immediately at the leader's request. Retries a few times, because other voters may
+    /// still hold the old leader's lease.
+    pub(super) async fn accept_transfer(&self, from: u64) {
         let mut metrics = self.raft.server_metrics();
         for _ in 0..TRANSFER_ATTEMPTS {
             if self.raft.trigger().elect().await.is_err() {
                 return;
             }
-            let led = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != from));
-            if timeout(TRANSFER_TIMEOUT / TRANSFER_ATTEMPTS, led).await.is_ok() {
+            let elected = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != from));
+            if timeout(TRANSFER_TIMEOUT / TRANSFER_ATTEMPTS, elected).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Asks the freshest of the others, or of these targets, to lead and waits until one does, for `TRANSFER_TIMEOUT` at most. Nothing when we do not
-    /// lead or are alone. No more may be proposed meanwhile.
+    /// Transfers leadership to the most up-to-date voter, restricted to `targets` if given. Waits at most
+    /// `TRANSFER_TIMEOUT` for a new leader. Does nothing on a follower or a single server. The caller must
+    /// pause proposals first.
     pub(super) async fn transfer_leadership(&self, targets: Option<&BTreeSet<u64>>) {
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
         if let Ok(None) | Err(_) = timeout_at(deadline, self.try_transfer_leadership(targets)).await {
             return;
         }
         let mut metrics = self.raft.server_metrics();
-        let own = self.own;
-        let led = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != own));
-        match timeout_at(deadline, led).await {
-            Ok(_) => tracing::info!("another server leads"),
-            Err(_) => tracing::warn!("no other server took over in time"),
+        let own = self.own_id;
+        let elected = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != own));
+        match timeout_at(deadline, elected).await {
+            Ok(_) => tracing::info!("transferred leadership"),
+            Err(_) => tracing::warn!("leadership transfer timed out"),
         }
     }
 
-    /// Returns who was asked and agreed.
+    /// Asks a successor to start an election. Returns its id if it agreed.
     async fn try_transfer_leadership(&self, targets: Option<&BTreeSet<u64>>) -> Option<u64> {
         let mut metrics = self.raft.metrics();
-        // Whoever has all of the log wins at once.
+        // Wait until the successor has the whole log, so that it wins immediately.
         let (next, peer, vote) = loop {
             {
                 let now = metrics.borrow_and_update();
                 let others = now.replication.iter().flatten();
                 let others = others.filter(|(id, _)| targets.is_none_or(|targets| targets.contains(id)));
-                let matched: Vec<_> = others.map(|(id, matched)| (*id, matched.map(place))).collect();
+                let matched: Vec<_> = others.map(|(id, matched)| (*id, matched.map(log_position))).collect();
                 let membership = now.membership_config.membership();
-                let next = successor(self.own, &voters(membership), &matched)?;
-                let is_fresh = now.replication.iter().flatten().any(|(id, matched)| {
+                let next = successor(self.own_id, &voters(membership), &matched)?;
+                let is_caught_up = now.replication.iter().flatten().any(|(id, matched)| {
                     *id == next && matched.map(|matched| matched.index) >= now.last_log_index
                 });
-                if is_fresh {
+                if is_caught_up {
                     break (next, membership.get_node(&next).cloned()?, now.vote);
                 }
             }
             metrics.changed().await.ok()?;
         };
-        let mut link = self.links.to(next, &peer).ok()?;
-        let request = v1::RaftTakeOver { route: Some(link.route()), vote: codec::encode_vote(&vote) };
-        tracing::info!(next = peer.name, "handing the lead over");
-        let answered = link.log.take_over(request).await.ok()?;
-        answered.into_inner().stands.then_some(next)
+        let mut link = self.links.get(next, &peer).ok()?;
+        let request = v1::TimeoutNowRequest { route: Some(link.route()), vote: codec::encode_vote(&vote) };
+        tracing::info!(next = peer.name, "transferring leadership");
+        let result = link.log.timeout_now(request).await.ok()?;
+        result.into_inner().campaigning.then_some(next)
     }
 
     fn others(&self, voters: &Voters) -> impl Iterator<Item = Link> {
@@ -303,27 +316,27 @@ impl<M: Fsm> Elections<M> {
             let ids = voters.all();
             nodes.filter(|(id, _)| ids.contains(id)).map(|(id, peer)| (*id, peer.clone())).collect()
         };
-        let (own, links) = (self.own, self.links.clone());
+        let (own, links) = (self.own_id, self.links.clone());
         peers
             .into_iter()
             .filter(move |(id, _)| *id != own)
-            .filter_map(move |(id, peer)| links.to(id, &peer).ok())
+            .filter_map(move |(id, peer)| links.get(id, &peer).ok())
     }
 }
 
-/// Asks one server whether it would vote for us; returns who it is and what it says.
-async fn ask(
+/// Sends one pre-vote request. Returns the server's id and its response, if any.
+async fn request_pre_vote(
     mut link: Link,
-    over: Purpose,
+    purpose: Purpose,
     last_log: Option<LogId>,
-    within: Duration,
-) -> (u64, Option<v1::RaftPreVoted>) {
-    let request = v1::RaftPreVote { route: Some(link.route()), last_log: codec::encode_mark(last_log) };
-    let client = if over == Purpose::Log { &mut link.log } else { &mut link.snapshots };
-    let answer = match timeout(within, client.pre_vote(request)).await {
+    time_limit: Duration,
+) -> (u64, Option<v1::PreVoteResponse>) {
+    let request = v1::PreVoteRequest { route: Some(link.route()), last_log: codec::encode_mark(last_log) };
+    let client = if purpose == Purpose::Log { &mut link.log } else { &mut link.snapshots };
+    let answer = match timeout(time_limit, client.pre_vote(request)).await {
         Ok(Ok(answer)) => Some(answer.into_inner()),
         Ok(Err(status)) => {
-            link.note(&status);
+            link.log_rejection(&status);
             None
         }
         Err(_) => None,
@@ -335,7 +348,7 @@ fn voters(membership: &Membership) -> Voters {
     Voters(membership.get_joint_config().clone())
 }
 
-/// Some part of a time, by chance.
-fn chance(of: Duration) -> Duration {
-    of.mul_f64((random_u64() >> 32) as f64 / f64::from(u32::MAX))
+/// Returns a random duration between zero and `max`.
+fn jitter(max: Duration) -> Duration {
+    max.mul_f64((random_u64() >> 32) as f64 / f64::from(u32::MAX))
 }

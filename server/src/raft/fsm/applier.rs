@@ -9,26 +9,26 @@ use openraft::{
 
 use crate::raft::fsm::{Fsm, FsmSnapshot, RestoreError};
 use crate::raft::snapshot::file::{self as snapshot_file, Reader};
-use crate::raft::snapshot::{Known, Snapshots};
+use crate::raft::snapshot::{Snapshots, StoredSnapshot};
 use crate::raft::types::{Entry, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, TypeConfig};
 
-/// The machine and how far the log was applied to it.
+/// The state machine and the last log entry applied to it.
 pub(crate) struct Applier<M> {
-    machine: M,
+    fsm: M,
     applied: Option<LogId>,
     membership: crate::raft::types::StoredMembership,
     snapshots: Arc<Snapshots>,
     server_id: u64,
 }
 
-/// Why the state could not be loaded.
+/// An error loading the state at startup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     #[error("cannot use the snapshots")]
     Snapshot(#[source] snapshot_file::Error),
     #[error("cannot restore the state from {}", path.display())]
     Restore { path: std::path::PathBuf, source: RestoreError },
-    /// What the log no longer holds is in no intact snapshot either.
+    /// No intact snapshot covers the entries that were purged from the log.
     #[error(
         "the log begins after entry {purged} and no intact snapshot reaches that far; move the whole data directory \
          aside and let this server join again as a new one"
@@ -37,9 +37,9 @@ pub(crate) enum LoadError {
 }
 
 impl<M: Fsm> Applier<M> {
-    /// Loads the newest intact snapshot; `purged` is the last entry that the log no longer holds.
+    /// Loads the newest intact snapshot. `purged` is the index of the last entry purged from the log.
     pub(crate) fn load(
-        machine: M,
+        fsm: M,
         snapshots: Arc<Snapshots>,
         mut damaged: Vec<snapshot_file::Error>,
         purged: Option<u64>,
@@ -47,33 +47,33 @@ impl<M: Fsm> Applier<M> {
     ) -> Result<Self, LoadError> {
         let newest = snapshots.newest();
         if let Some(purged) = purged
-            && newest.as_ref().and_then(Known::index) < Some(purged)
+            && newest.as_ref().and_then(StoredSnapshot::index) < Some(purged)
         {
             return Err(LoadError::Gap { purged, source: damaged.pop() });
         }
         for error in &damaged {
-            tracing::error!(%error, "put aside; the snapshot before it and the log hold everything");
+            tracing::error!(%error, "moved a damaged snapshot aside; recovering from the previous snapshot and the log");
         }
         let membership = StoredMembership::default();
-        let mut applier = Applier { machine, applied: None, membership, snapshots, server_id };
-        if let Some(known) = newest {
-            applier.restore(&known)?;
+        let mut applier = Applier { fsm, applied: None, membership, snapshots, server_id };
+        if let Some(stored) = newest {
+            applier.restore(&stored)?;
         }
         Ok(applier)
     }
 
-    fn restore(&mut self, known: &Known) -> Result<(), LoadError> {
-        let failed = |source| LoadError::Restore { path: known.path.clone(), source };
-        let mut reader = Reader::open(&known.path).map_err(LoadError::Snapshot)?;
-        let index = known.index().unwrap_or_default();
-        self.machine.restore(index, &mut reader).map_err(failed)?;
+    fn restore(&mut self, stored: &StoredSnapshot) -> Result<(), LoadError> {
+        let failed = |source| LoadError::Restore { path: stored.path.clone(), source };
+        let mut reader = Reader::open(&stored.path).map_err(LoadError::Snapshot)?;
+        let index = stored.index().unwrap_or_default();
+        self.fsm.restore(index, &mut reader).map_err(failed)?;
         match reader.drain().map_err(LoadError::Snapshot)? {
             0 => {}
             left => return Err(failed(RestoreError::Content(format!("{left} bytes were left unread")))),
         }
-        self.applied = known.meta.last_log_id;
-        self.membership = known.meta.last_membership.clone();
-        self.machine.batch_applied(index);
+        self.applied = stored.meta.last_log_id;
+        self.membership = stored.meta.last_membership.clone();
+        self.fsm.batch_applied(index);
         Ok(())
     }
 
@@ -83,7 +83,7 @@ impl<M: Fsm> Applier<M> {
         match entry.payload {
             EntryPayload::Blank => Outcomes(Vec::new()),
             EntryPayload::Normal(batch) => {
-                Outcomes(batch.commands.iter().map(|command| self.machine.apply(index, command)).collect())
+                Outcomes(batch.commands.iter().map(|command| self.fsm.apply(index, command)).collect())
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
@@ -109,21 +109,22 @@ impl<M: Fsm> RaftStateMachine<TypeConfig<M>> for Applier<M> {
     {
         let outcomes = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
         if let Some(applied) = self.applied {
-            self.machine.batch_applied(applied.index);
+            self.fsm.batch_applied(applied.index);
         }
         Ok(outcomes)
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let place = self.applied.map_or_else(|| "empty".into(), |id| id.to_string());
+        let position = self.applied.map_or_else(|| "empty".into(), |id| id.to_string());
         Builder {
             meta: SnapshotMeta {
                 last_log_id: self.applied,
                 last_membership: self.membership.clone(),
-                // Two servers' snapshots of one place may differ in bytes.
-                snapshot_id: format!("{place}-by-{:x}", self.server_id),
+                // Include the server id, because two servers' snapshots of the same position may differ in
+                // their bytes.
+                snapshot_id: format!("{position}-by-{:x}", self.server_id),
             },
-            frozen: Some(self.machine.snapshot()),
+            frozen: Some(self.fsm.snapshot()),
             snapshots: self.snapshots.clone(),
         }
     }
@@ -137,19 +138,20 @@ impl<M: Fsm> RaftStateMachine<TypeConfig<M>> for Applier<M> {
         meta: &SnapshotMeta,
         snapshot: Box<SnapshotFile>,
     ) -> Result<(), StorageError> {
-        let failed =
-            |error: &dyn std::error::Error| StorageIOError::read_snapshot(Some(meta.signature()), any(error));
-        let known = self.snapshots.install(meta, &snapshot).map_err(|error| failed(&error))?;
-        self.restore(&known).map_err(|error| failed(&error))?;
+        let failed = |error: &dyn std::error::Error| {
+            StorageIOError::read_snapshot(Some(meta.signature()), to_any_error(error))
+        };
+        let stored = self.snapshots.install(meta, &snapshot).map_err(|error| failed(&error))?;
+        self.restore(&stored).map_err(|error| failed(&error))?;
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig<M>>>, StorageError> {
-        Ok(self.snapshots.newest().map(Known::into_snapshot))
+        Ok(self.snapshots.newest().map(StoredSnapshot::into_snapshot))
     }
 }
 
-/// Writes one snapshot of a frozen machine.
+/// Writes one snapshot of a captured state.
 pub(crate) struct Builder {
     meta: SnapshotMeta,
     frozen: Option<Box<dyn FsmSnapshot>>,
@@ -158,25 +160,26 @@ pub(crate) struct Builder {
 
 impl<M: Fsm> RaftSnapshotBuilder<TypeConfig<M>> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig<M>>, StorageError> {
-        let failed = |error: &dyn std::error::Error| StorageIOError::write_snapshot(None, any(error));
+        let failed =
+            |error: &dyn std::error::Error| StorageIOError::write_snapshot(None, to_any_error(error));
         let frozen = self.frozen.take().ok_or_else(|| {
-            StorageIOError::write_snapshot(None, AnyError::error("a builder builds one snapshot"))
+            StorageIOError::write_snapshot(None, AnyError::error("the snapshot builder was already used"))
         })?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let written = tokio::task::spawn_blocking(move || snapshots.write(&meta, &*frozen)).await;
-        let known = written.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        Ok(known.into_snapshot())
+        let stored = written.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        Ok(stored.into_snapshot())
     }
 }
 
-impl Known {
+impl StoredSnapshot {
     fn into_snapshot<M: Fsm>(self) -> Snapshot<TypeConfig<M>> {
         Snapshot { meta: self.meta, snapshot: Box::new(SnapshotFile { path: self.path }) }
     }
 }
 
-/// openraft keeps errors as text, so the whole chain goes into it.
-pub(crate) fn any(error: &dyn std::error::Error) -> AnyError {
+/// Converts an error for openraft, which stores errors as strings. Includes the whole chain of causes.
+pub(crate) fn to_any_error(error: &dyn std::error::Error) -> AnyError {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -4,51 +4,55 @@ pub(super) mod applier;
 
 use std::io::{self, Read, Write};
 
-/// A deterministic state machine, owned by the consensus core.
+/// A deterministic state machine, owned by the Raft node.
 ///
-/// All calls come from one task, one at a time. The same commands in the same order must give the same state on every
-/// server; so nothing here may look at a clock, at random numbers, or at the machine it runs on.
+/// All calls come from one task, one at a time. The same commands in the same order must produce the same
+/// state on every server, so an implementation must not depend on clocks, random numbers or the host.
 pub trait Fsm: Send + Sync + 'static {
-    /// What one command answers with.
+    /// The result of applying one command.
     type Outcome: Clone + Send + Sync + 'static;
 
-    /// Applies one command of the entry at `index`. Commands of one entry share its index and are applied in their
-    /// order. A command that is refused, or that cannot be read, is an outcome, never a panic: it is in the log and
-    /// will be applied again on every restart.
+    /// Applies one command of the entry at `index`. The commands of an entry share its index and are applied
+    /// in order.
+    ///
+    /// A rejected or undecodable command must return an outcome and never panic, because it is applied again
+    /// on every restart.
     fn apply(&mut self, index: u64, command: &[u8]) -> Self::Outcome;
 
-    /// Called after one or more whole entries, the last of them at `index`, and after a restore: the moment to
-    /// publish what readers see. Proposers get their outcomes after it returned.
+    /// Publishes the state to readers. Called after a restore and after each batch of whole entries that ends
+    /// at `index`. Proposers receive their outcomes after this returns.
     fn batch_applied(&mut self, index: u64);
 
-    /// The state as it is, for a snapshot that is written while commands go on. Must be cheap: it holds them up.
+    /// Captures the current state, to be written while further commands are applied. Must be cheap, because
+    /// it blocks them.
     fn snapshot(&self) -> Box<dyn FsmSnapshot>;
 
-    /// Replaces the whole state by what [`FsmSnapshot::write`] wrote, reading to the end. `index` is the last entry in it.
+    /// Replaces the whole state with the output of [`FsmSnapshot::write`], and must read it to the end.
+    /// `index` is the last entry that the snapshot covers.
     ///
     /// # Errors
     ///
-    /// When the content is not understood; the machine is not used afterwards.
+    /// Fails if the content cannot be read or decoded. The state machine is not used afterward.
     fn restore(&mut self, index: u64, content: &mut dyn Read) -> Result<(), RestoreError>;
 }
 
-/// The state of a machine at one index.
+/// The state of a state machine at one log index.
 pub trait FsmSnapshot: Send + Sync + 'static {
-    /// Writes all of it. Runs on a thread that may block.
+    /// Serializes the whole state. Runs on a blocking thread.
     ///
     /// # Errors
     ///
-    /// Those of the writer.
+    /// Returns any error from `out`.
     fn write(&self, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Why a state could not be restored.
+/// An error restoring the state from a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The content could not be read; a damaged file ends up here.
+    /// An I/O error, or a corrupt file.
     #[error("cannot read the snapshot's content")]
     Read(#[from] io::Error),
-    /// The content was read but not understood.
-    #[error("the snapshot's content is not understood: {0}")]
+    /// The content cannot be decoded.
+    #[error("cannot decode the snapshot's content: {0}")]
     Content(String),
 }

@@ -23,23 +23,23 @@ use crate::raft::fsm::Fsm;
 use crate::raft::fsm::applier::{Applier, LoadError};
 use crate::raft::reads::READERS_QUEUED;
 use crate::raft::reads::{self, Reader};
-use crate::raft::resumed::Resumed;
+use crate::raft::resumed::ResumedLeader;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::storage::log::Log;
 use crate::raft::storage::writer::Writer;
 use crate::raft::transport::Network;
 use crate::raft::transport::links::Links;
-use crate::raft::transport::route::Own;
+use crate::raft::transport::route::LocalRoute;
 use crate::raft::transport::service::Service;
 use crate::raft::types::{Batch, Peer, Raft};
 
 /// How long `snapshot_now` waits before it asks openraft again, which ignores a request while it writes a snapshot.
-const SNAPSHOT_ASK_AGAIN: Duration = Duration::from_millis(500);
+const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Threads of the consensus core: it must not wait behind a busy API.
+/// Threads of Raft's dedicated runtime, which keeps a busy API from delaying it.
 const RUNTIME_THREADS: usize = 2;
 
-/// Numbers about this server's share of the log.
+/// Metrics of the local Raft node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
     /// The newest term seen.
@@ -52,16 +52,18 @@ pub struct Metrics {
     pub snapshot: Option<u64>,
     /// Index of the last entry purged from the log.
     pub purged: Option<u64>,
-    /// Bytes of the log.
+    /// Size of the log in bytes.
     pub log_bytes: u64,
-    /// Syncs of the log since the start.
+    /// Number of log syncs since the server started.
     pub syncs: u64,
-    /// Files that sled wrote outside its log; anything but 0 is a fault to be reported.
+    /// Number of blob files that sled wrote outside its log. Any value other than 0 indicates a bug.
     pub blobs: u64,
 }
 
-/// A server's share of the replicated log. Clones are the same server; it stops with [`Handle::stop`], or at once and
-/// without a last sync when the last clone is dropped.
+/// A handle to the local Raft node. Cheap to clone.
+///
+/// Use [`Handle::stop`] for a clean shutdown. Dropping the last clone stops the node immediately, without a
+/// final sync.
 pub struct Handle<M: Fsm> {
     shared: Arc<Shared<M>>,
 }
@@ -77,16 +79,16 @@ struct Shared<M: Fsm> {
     writer: Writer,
     proposals: mpsc::Sender<Proposal<M::Outcome>>,
     readers: mpsc::Sender<Reader>,
-    resumed: Option<Resumed>,
+    resumed: Option<ResumedLeader>,
     elections: Elections<M>,
     service: Service<M>,
     leadership: watch::Receiver<Leadership>,
     fatal: watch::Receiver<Option<String>>,
     stopping: watch::Sender<bool>,
-    /// Whoever proposes waits: another server is about to lead.
+    /// True while proposals are paused for a leadership transfer.
     pausing: watch::Sender<bool>,
     propose_timeout: Duration,
-    /// Taken only to be dropped, which must not wait inside of async code.
+    /// An `Option` so that `drop` can shut it down in the background. Blocking is not allowed in async code.
     runtime: Option<Runtime>,
 }
 
@@ -99,15 +101,17 @@ impl<M: Fsm> Drop for Shared<M> {
 }
 
 impl<M: Fsm> Handle<M> {
-    /// Opens log and snapshots, applies everything known to be committed to `machine`, and takes part in elections.
-    /// The first start of a data directory makes what [`Config::bootstrap`] says. When this returns, the machine is as it
-    /// was; whether this server leads comes later, through [`Handle::leadership`]. Other servers reach it only through
-    /// [`Handle::service`], which the caller puts on a port.
+    /// Opens the log and the snapshots, applies all entries known to be committed to `fsm`, and starts taking
+    /// part in elections.
+    ///
+    /// An empty data directory is initialized according to [`Config::bootstrap`]. Leadership is reported
+    /// later through [`Handle::leadership`]. The caller must serve [`Handle::service`] for other servers to
+    /// reach this one.
     ///
     /// # Errors
     ///
     /// See [`StartError`].
-    pub async fn start(config: Config, machine: M) -> Result<Self, StartError> {
+    pub async fn start(config: Config, fsm: M) -> Result<Self, StartError> {
         let openraft = openraft_config(&config)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(RUNTIME_THREADS)
@@ -115,7 +119,7 @@ impl<M: Fsm> Handle<M> {
             .enable_all()
             .build()
             .map_err(StartError::Thread)?;
-        let spawned = runtime.spawn(start(config, openraft, machine));
+        let spawned = runtime.spawn(start(config, openraft, fsm));
         match spawned.await {
             Ok(Ok(mut shared)) => {
                 shared.runtime = Some(runtime);
@@ -132,11 +136,12 @@ impl<M: Fsm> Handle<M> {
         }
     }
 
-    /// Proposes a command and waits until it is applied, for as long as somebody leads who could say so.
+    /// Proposes a command and waits until it is applied, contact with the leader is lost, or the proposal
+    /// times out.
     ///
     /// # Errors
     ///
-    /// See [`ProposeError`]; only [`ProposeError::Unknown`] leaves open whether the command takes effect.
+    /// See [`ProposeError`]. The command can still take effect only after [`ProposeError::Unknown`].
     pub async fn propose(&self, command: Bytes) -> Result<M::Outcome, ProposeError> {
         if command.len() > server_core::state::COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge {
@@ -150,52 +155,53 @@ impl<M: Fsm> Handle<M> {
         if self.shared.leadership.borrow().silent_since.is_some() {
             return Err(ProposeError::NotLeader { addr: None });
         }
-        let (proposal, fate, outcome) = Proposal::new(command);
-        let answered = async {
+        let (proposal, state, outcome) = Proposal::new(command);
+        let reply = async {
             self.shared.pausing.subscribe().wait_for(|is_pausing| !is_pausing).await.ok()?;
             self.shared.proposals.send(proposal).await.ok()?;
             outcome.await.ok()
         };
-        let refusal = tokio::select! {
-            answered = answered => match answered {
+        let error = tokio::select! {
+            reply = reply => match reply {
                 Some(outcome) => return outcome,
                 None => ProposeError::Stopped,
             },
-            () = self.silence() => ProposeError::NotLeader { addr: None },
+            () = self.leader_lost() => ProposeError::NotLeader { addr: None },
             () = sleep(self.shared.propose_timeout) => ProposeError::Unavailable,
         };
-        // What is in the log may still be committed, by whoever leads next.
-        Err(if fate.abandon() { refusal } else { ProposeError::Unknown })
+        // A command that is already in the log may still be committed by the next leader.
+        Err(if state.abandon() { error } else { ProposeError::Unknown })
     }
 
-    /// Waits until nobody leads as far as this server knows, itself included: from then on nobody answers what waits here.
-    async fn silence(&self) {
+    /// Waits until contact with the leader, or the leader's contact with its quorum, is lost. Pending
+    /// requests cannot complete after that.
+    async fn leader_lost(&self) {
         let mut leadership = self.leadership();
         if leadership.wait_for(|now| now.silent_since.is_some()).await.is_err() {
-            // The core is gone, and says so itself.
+            // Raft has stopped. The pending request fails with its own error.
             std::future::pending().await
         }
     }
 
-    /// Who leads; the value changes with every change of it.
+    /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.clone()
     }
 
-    /// Lets this server believe that nobody has answered it for so long.
+    /// Simulates that no follower has responded for `silent_for`.
     #[cfg(test)]
     pub(crate) fn lose_followers(&self, silent_for: Duration) {
         let vote = self.shared.raft.server_metrics().borrow().vote;
-        self.shared.elections.contact().lose(vote, silent_for);
+        self.shared.elections.contact().mark_lost(vote, silent_for);
     }
 
-    /// Becomes `Some`, with the reason, when the consensus core or the log store has died; the process must then end.
-    /// Stopping on purpose does not change it.
+    /// Becomes `Some` with the cause when Raft or the log store fails. The process must then exit. A
+    /// requested stop does not set it.
     pub fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.shared.fatal.clone()
     }
 
-    /// Numbers for people and dashboards.
+    /// Returns the current metrics.
     pub fn metrics(&self) -> Metrics {
         let counters = self.shared.writer.counters();
         let metrics = self.shared.raft.metrics();
@@ -212,70 +218,73 @@ impl<M: Fsm> Handle<M> {
         }
     }
 
-    /// Takes a snapshot of what is applied now and waits until it is durable; returns the last index in it. Without
-    /// anything new since the last one, that one is the answer.
+    /// Takes a snapshot of the applied state and waits until it is durable. Returns the last index that it
+    /// covers. Reuses the latest snapshot if nothing was applied since.
     ///
     /// # Errors
     ///
-    /// [`ProposeError::Stopped`] when the server stops or fails meanwhile.
+    /// [`ProposeError::Stopped`] if the server stops or fails first.
     pub async fn snapshot_now(&self) -> Result<Option<u64>, ProposeError> {
         let raft = &self.shared.raft;
-        let wanted = self.metrics().applied;
+        let target = self.metrics().applied;
         let mut metrics = raft.data_metrics();
         loop {
             let taken = metrics.borrow_and_update().snapshot.map(|id| id.index);
-            if taken >= wanted {
+            if taken >= target {
                 return Ok(taken);
             }
             raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
-            let ask_again = Instant::now() + SNAPSHOT_ASK_AGAIN;
-            while let Ok(changed) = timeout_at(ask_again, metrics.changed()).await {
+            let retry_at = Instant::now() + SNAPSHOT_RETRY_INTERVAL;
+            while let Ok(changed) = timeout_at(retry_at, metrics.changed()).await {
                 changed.map_err(|_| ProposeError::Stopped)?;
-                if metrics.borrow_and_update().snapshot.map(|id| id.index) >= wanted {
+                if metrics.borrow_and_update().snapshot.map(|id| id.index) >= target {
                     break;
                 }
             }
         }
     }
 
-    /// Takes no more proposals and lets another server lead, if this one does and there are others; takes at most
-    /// `TRANSFER_TIMEOUT`. [`Handle::stop`] must follow, and [`Handle::service`] be reachable until this returns. A second call
-    /// does nothing.
+    /// Stops accepting proposals and, on a leader with peers, transfers leadership. Takes at most
+    /// `TRANSFER_TIMEOUT`. A second call does nothing.
+    ///
+    /// [`Handle::service`] must stay reachable until this returns, and [`Handle::stop`] must follow.
     pub async fn transfer_leadership(&self) {
         if !self.shared.stopping.send_replace(true) {
             self.shared.elections.transfer_leadership(None).await;
         }
     }
 
-    /// Stops: no more proposals, another server leads if this one does and there are others (at most
-    /// `TRANSFER_TIMEOUT`), a last sync, the store closed. Returns when the data directory may be opened again; a
-    /// second call waits for the same. [`Handle::service`] must be reachable until then: the successor asks for this server's vote.
+    /// Transfers leadership if necessary, stops Raft, and syncs and closes the log store. Returns once the
+    /// data directory can be reopened. A second call waits for the same shutdown.
+    ///
+    /// [`Handle::service`] must stay reachable until this returns, because the successor needs this server's
+    /// vote.
     pub async fn stop(&self) {
         self.transfer_leadership().await;
         if let Err(error) = self.shared.raft.shutdown().await {
-            tracing::warn!(%error, "the consensus core did not stop in order");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         self.shared.writer.stop().await;
     }
 }
 
-/// The part of the start that runs on the core's own threads.
+/// The part of startup that runs on Raft's runtime.
 async fn start<M: Fsm>(
     config: Config,
     openraft: Arc<openraft::Config>,
-    machine: M,
+    fsm: M,
 ) -> Result<Shared<M>, StartError> {
     let Config { server_id, propose_timeout, snapshots: policy, .. } = config;
     let opening = config.clone();
-    // Reading the log and the snapshots blocks, and takes seconds when they are large.
-    let opened = tokio::task::spawn_blocking(move || open(&opening, machine)).await;
+    // Reading a large log and its snapshots can block for seconds.
+    let opened = tokio::task::spawn_blocking(move || open(&opening, fsm)).await;
     let (writer, applier, snapshots) = opened.map_err(|panic| StartError::Core(panic.into()))??;
-    let own = Own { id: server_id, cluster: config.cluster.clone() };
+    let own = LocalRoute { id: server_id, cluster: config.cluster.clone() };
     let links = Links::new(own.clone(), config.dial.clone());
     let contact = LeaderContact::new();
     let log = Log::new(writer.clone());
     let network = Network(links.clone());
-    let raft = match core(&config, openraft, log.clone(), applier, network).await {
+    let raft = match start_openraft(&config, openraft, log.clone(), applier, network).await {
         Ok(raft) => raft,
         Err(error) => {
             writer.stop().await;
@@ -284,20 +293,20 @@ async fn start<M: Fsm>(
     };
     let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
     let (readers, reading) = mpsc::channel(READERS_QUEUED);
-    let (leads, leadership) = watch::channel(Leadership::default());
-    let (died, fatal) = watch::channel(None);
+    let (leadership_tx, leadership) = watch::channel(Leadership::default());
+    let (fatal_tx, fatal) = watch::channel(None);
     let (stopping, stop) = watch::channel(false);
     let submitter = raft.clone();
     tokio::spawn(batcher::run(queue, move |batch| submit(submitter.clone(), batch)));
-    tokio::spawn(leadership::follow(raft.clone(), contact.clone(), leads));
-    let resumed = Resumed::of(&raft, log.clone(), server_id).await;
+    tokio::spawn(leadership::publish(raft.clone(), contact.clone(), leadership_tx));
+    let resumed = ResumedLeader::detect(&raft, log.clone(), server_id).await;
     tokio::spawn(reads::run(raft.clone(), resumed, reading));
     let elections = Elections::new(server_id, raft.clone(), log, links, contact.clone(), config.timings);
     tokio::spawn(elections.clone().run());
     let service = Service::new(own, raft.clone(), contact, elections.clone(), snapshots.clone());
     tokio::spawn(compaction::run(raft.clone(), writer.clone(), snapshots, policy));
-    tokio::spawn(watch_for_death(raft.clone(), writer.clone(), stop, died));
-    tracing::info!(server = format_args!("{server_id:x}"), name = config.name, "the replicated log is open");
+    tokio::spawn(watch_for_failure(raft.clone(), writer.clone(), stop, fatal_tx));
+    tracing::info!(server = format_args!("{server_id:x}"), name = config.name, "opened the Raft log");
     Ok(Shared {
         raft,
         writer,
@@ -317,8 +326,8 @@ async fn start<M: Fsm>(
 
 type Opened<M> = (Writer, Applier<M>, Arc<Snapshots>);
 
-/// Opens what is on disk; blocks.
-fn open<M: Fsm>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
+/// Opens the log store and loads the newest snapshot. Blocks on disk I/O.
+fn open<M: Fsm>(config: &Config, fsm: M) -> Result<Opened<M>, StartError> {
     let dir = config.data_dir.join("raft");
     let store = storage::open(&dir).map_err(StartError::Store)?;
     let purged = store.state().purged.map(|(index, _)| index);
@@ -326,14 +335,15 @@ fn open<M: Fsm>(config: &Config, machine: M) -> Result<Opened<M>, StartError> {
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;
     let snapshots = Arc::new(snapshots);
     let applier: Result<_, LoadError> =
-        Applier::load(machine, snapshots.clone(), damaged, purged, config.server_id);
+        Applier::load(fsm, snapshots.clone(), damaged, purged, config.server_id);
     let applier = applier.map_err(|error| StartError::State(error.into()))?;
     let writer = Writer::start(store).map_err(StartError::Thread)?;
     Ok((writer, applier, snapshots))
 }
 
-/// Starts openraft, which replays the log, and makes a fresh server the only member if that is wanted.
-async fn core<M: Fsm>(
+/// Starts openraft, which replays the log. Bootstraps a single-server cluster if that is configured and the
+/// log is new.
+async fn start_openraft<M: Fsm>(
     config: &Config,
     openraft: Arc<openraft::Config>,
     log: Log<M>,
@@ -343,7 +353,7 @@ async fn core<M: Fsm>(
     let raft = Raft::new(config.server_id, openraft, network, log, applier).await;
     let raft = raft.map_err(|error| StartError::Core(error.into()))?;
     if config.bootstrap == Bootstrap::Wait {
-        // Who is learning a log has not come to the entry that names it yet, so the check below says nothing.
+        // Skip the membership check below. A learner may not have received the entry that adds it yet.
         return Ok(raft);
     }
     let initialized = raft.is_initialized().await.map_err(|error| StartError::Core(error.into()))?;
@@ -370,7 +380,7 @@ async fn core<M: Fsm>(
 /// Proposes one entry and waits until it is applied.
 async fn submit<M: Fsm>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcome>, ProposeError> {
     let appended = batch.appended.clone();
-    // A refusal after the entry went into the log is none: a later leader may have it and commit it.
+    // Once the entry is in the log, an error is not final: a later leader may still commit it.
     let in_log = || appended.load(std::sync::atomic::Ordering::Acquire);
     match raft.client_write(batch).await {
         Ok(response) => Ok(response.data.0),
@@ -382,12 +392,12 @@ async fn submit<M: Fsm>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcome>, 
     }
 }
 
-/// Tells when the core or the store has died, unless that was asked for.
-async fn watch_for_death<M: Fsm>(
+/// Reports a failure of Raft or the log store, unless a stop was requested.
+async fn watch_for_failure<M: Fsm>(
     raft: Raft<M>,
     writer: Writer,
     stop: watch::Receiver<bool>,
-    died: watch::Sender<Option<String>>,
+    fatal_tx: watch::Sender<Option<String>>,
 ) {
     let mut core = raft.metrics();
     let mut store = writer.failure();
@@ -395,37 +405,36 @@ async fn watch_for_death<M: Fsm>(
         loop {
             match &core.borrow_and_update().running_state {
                 Ok(()) => {}
-                Err(Fatal::Stopped) => break "the consensus core stopped".to_owned(),
-                Err(error) => break format!("the consensus core failed: {error}"),
+                Err(Fatal::Stopped) => break "Raft stopped unexpectedly".to_owned(),
+                Err(error) => break format!("Raft failed: {error}"),
             }
             if core.changed().await.is_err() {
-                break "the consensus core is gone".to_owned();
+                break "the Raft task exited".to_owned();
             }
         }
     };
     let store_died = async {
         loop {
             if let Some(failure) = &*store.borrow_and_update() {
-                break crate::raft::fsm::applier::any(failure).to_string();
+                break crate::raft::fsm::applier::to_any_error(failure).to_string();
             }
             if store.changed().await.is_err() {
-                break "the log store is gone".to_owned();
+                break "the log store exited".to_owned();
             }
         }
     };
     let reason = tokio::select! {
-        // The store first: it is the cause where both have died.
+        // Check the store first. If both have failed, the store is the cause.
         biased;
         reason = store_died => reason,
         reason = core_died => reason,
     };
     if !*stop.borrow() {
-        tracing::error!(reason, "this server cannot go on");
-        died.send_replace(Some(reason));
+        tracing::error!(reason, "fatal Raft error; this server must stop");
+        fatal_tx.send_replace(Some(reason));
     }
 }
 
-/// Several servers.
 mod peers;
 #[cfg(test)]
 mod tests;

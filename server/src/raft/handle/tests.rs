@@ -5,7 +5,7 @@ use super::*;
 use crate::raft::config::Timings;
 use crate::raft::testing::{Adder, Sum, add};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Server {
     handle: Handle<Adder>,
@@ -24,9 +24,9 @@ fn config(dir: &Path) -> Config {
 }
 
 async fn start(config: Config) -> Server {
-    let machine = Adder::default();
-    let published = machine.published.clone();
-    Server { handle: Handle::start(config, machine).await.unwrap(), published }
+    let fsm = Adder::default();
+    let published = fsm.published.clone();
+    Server { handle: Handle::start(config, fsm).await.unwrap(), published }
 }
 
 impl Server {
@@ -34,26 +34,31 @@ impl Server {
         *self.published.lock().unwrap()
     }
 
-    async fn lead(&self) {
+    async fn wait_until_leader(&self) {
         let mut leadership = self.handle.leadership();
-        let leads = tokio::time::timeout(PATIENCE, leadership.wait_for(|fact| fact.leading)).await;
-        assert!(leads.is_ok(), "a lone server leads; seen: {:?}", self.handle.leadership().borrow());
+        let leads =
+            tokio::time::timeout(TIMEOUT, leadership.wait_for(|leadership| leadership.is_leader)).await;
+        assert!(
+            leads.is_ok(),
+            "a single server becomes the leader; got {:?}",
+            self.handle.leadership().borrow()
+        );
     }
 
-    async fn wait_for(&self, what: &str, condition: impl Fn(&Metrics) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+    async fn wait_for(&self, description: &str, condition: impl Fn(&Metrics) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
         while !condition(&self.handle.metrics()) {
-            assert!(Instant::now() < deadline, "{what}; seen: {:?}", self.handle.metrics());
+            assert!(Instant::now() < deadline, "{description}; seen: {:?}", self.handle.metrics());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 }
 
 #[tokio::test]
-async fn a_restart_gives_back_everything_acknowledged_before_it_leads_again() {
+async fn restart_restores_acknowledged_writes_before_leading() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     let leader = server.handle.leadership().borrow().leader.clone();
     assert_eq!(leader.as_deref(), Some("127.0.0.1:4650"));
     for number in 1..=50u64 {
@@ -63,37 +68,38 @@ async fn a_restart_gives_back_everything_acknowledged_before_it_leads_again() {
     assert_eq!(before.total, 1275, "readers see what was acknowledged");
     server.handle.stop().await;
     assert_eq!(server.handle.propose(add(1)).await, Err(ProposeError::Stopped));
-    assert_eq!(*server.handle.fatal().borrow(), None, "stopping is no failure");
+    assert_eq!(*server.handle.fatal().borrow(), None, "a requested stop is not a failure");
 
     let server = start(config(dir.path())).await;
     assert_eq!(server.sum(), before);
-    server.lead().await;
+    server.wait_until_leader().await;
     assert_eq!(server.handle.propose(add(5)).await.unwrap(), Ok(1280));
     assert_eq!(server.handle.metrics().blobs, 0);
     server.handle.stop().await;
 }
 
-/// How far the log was committed is written a moment later than it is acknowledged: who is killed in between finds less.
+/// The commit index is persisted after the write is acknowledged, so a server killed in between restarts with
+/// an older state.
 #[tokio::test]
-async fn a_server_that_was_killed_leads_alone_only_when_it_knows_all_that_it_had_acknowledged() {
+async fn killed_server_is_sole_leader_only_after_catching_up() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = start(config(dir.path())).await;
     for number in 1..=20u64 {
-        server.lead().await;
+        server.wait_until_leader().await;
         server.handle.propose(add(1)).await.unwrap().unwrap();
         drop(server);
         server = loop {
-            let machine = Adder::default();
-            let published = machine.published.clone();
-            match Handle::start(config(dir.path()), machine).await {
+            let fsm = Adder::default();
+            let published = fsm.published.clone();
+            match Handle::start(config(dir.path()), fsm).await {
                 Ok(handle) => break Server { handle, published },
-                // Its predecessor still closes its store.
+                // The previous instance is still closing its store.
                 Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         };
-        let deadline = Instant::now() + PATIENCE;
-        while !server.handle.leads_alone() {
-            assert!(Instant::now() < deadline, "it leads again");
+        let deadline = Instant::now() + TIMEOUT;
+        while !server.handle.is_sole_leader() {
+            assert!(Instant::now() < deadline, "the server becomes the leader again");
             tokio::task::yield_now().await;
         }
         assert_eq!(server.sum().total, number);
@@ -101,10 +107,10 @@ async fn a_server_that_was_killed_leads_alone_only_when_it_knows_all_that_it_had
 }
 
 #[tokio::test]
-async fn a_snapshot_and_the_log_after_it_give_back_the_state() {
+async fn state_is_restored_from_snapshot_and_log() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     let mut taken = Vec::new();
     for round in 0..3 {
         for number in 0..40 {
@@ -142,18 +148,18 @@ fn damage_newest_snapshot(dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_alone_and_has_nothing_to_do_rests() {
+async fn idle_single_leader_does_not_wake_up() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     server.handle.propose(add(1)).await.unwrap().unwrap();
-    // The core tells its metrics whenever anything woke it.
+    // openraft updates its metrics on every wake-up.
     let mut woken = server.handle.shared.raft.metrics();
-    let rests = async {
+    let idle = async {
         while let Ok(Ok(())) = tokio::time::timeout(Duration::from_secs(1), woken.changed()).await {}
     };
-    tokio::time::timeout(PATIENCE, rests).await.expect("a second passes in which nothing wakes it");
-    assert_eq!(server.handle.propose(add(2)).await.unwrap(), Ok(3), "and works when it is asked to");
+    tokio::time::timeout(TIMEOUT, idle).await.expect("Raft is idle for one second");
+    assert_eq!(server.handle.propose(add(2)).await.unwrap(), Ok(3), "proposals still work");
     server.handle.stop().await;
 }
 
@@ -166,8 +172,8 @@ async fn snapshots_are_taken_and_the_log_is_purged_as_it_grows() {
         check_every: Duration::from_millis(5),
     };
     let server = start(Config { snapshots, ..config(dir.path()) }).await;
-    server.lead().await;
-    let deadline = Instant::now() + PATIENCE;
+    server.wait_until_leader().await;
+    let deadline = Instant::now() + TIMEOUT;
     while server.handle.metrics().purged < Some(200) {
         assert!(Instant::now() < deadline, "the log is purged; seen: {:?}", server.handle.metrics());
         server.handle.propose(add(1)).await.unwrap().unwrap();
@@ -177,10 +183,10 @@ async fn snapshots_are_taken_and_the_log_is_purged_as_it_grows() {
 }
 
 #[tokio::test]
-async fn a_bad_command_does_not_fail_its_neighbours() {
+async fn bad_command_does_not_fail_its_batch() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     let syncs_before = server.handle.metrics().syncs;
     let commands = (0..300).map(|i| if i % 3 == 0 { Bytes::from_static(b"bad") } else { add(1) });
     let proposals = commands.map(|command| {
@@ -206,12 +212,12 @@ async fn a_bad_command_does_not_fail_its_neighbours() {
 async fn a_dropped_server_loses_nothing_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     for _ in 0..20 {
         server.handle.propose(add(2)).await.unwrap().unwrap();
     }
     drop(server);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let server = loop {
         match Handle::start(config(dir.path()), Adder::default()).await {
             Ok(handle) => break handle,
@@ -229,7 +235,7 @@ async fn a_dropped_server_loses_nothing_acknowledged() {
 async fn a_data_directory_of_another_server_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     server.handle.stop().await;
     let other = Config { server_id: 8, ..config(dir.path()) };
     let error = Handle::start(other, Adder::default()).await.err().unwrap();
@@ -239,10 +245,10 @@ async fn a_data_directory_of_another_server_is_refused() {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_is_told_as_fatal() {
+async fn store_failure_is_reported_as_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(config(dir.path())).await;
-    server.lead().await;
+    server.wait_until_leader().await;
     server.handle.propose(add(1)).await.unwrap().unwrap();
     // Every sync lists the blob directory, so the next sync fails.
     std::fs::remove_dir_all(dir.path().join("raft/log")).unwrap();
@@ -255,7 +261,7 @@ async fn a_store_that_fails_is_told_as_fatal() {
             }
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, failed).await.is_ok(), "the failure is told");
+    assert!(tokio::time::timeout(TIMEOUT, failed).await.is_ok(), "the failure is reported");
     let reason = fatal.borrow().clone().unwrap();
     assert!(reason.contains("log store failed") && reason.contains("cannot sync"), "{reason}");
     let refused = server.handle.propose(add(1)).await;

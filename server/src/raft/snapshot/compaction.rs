@@ -20,14 +20,15 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(30);
 /// entry that it removes, so purging 64 MiB at once can cost the leader its leadership.
 const PURGE_STEP: u64 = 16;
 
-/// When a snapshot is taken.
+/// The policy for taking snapshots.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// Bytes the log must grow; the size of the last snapshot counts instead when it is larger. 64 MiB by default.
+    /// Minimum log growth in bytes between snapshots. The size of the last snapshot applies instead if it is
+    /// larger. 64 MiB by default.
     pub log_bytes_min: u64,
-    /// Time between two snapshots. 30 s by default.
+    /// Minimum time between snapshots. 30 s by default.
     pub interval_min: Duration,
-    /// How often to look. 1 s by default.
+    /// Interval between checks. 1 s by default.
     pub check_every: Duration,
 }
 
@@ -41,25 +42,25 @@ impl Default for Policy {
     }
 }
 
-/// What the decision is made of.
+/// The inputs of the snapshot decision.
 #[derive(Clone, Copy, Debug)]
-struct Facts {
-    /// Bytes appended since the last snapshot was asked for.
+struct LogStats {
+    /// Bytes appended since the last snapshot was requested.
     grown: u64,
-    /// Size of the last snapshot, 0 without one.
+    /// Size of the last snapshot, or 0 if there is none.
     snapshot_bytes: u64,
-    /// Time since the last snapshot was asked for; `None` if none was since the start.
+    /// Time since the last snapshot was requested, or `None` if there was none since startup.
     since_last: Option<Duration>,
 }
 
 impl Policy {
-    fn is_due(&self, facts: Facts) -> bool {
-        self.is_wanted(facts) && facts.since_last.is_none_or(|since| since >= self.interval_min)
+    fn is_due(&self, stats: LogStats) -> bool {
+        self.has_grown_enough(stats) && stats.since_last.is_none_or(|since| since >= self.interval_min)
     }
 
-    /// Whether a snapshot will be due by time alone.
-    fn is_wanted(&self, facts: Facts) -> bool {
-        facts.grown >= self.log_bytes_min.max(facts.snapshot_bytes)
+    /// Returns whether the log has grown enough for a snapshot, regardless of the minimum interval.
+    fn has_grown_enough(&self, stats: LogStats) -> bool {
+        stats.grown >= self.log_bytes_min.max(stats.snapshot_bytes)
     }
 }
 
@@ -69,40 +70,43 @@ fn next_purge(purged: Option<u64>, requested: Option<u64>, purgeable: Option<u64
     (purged >= requested && Some(next) > purged).then_some(next)
 }
 
-/// Takes snapshots and purges the log until the consensus core is gone.
+/// Takes snapshots and purges the log until Raft stops.
 pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Snapshots>, policy: Policy) {
     let mut ticks = tokio::time::interval(policy.check_every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // A log that rests is not looked at: an idle server sleeps.
-    let mut is_restless = true;
+    // The timer runs only while the log changes, so that an idle server does not wake up.
+    let mut needs_tick = true;
     let mut metrics = raft.data_metrics();
-    // The log that was there at the start counts as grown: nobody knows how long it has been waiting.
+    // The log that exists at startup counts as growth, because its age is unknown.
     let mut appended_at_last = 0;
     let mut last = None;
     let mut requested = None;
     loop {
         tokio::select! {
-            _ = ticks.tick(), if is_restless => is_restless = false,
+            _ = ticks.tick(), if needs_tick => needs_tick = false,
             changed = metrics.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                // What follows from the change without another one is seen by one more look.
-                is_restless = true;
+                // Check once more on the next tick, for effects of this change that trigger no further
+                // notification.
+                needs_tick = true;
             }
         }
         metrics.mark_unchanged();
         let appended = writer.counters().appended_bytes();
-        let facts = Facts {
+        let stats = LogStats {
             grown: appended - appended_at_last,
-            snapshot_bytes: snapshots.newest().map_or(0, |known| known.size),
+            snapshot_bytes: snapshots.newest().map_or(0, |stored| stored.size),
             since_last: last.map(|last: Instant| last.elapsed()),
         };
-        is_restless |= policy.is_wanted(facts);
-        if policy.is_due(facts) {
+        needs_tick |= policy.has_grown_enough(stats);
+        if policy.is_due(stats) {
             last = Some(Instant::now());
-            if !snapshots.has_room() {
-                tracing::warn!("there is no room on the disk for a snapshot; the log grows until there is");
+            if !snapshots.has_space() {
+                tracing::warn!(
+                    "not enough disk space for a Raft snapshot; the log will grow until space is freed"
+                );
                 continue;
             }
             appended_at_last = appended;
@@ -110,9 +114,9 @@ pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Sn
                 return;
             }
         }
-        // openraft refuses to purge what its newest snapshot does not hold, so it has to know that one first.
-        let known = metrics.borrow().snapshot.map(|id| id.index);
-        let purgeable = snapshots.purgeable_through().filter(|index| Some(*index) <= known);
+        // openraft purges only entries that its latest known snapshot covers.
+        let snapshot_index = metrics.borrow().snapshot.map(|id| id.index);
+        let purgeable = snapshots.purgeable_through().filter(|index| Some(*index) <= snapshot_index);
         let purged = metrics.borrow().purged.map(|id| id.index);
         if let Some(index) = next_purge(purged, requested, purgeable) {
             requested = Some(index);
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     fn due(grown: u64, snapshot_bytes: u64, since_last: Option<u64>) -> bool {
-        Policy::default().is_due(Facts {
+        Policy::default().is_due(LogStats {
             grown,
             snapshot_bytes,
             since_last: since_last.map(Duration::from_secs),

@@ -29,64 +29,65 @@ const EXTENSION: &str = "snapshot";
 const DAMAGED: &str = "damaged";
 const INCOMING: &str = "incoming.tmp";
 
-/// Returns the bytes that are free to this process where a path is; nothing when the file system does not say.
+/// Returns the bytes available to this process on the file system of `path`, or `None` if it cannot be
+/// queried.
 pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(path).ok()?;
     Some(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
-/// The snapshots of one server.
+/// The snapshot directory of a server.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     dir: PathBuf,
     /// Oldest first.
-    kept: Mutex<Vec<Known>>,
+    kept: Mutex<Vec<StoredSnapshot>>,
 }
 
 /// A snapshot that was intact when it was last read or written.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct StoredSnapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) path: PathBuf,
-    /// Of the file, in bytes.
+    /// File size in bytes.
     pub(crate) size: u64,
 }
 
-impl Known {
-    /// The last entry in it; `None` for a snapshot of nothing.
+impl StoredSnapshot {
+    /// Returns the last log index in the snapshot, or `None` if it is empty.
     pub(crate) fn index(&self) -> Option<u64> {
         self.meta.last_log_id.map(|id| id.index)
     }
 }
 
 impl Snapshots {
-    /// Returns whether there is room for one more: twice the last one, and some. A snapshot that fails for want of room would end the
-    /// consensus core.
-    pub(crate) fn has_room(&self) -> bool {
-        let last = self.newest().map_or(0, |known| known.size);
-        self.has_room_for(last.saturating_mul(2).saturating_add(SNAPSHOT_RESERVE_BYTES))
+    /// Returns whether the disk has space for another snapshot: twice the size of the last one, plus a
+    /// reserve. A failed snapshot write would stop Raft.
+    pub(crate) fn has_space(&self) -> bool {
+        let last = self.newest().map_or(0, |stored| stored.size);
+        self.has_space_for(last.saturating_mul(2).saturating_add(SNAPSHOT_RESERVE_BYTES))
     }
 
-    /// Returns whether so many bytes are free.
-    pub(crate) fn has_room_for(&self, wanted: u64) -> bool {
-        free_bytes(&self.dir).is_none_or(|free| free >= wanted)
+    /// Returns whether `bytes` bytes are free. Returns true if that is unknown.
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
+        free_bytes(&self.dir).is_none_or(|free| free >= bytes)
     }
 
-    /// Opens the directory and checks every snapshot whole. Damaged ones are put aside under another name and
-    /// returned as errors: whether the server can live without them depends on its log.
+    /// Opens the directory and verifies every snapshot. Damaged snapshots are renamed and returned as errors,
+    /// because only the caller knows whether the log can replace them.
     ///
     /// # Errors
     ///
-    /// [`Error::Newer`] and [`Error::Io`].
+    /// [`Error::Newer`] for a snapshot in a newer format, or [`Error::Io`].
     pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<Error>), Error> {
-        let io = |doing| move |source| Error::Io { doing, path: dir.to_path_buf(), source };
+        let io = |action| move |source| Error::Io { action, path: dir.to_path_buf(), source };
         durable::create_dir(dir).map_err(io("create the directory for"))?;
         let mut paths = Vec::new();
         for entry in std::fs::read_dir(dir).map_err(io("find"))? {
             let path = entry.map_err(io("find"))?.path();
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some(EXTENSION) => paths.push(path),
-                Some("tmp") => std::fs::remove_file(&path).map_err(io("remove a half written"))?,
+                Some("tmp") => std::fs::remove_file(&path).map_err(io("remove an incomplete copy of"))?,
                 _ => {}
             }
         }
@@ -95,9 +96,9 @@ impl Snapshots {
         let (mut kept, mut damaged) = (Vec::new(), Vec::new());
         for path in paths {
             match check(&path) {
-                Ok(known) => kept.push(known),
+                Ok(stored) => kept.push(stored),
                 Err(error @ Error::Damaged { .. }) => {
-                    std::fs::rename(&path, path.with_extension(DAMAGED)).map_err(io("put aside"))?;
+                    std::fs::rename(&path, path.with_extension(DAMAGED)).map_err(io("move aside"))?;
                     damaged.push(error);
                 }
                 Err(error) => return Err(error),
@@ -106,52 +107,61 @@ impl Snapshots {
         Ok((Snapshots { dir: dir.to_path_buf(), kept: Mutex::new(kept) }, damaged))
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<Known>> {
-        // The list is changed by single pushes and removals; a panic elsewhere leaves it whole.
+    fn kept(&self) -> MutexGuard<'_, Vec<StoredSnapshot>> {
+        // A panic cannot leave the list inconsistent, because each change is a single operation.
         self.kept.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The newest snapshot.
-    pub(crate) fn newest(&self) -> Option<Known> {
+    /// Returns the newest snapshot.
+    pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
         self.kept().last().cloned()
     }
 
-    /// The last entry that no kept snapshot needs from the log any more.
+    /// Returns the highest log index that can be purged, which is that of the older kept snapshot.
     pub(crate) fn purgeable_through(&self) -> Option<u64> {
         let kept = self.kept();
-        if kept.len() < SNAPSHOTS_KEPT { None } else { kept.first().and_then(Known::index) }
+        if kept.len() < SNAPSHOTS_KEPT { None } else { kept.first().and_then(StoredSnapshot::index) }
     }
 
-    /// Writes a snapshot; blocks. Older ones than are kept are removed.
-    pub(crate) fn write(&self, meta: &SnapshotMeta, frozen: &dyn FsmSnapshot) -> Result<Known, Error> {
+    /// Writes a snapshot and removes all but the newest `SNAPSHOTS_KEPT`. Blocks on disk I/O.
+    pub(crate) fn write(
+        &self,
+        meta: &SnapshotMeta,
+        frozen: &dyn FsmSnapshot,
+    ) -> Result<StoredSnapshot, Error> {
         let path = self.path(meta);
         let size = snapshot_file::write(&path, &codec::encode_snapshot_meta(meta), |out| frozen.write(out))?;
-        let known = Known { meta: meta.clone(), path, size };
-        self.add(known.clone());
-        Ok(known)
+        let stored = StoredSnapshot { meta: meta.clone(), path, size };
+        self.add(stored.clone());
+        Ok(stored)
     }
 
-    /// Where a snapshot may be received; a second call gives the same place.
+    /// Returns the fixed temporary path for a snapshot that is being received.
     pub(crate) fn incoming(&self) -> SnapshotFile {
         SnapshotFile { path: self.dir.join(INCOMING) }
     }
 
-    /// Reads a received snapshot whole; blocks. A damaged one that reached [`Self::install`] would end the consensus core.
-    pub(crate) fn check_received(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> Result<Known, Error> {
+    /// Verifies a received snapshot. Blocks on disk I/O. A damaged snapshot that reached [`Self::install`]
+    /// would stop Raft.
+    pub(crate) fn check_received(
+        &self,
+        meta: &SnapshotMeta,
+        file: &SnapshotFile,
+    ) -> Result<StoredSnapshot, Error> {
         let received = check(&file.path)?;
         if received.meta == *meta {
             return Ok(received);
         }
-        let what = "it holds another snapshot than was announced".into();
-        Err(Error::Damaged { path: file.path.clone(), what })
+        let reason = "its metadata differs from the announced metadata".into();
+        Err(Error::Damaged { path: file.path.clone(), reason })
     }
 
-    /// Checks a received snapshot and takes it in; blocks.
-    pub(crate) fn install(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> Result<Known, Error> {
+    /// Verifies a received snapshot and adds it to the directory. Blocks on disk I/O.
+    pub(crate) fn install(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> Result<StoredSnapshot, Error> {
         let incoming = self.incoming();
         if file.path != incoming.path {
             std::fs::copy(&file.path, &incoming.path).map_err(|source| Error::Io {
-                doing: "copy",
+                action: "copy",
                 path: file.path.clone(),
                 source,
             })?;
@@ -162,10 +172,10 @@ impl Snapshots {
             .and_then(|file| file.sync_all())
             .and_then(|()| std::fs::rename(&incoming.path, &path))
             .and_then(|()| durable::sync_dir(&self.dir))
-            .map_err(|source| Error::Io { doing: "install", path: path.clone(), source })?;
-        let known = Known { path, ..received };
-        self.add(known.clone());
-        Ok(known)
+            .map_err(|source| Error::Io { action: "install", path: path.clone(), source })?;
+        let stored = StoredSnapshot { path, ..received };
+        self.add(stored.clone());
+        Ok(stored)
     }
 
     fn path(&self, meta: &SnapshotMeta) -> PathBuf {
@@ -173,11 +183,11 @@ impl Snapshots {
         self.dir.join(format!("{next_index:016x}-{term:x}.{EXTENSION}"))
     }
 
-    fn add(&self, known: Known) {
+    fn add(&self, stored: StoredSnapshot) {
         let mut kept = self.kept();
-        kept.retain(|other| other.path != known.path);
-        kept.push(known);
-        kept.sort_by_key(|known| known.meta.last_log_id);
+        kept.retain(|other| other.path != stored.path);
+        kept.push(stored);
+        kept.sort_by_key(|stored| stored.meta.last_log_id);
         while kept.len() > SNAPSHOTS_KEPT {
             let old = kept.remove(0);
             if let Err(error) = std::fs::remove_file(&old.path) {
@@ -187,14 +197,15 @@ impl Snapshots {
     }
 }
 
-/// Reads a whole snapshot and throws the content away.
-fn check(path: &Path) -> Result<Known, Error> {
+/// Verifies a snapshot by reading it to the end.
+fn check(path: &Path) -> Result<StoredSnapshot, Error> {
     let mut reader = Reader::open(path)?;
     let meta = codec::decode_snapshot_meta(reader.meta());
-    let meta = meta.map_err(|error| Error::Damaged { path: path.to_path_buf(), what: error.to_string() })?;
+    let meta =
+        meta.map_err(|error| Error::Damaged { path: path.to_path_buf(), reason: error.to_string() })?;
     reader.drain()?;
     let size = std::fs::metadata(path).map_or(reader.content_bytes(), |metadata| metadata.len());
-    Ok(Known { meta, path: path.to_path_buf(), size })
+    Ok(StoredSnapshot { meta, path: path.to_path_buf(), size })
 }
 
 #[cfg(test)]
@@ -230,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_one_is_put_aside_and_the_one_before_is_the_newest() {
+    fn damaged_snapshot_is_moved_aside_and_previous_is_used() {
         let dir = tempfile::tempdir().unwrap();
         let (snapshots, _) = Snapshots::open(dir.path()).unwrap();
         write(&snapshots, 1);
@@ -246,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_left_half_written_is_removed() {
+    fn incomplete_snapshot_is_removed_on_open() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("0000000000000001-1.tmp"), b"half").unwrap();
         let (snapshots, damaged) = Snapshots::open(dir.path()).unwrap();

@@ -13,42 +13,42 @@ use crate::raft::snapshot::Snapshots;
 use crate::raft::snapshot::file as snapshot_file;
 use crate::raft::types::{SnapshotFile, SnapshotMeta, Vote};
 
-/// Why a chunk is not taken.
+/// An error receiving a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
-    #[error("another transmission has taken the place of this one")]
+pub(crate) enum ReceiveError {
+    #[error("a newer snapshot transfer has replaced this one")]
     Superseded,
     #[error("a snapshot is being installed")]
     Busy,
-    #[error("the chunk begins at {offset}, what is there ends at {written}")]
+    #[error("the chunk starts at offset {offset}, but {written} bytes have been received")]
     Gap { offset: u64, written: u64 },
-    #[error("there is no room on the disk for a snapshot of {bytes} bytes: free some in the data directory")]
-    NoRoom { bytes: u64 },
-    #[error("the snapshot cannot be written")]
+    #[error("not enough disk space for a snapshot of {bytes} bytes; free up space in the data directory")]
+    NoSpace { bytes: u64 },
+    #[error("cannot write the snapshot")]
     Write(#[source] io::Error),
-    #[error("the snapshot arrived damaged and is sent again")]
+    #[error("the received snapshot is damaged and must be sent again")]
     Damaged(#[source] snapshot_file::Error),
 }
 
-/// The one snapshot that is being received.
+/// Receives one snapshot at a time.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     snapshots: Arc<Snapshots>,
-    place: Mutex<Place>,
+    state: Mutex<ReceiveState>,
 }
 
 #[derive(Debug, Default)]
-struct Place {
-    /// Of the last transmission that began: numbers never come twice, so a stream of an earlier one is recognised.
+struct ReceiveState {
+    /// Id of the latest transfer. Ids only increase, so chunks of an earlier transfer can be rejected.
     transfer: u64,
     receiving: Option<Receiving>,
-    /// The file is being checked or installed, and must not be touched.
+    /// The file is being verified or installed and must not be modified.
     is_installing: bool,
 }
 
 #[derive(Clone, Debug)]
 struct Receiving {
-    /// The bytes of the head: which snapshot it is.
+    /// The encoded metadata, which identifies the snapshot.
     head: Bytes,
     meta: SnapshotMeta,
     vote: Vote,
@@ -57,7 +57,7 @@ struct Receiving {
     file: Arc<File>,
 }
 
-/// A snapshot that has arrived whole and intact. The place is taken as long as this lives.
+/// A completely received and verified snapshot. No new transfer can start until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) meta: SnapshotMeta,
@@ -68,82 +68,83 @@ pub(crate) struct Received {
 
 impl Drop for Received {
     fn drop(&mut self) {
-        self.incoming.place().is_installing = false;
+        self.incoming.state().is_installing = false;
     }
 }
 
 impl Incoming {
     pub(crate) fn new(snapshots: Arc<Snapshots>) -> Self {
-        Self { snapshots, place: Mutex::default() }
+        Self { snapshots, state: Mutex::default() }
     }
 
-    fn place(&self) -> MutexGuard<'_, Place> {
-        // Every change is one assignment; a panic elsewhere leaves it whole.
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ReceiveState> {
+        // A panic cannot leave the state inconsistent, because each change is a single assignment.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes room for a snapshot, or finds what is there of it; returns the number of the transmission and where it begins.
+    /// Starts a transfer, or resumes an interrupted transfer of the same snapshot. Returns the transfer id
+    /// and the offset to send from.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         head: Bytes,
         meta: SnapshotMeta,
         vote: Vote,
         bytes: u64,
-    ) -> Result<(u64, u64), Refusal> {
+    ) -> Result<(u64, u64), ReceiveError> {
         let incoming = self.clone();
         blocking(move || {
-            let mut place = incoming.place();
-            if place.is_installing {
-                return Err(Refusal::Busy);
+            let mut state = incoming.state();
+            if state.is_installing {
+                return Err(ReceiveError::Busy);
             }
-            place.transfer += 1;
-            let transfer = place.transfer;
-            if let Some(known) =
-                place.receiving.as_mut().filter(|known| known.head == head && known.bytes == bytes)
+            state.transfer += 1;
+            let transfer = state.transfer;
+            if let Some(partial) =
+                state.receiving.as_mut().filter(|partial| partial.head == head && partial.bytes == bytes)
             {
-                known.vote = vote;
-                return Ok((transfer, known.written));
+                partial.vote = vote;
+                return Ok((transfer, partial.written));
             }
-            if !incoming.snapshots.has_room_for(bytes.saturating_add(SNAPSHOT_RESERVE_BYTES)) {
-                return Err(Refusal::NoRoom { bytes });
+            if !incoming.snapshots.has_space_for(bytes.saturating_add(SNAPSHOT_RESERVE_BYTES)) {
+                return Err(ReceiveError::NoSpace { bytes });
             }
             let path = incoming.snapshots.incoming().path;
             let opened = OpenOptions::new().create(true).truncate(true).write(true).open(path);
-            let file = Arc::new(opened.map_err(Refusal::Write)?);
-            place.receiving = Some(Receiving { head, meta, vote, bytes, written: 0, file });
+            let file = Arc::new(opened.map_err(ReceiveError::Write)?);
+            state.receiving = Some(Receiving { head, meta, vote, bytes, written: 0, file });
             Ok((transfer, 0))
         })
         .await
     }
 
-    /// Writes a chunk; returns the vote of the leader that sends.
+    /// Writes a chunk and returns the vote of the sending leader.
     pub(crate) async fn write(
         self: &Arc<Self>,
         transfer: u64,
         offset: u64,
         data: Bytes,
-    ) -> Result<Vote, Refusal> {
+    ) -> Result<Vote, ReceiveError> {
         let incoming = self.clone();
         blocking(move || {
-            // The lock is held over the write: a transmission that takes over must find it done.
-            let mut place = incoming.place();
-            if place.transfer != transfer {
-                return Err(Refusal::Superseded);
+            // Hold the lock during the write, so that a newer transfer cannot start in the middle of it.
+            let mut state = incoming.state();
+            if state.transfer != transfer {
+                return Err(ReceiveError::Superseded);
             }
-            let receiving = place.receiving.as_mut().ok_or(Refusal::Superseded)?;
+            let receiving = state.receiving.as_mut().ok_or(ReceiveError::Superseded)?;
             let end = offset.saturating_add(data.len() as u64);
             if offset != receiving.written || end > receiving.bytes {
-                return Err(Refusal::Gap { offset, written: receiving.written });
+                return Err(ReceiveError::Gap { offset, written: receiving.written });
             }
-            receiving.file.write_all_at(&data, offset).map_err(Refusal::Write)?;
+            receiving.file.write_all_at(&data, offset).map_err(ReceiveError::Write)?;
             receiving.written = end;
             Ok(receiving.vote)
         })
         .await
     }
 
-    /// Checks what has arrived. Damaged, it is forgotten and sent from the beginning.
-    pub(crate) async fn finish(self: &Arc<Self>, transfer: u64) -> Result<Received, Refusal> {
+    /// Verifies the received file. A damaged file is discarded and must be sent again from the start.
+    pub(crate) async fn finish(self: &Arc<Self>, transfer: u64) -> Result<Received, ReceiveError> {
         let incoming = self.clone();
         blocking(move || {
             let receiving = incoming.take(transfer)?;
@@ -154,34 +155,34 @@ impl Incoming {
                 incoming: incoming.clone(),
             };
             let file = SnapshotFile { path: received.path.clone() };
-            incoming.snapshots.check_received(&received.meta, &file).map_err(Refusal::Damaged)?;
+            incoming.snapshots.check_received(&received.meta, &file).map_err(ReceiveError::Damaged)?;
             Ok(received)
         })
         .await
     }
 
-    /// Takes the file away from whoever might still write to it.
-    fn take(&self, transfer: u64) -> Result<Receiving, Refusal> {
-        let mut place = self.place();
-        if place.transfer != transfer {
-            return Err(Refusal::Superseded);
+    /// Takes the completed transfer, so that no more chunks can be written.
+    fn take(&self, transfer: u64) -> Result<Receiving, ReceiveError> {
+        let mut state = self.state();
+        if state.transfer != transfer {
+            return Err(ReceiveError::Superseded);
         }
-        let receiving = place.receiving.take().ok_or(Refusal::Superseded)?;
+        let receiving = state.receiving.take().ok_or(ReceiveError::Superseded)?;
         if receiving.written < receiving.bytes {
             let (offset, written) = (receiving.bytes, receiving.written);
-            place.receiving = Some(receiving);
-            return Err(Refusal::Gap { offset, written });
+            state.receiving = Some(receiving);
+            return Err(ReceiveError::Gap { offset, written });
         }
-        place.is_installing = true;
+        state.is_installing = true;
         Ok(receiving)
     }
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
-) -> Result<T, Refusal> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| Err(Refusal::Write(io::Error::other(panic))))
+    task: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
+) -> Result<T, ReceiveError> {
+    let done = tokio::task::spawn_blocking(task).await;
+    done.unwrap_or_else(|panic| Err(ReceiveError::Write(io::Error::other(panic))))
 }
 
 #[cfg(test)]
@@ -200,7 +201,7 @@ mod tests {
     }
 
     impl Fixture {
-        /// A receiver, and a snapshot of another server.
+        /// Creates a receiver and a snapshot from another server.
         fn new() -> Self {
             let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
             let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), 9));
@@ -213,49 +214,52 @@ mod tests {
             Self { _dirs: dirs, incoming: Arc::new(Incoming::new(Arc::new(ours))), meta, content }
         }
 
-        async fn begin(&self) -> Result<(u64, u64), Refusal> {
+        async fn begin(&self) -> Result<(u64, u64), ReceiveError> {
             let head = codec::encode_snapshot_meta(&self.meta).into();
             let vote = Vote::new_committed(1, 1);
             self.incoming.begin(head, self.meta.clone(), vote, self.content.len() as u64).await
         }
 
-        async fn write(&self, transfer: u64, from: usize, to: usize) -> Result<Vote, Refusal> {
+        async fn write(&self, transfer: u64, from: usize, to: usize) -> Result<Vote, ReceiveError> {
             let data = Bytes::copy_from_slice(&self.content[from..to]);
             self.incoming.write(transfer, from as u64, data).await
         }
     }
 
     #[tokio::test]
-    async fn a_second_transmission_goes_on_where_the_first_broke_and_shuts_it_out() {
+    async fn second_transfer_resumes_and_supersedes_the_first() {
         let fixture = Fixture::new();
         let (first, offset) = fixture.begin().await.unwrap();
         assert_eq!(offset, 0);
         fixture.write(first, 0, 10).await.unwrap();
         let gap = fixture.write(first, 12, 14).await.unwrap_err();
-        assert!(matches!(gap, Refusal::Gap { offset: 12, written: 10 }), "{gap}");
+        assert!(matches!(gap, ReceiveError::Gap { offset: 12, written: 10 }), "{gap}");
         let (second, offset) = fixture.begin().await.unwrap();
         assert_eq!(offset, 10);
-        assert!(matches!(fixture.write(first, 10, 20).await, Err(Refusal::Superseded)));
-        assert!(matches!(fixture.incoming.finish(second).await, Err(Refusal::Gap { .. })), "not whole yet");
+        assert!(matches!(fixture.write(first, 10, 20).await, Err(ReceiveError::Superseded)));
+        assert!(
+            matches!(fixture.incoming.finish(second).await, Err(ReceiveError::Gap { .. })),
+            "the transfer is incomplete"
+        );
         fixture.write(second, 10, fixture.content.len()).await.unwrap();
         let received = fixture.incoming.finish(second).await.unwrap();
         assert_eq!(received.meta, fixture.meta);
         assert!(
-            matches!(fixture.begin().await, Err(Refusal::Busy)),
-            "nobody writes over what is being installed"
+            matches!(fixture.begin().await, Err(ReceiveError::Busy)),
+            "no transfer can start during the installation"
         );
         drop(received);
         assert_eq!(fixture.begin().await.unwrap().1, 0, "the next one is a new file");
     }
 
     #[tokio::test]
-    async fn what_arrives_damaged_is_refused_and_sent_again_from_the_beginning() {
+    async fn damaged_snapshot_is_rejected_and_restarts_from_zero() {
         let mut fixture = Fixture::new();
         let middle = fixture.content.len() - 20;
         fixture.content[middle] ^= 1;
         let (transfer, _) = fixture.begin().await.unwrap();
         fixture.write(transfer, 0, fixture.content.len()).await.unwrap();
-        assert!(matches!(fixture.incoming.finish(transfer).await, Err(Refusal::Damaged(_))));
+        assert!(matches!(fixture.incoming.finish(transfer).await, Err(ReceiveError::Damaged(_))));
         fixture.content[middle] ^= 1;
         let (transfer, offset) = fixture.begin().await.unwrap();
         assert_eq!(offset, 0);

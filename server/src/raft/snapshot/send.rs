@@ -34,21 +34,21 @@ const MAX_ATTEMPTS: u32 = 5;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Why a snapshot did not arrive.
+/// An error sending a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("cannot read the snapshot {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("the follower does not take the snapshot")]
+    #[error("the follower rejected the snapshot")]
     Refused(#[source] Status),
-    #[error("the connection broke {MAX_ATTEMPTS} times and nothing of the snapshot arrived between")]
+    #[error("the snapshot transfer failed {MAX_ATTEMPTS} times without progress")]
     Broken(#[source] Status),
-    #[error("the follower's answer cannot be read")]
-    Answer(#[from] DecodeError),
+    #[error("cannot decode the follower's response")]
+    Decode(#[from] DecodeError),
 }
 
-/// Sends a snapshot and waits until it is installed; returns the vote that the follower has seen, which is higher than ours if we do
-/// not lead any more.
+/// Sends a snapshot and waits until it is installed. Returns the follower's vote, which is higher than `vote`
+/// if this server is no longer the leader.
 pub(crate) async fn send(
     link: &Link,
     vote: Vote,
@@ -56,27 +56,27 @@ pub(crate) async fn send(
     snapshot: &SnapshotFile,
 ) -> Result<Vote, Error> {
     let read = |source| Error::Read { path: snapshot.path.clone(), source };
-    // Held open: it is sent whole even though it is removed meanwhile, when newer ones were taken.
+    // Keep the file open, so that the transfer can finish even if newer snapshots cause its removal.
     let file = Arc::new(File::open(&snapshot.path).map_err(read)?);
     let bytes = file.metadata().map_err(read)?.len();
-    let announcement = v1::RaftSnapshot {
+    let announcement = v1::BeginSnapshotRequest {
         route: Some(link.route()),
         vote: codec::encode_vote(&vote),
         meta: codec::encode_snapshot_meta(meta).into(),
         bytes,
     };
-    let (mut arrived, mut tries) = (0, 0);
+    let (mut arrived, mut attempts) = (0, 0);
     loop {
-        let sent = attempt(link, &announcement, vote, &file, &mut arrived, &mut tries).await?;
+        let sent = attempt(link, &announcement, vote, &file, &mut arrived, &mut attempts).await?;
         match sent {
-            Ok(seen) => return Ok(seen),
+            Ok(follower_vote) => return Ok(follower_vote),
             Err(status) if status.code() == Code::FailedPrecondition => {
-                link.note(&status);
+                link.log_rejection(&status);
                 return Err(Error::Refused(status));
             }
             Err(status) => {
-                tries += 1;
-                if tries >= MAX_ATTEMPTS {
+                attempts += 1;
+                if attempts >= MAX_ATTEMPTS {
                     return Err(Error::Broken(status));
                 }
                 sleep(RETRY_DELAY).await;
@@ -85,50 +85,50 @@ pub(crate) async fn send(
     }
 }
 
-/// One try. A status is a reason for another one.
+/// Makes one transfer attempt. The inner `Status` error may be retried.
 async fn attempt(
     link: &Link,
-    announcement: &v1::RaftSnapshot,
+    announcement: &v1::BeginSnapshotRequest,
     vote: Vote,
     file: &Arc<File>,
     arrived: &mut u64,
-    tries: &mut u32,
+    attempts: &mut u32,
 ) -> Result<Result<Vote, Status>, Error> {
-    let begun =
+    let started =
         match timeout(CHUNK_TIMEOUT, link.snapshots.clone().begin_snapshot(announcement.clone())).await {
-            Ok(Ok(begun)) => begun.into_inner(),
+            Ok(Ok(started)) => started.into_inner(),
             Ok(Err(status)) => return Ok(Err(status)),
             Err(_) => {
-                return Ok(Err(Status::deadline_exceeded("the follower did not answer the announcement")));
+                return Ok(Err(Status::deadline_exceeded("timed out starting the snapshot transfer")));
             }
         };
-    let seen = codec::decode_vote(&begun.vote)?;
-    if begun.known || seen > vote {
-        return Ok(Ok(seen));
+    let follower_vote = codec::decode_vote(&started.vote)?;
+    if started.already_applied || follower_vote > vote {
+        return Ok(Ok(follower_vote));
     }
-    if begun.offset > *arrived {
-        (*arrived, *tries) = (begun.offset, 0);
+    if started.offset > *arrived {
+        (*arrived, *attempts) = (started.offset, 0);
     }
-    match stream(link, &begun, announcement.bytes, file).await {
+    match stream(link, &started, announcement.bytes, file).await {
         Ok(installed) => Ok(Ok(codec::decode_vote(&installed.vote)?)),
         Err(status) => Ok(Err(status)),
     }
 }
 
-/// Sends what the follower lacks and waits for the end of the installation.
+/// Sends the remaining chunks and waits until the follower has installed the snapshot.
 async fn stream(
     link: &Link,
-    begun: &v1::RaftSnapshotBegun,
+    started: &v1::BeginSnapshotResponse,
     bytes: u64,
     file: &Arc<File>,
-) -> Result<v1::RaftInstalled, Status> {
+) -> Result<v1::InstallSnapshotResponse, Status> {
     let (out, chunks) = mpsc::channel(CHUNKS_QUEUED);
-    let sent = Arc::new(AtomicU64::new(begun.offset));
-    let reading = Reading {
+    let sent = Arc::new(AtomicU64::new(started.offset));
+    let reading = ChunkReader {
         file: file.clone(),
         route: link.route(),
-        transfer: begun.transfer,
-        offset: begun.offset,
+        transfer: started.transfer,
+        offset: started.offset,
         bytes,
         sent: sent.clone(),
     };
@@ -137,38 +137,39 @@ async fn stream(
     let mut answer = std::pin::pin!(client.snapshot(ReceiverStream::new(chunks)));
     loop {
         let before = sent.load(Ordering::Relaxed);
-        let patience = if before >= bytes { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
-        match timeout(patience, answer.as_mut()).await {
+        let time_limit = if before >= bytes { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
+        match timeout(time_limit, answer.as_mut()).await {
             Ok(Ok(installed)) => return Ok(installed.into_inner()),
             Ok(Err(status)) => {
-                // A file that could not be read ends the stream early, which the follower cannot explain.
+                // A read error ends the stream early. Report it instead of the follower's less specific
+                // error.
                 return Err(match reader.await {
-                    Ok(Err(error)) => Status::internal(format!("the snapshot cannot be read: {error}")),
+                    Ok(Err(error)) => Status::internal(format!("cannot read the snapshot: {error}")),
                     _ => status,
                 });
             }
             Err(_) if sent.load(Ordering::Relaxed) > before => {}
-            Err(_) => return Err(Status::deadline_exceeded("the follower took nothing for too long")),
+            Err(_) => return Err(Status::deadline_exceeded("the snapshot transfer stalled")),
         }
     }
 }
 
-/// What the thread needs that reads the file.
-struct Reading {
+/// Reads a snapshot file in chunks on a blocking thread.
+struct ChunkReader {
     file: Arc<File>,
     route: v1::Route,
     transfer: u64,
     offset: u64,
     bytes: u64,
-    /// How far chunks have been taken for sending.
+    /// The offset up to which chunks have been queued for sending.
     sent: Arc<AtomicU64>,
 }
 
-impl Reading {
-    /// Reads until the end, or until nobody takes chunks any more.
+impl ChunkReader {
+    /// Reads until the end of the file or until the receiver is dropped.
     fn run(mut self, out: &mpsc::Sender<v1::RaftChunk>) -> io::Result<()> {
         let mut route = Some(self.route);
-        // One at least, so that whoever is addressed is told who sends.
+        // Always send at least one chunk, because the first chunk carries the route.
         loop {
             let len = (self.bytes - self.offset).min(SNAPSHOT_CHUNK_BYTES as u64);
             let mut data = vec![0; len as usize];

@@ -9,7 +9,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes a directory's own name durable in its parent, where it has one.
+/// Syncs the parent directory of a path, if it has one, so that the path's name is durable.
 pub(crate) fn sync_parent(dir: &Path) -> io::Result<()> {
     match dir.parent() {
         Some(parent) if parent.as_os_str().is_empty() => sync_dir(Path::new(".")),

@@ -19,45 +19,45 @@ pub(super) const DATA: &str = "log";
 const ASIDE: &str = "log.unfinished";
 const FIRST_LINE: &str = "minijob log";
 
-/// How long a lock may be held by nobody who means it, and how often to look.
-const LOCK_PATIENCE: Duration = Duration::from_millis(300);
+/// How long to wait for the directory lock before reporting that it is in use.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) const LOCK_RETRY: Duration = Duration::from_millis(2);
 
-/// A directory that is ours: of a known format, and locked for as long as this lives.
+/// A store directory with a supported format. It stays locked until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Claim {
-    /// Where sled keeps its files.
+pub(crate) struct LockedDir {
+    /// The directory of sled's files.
     pub(crate) data: PathBuf,
     _lock: File,
 }
 
 /// Locks a directory, and writes the format file if the directory is fresh.
-pub(crate) fn claim(dir: &Path) -> Result<Claim, Error> {
+pub(crate) fn lock_dir(dir: &Path) -> Result<LockedDir, Error> {
     durable::create_dir(dir).map_err(Error::io("create", dir))?;
     let path = dir.join(FILE);
-    let known = match std::fs::read_to_string(&path) {
+    let existing = match std::fs::read_to_string(&path) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Some(String::new()),
-        Err(source) => return Err(Error::Io { doing: "read", path, source }),
+        Err(source) => return Err(Error::Io { action: "read", path, source }),
     };
-    if let Some(text) = &known {
+    if let Some(text) = &existing {
         check(&path, text)?;
     }
     let lock = lock(&dir.join(LOCK))?;
     let data = dir.join(DATA);
-    if known.is_none() {
+    if existing.is_none() {
         if data.exists() {
-            return Err(Error::corrupt(&path, "the file is missing beside a log"));
+            return Err(Error::corrupt(&path, "the file is missing, but a log exists"));
         }
         let text = format!("{FIRST_LINE}\nformat {FORMAT}\n");
         durable::write_file(&path, text.as_bytes()).map_err(Error::io("write", &path))?;
     }
     durable::create_dir(&data).map_err(Error::io("create", &data))?;
-    Ok(Claim { data, _lock: lock })
+    Ok(LockedDir { data, _lock: lock })
 }
 
-/// Moves sled's files out of the way, in place of what was moved before.
+/// Moves sled's files aside, replacing any that were moved aside earlier.
 pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     let (data, aside) = (dir.join(DATA), dir.join(ASIDE));
     if !data.exists() {
@@ -65,7 +65,7 @@ pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     }
     match std::fs::remove_dir_all(&aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(Error::Io { doing: "remove", path: aside, source: error });
+            return Err(Error::Io { action: "remove", path: aside, source: error });
         }
         _ => {}
     }
@@ -73,10 +73,10 @@ pub(super) fn set_aside(dir: &Path) -> Result<(), Error> {
     durable::sync_dir(dir).map_err(Error::io("sync", dir))
 }
 
-/// Rejects a directory of another format. sled would take it for an empty one.
+/// Rejects a directory in another format, which sled would treat as empty.
 fn check(path: &Path, text: &str) -> Result<(), Error> {
     let mut lines = text.lines();
-    let unreadable = || Error::corrupt(path, "not a format file of minijob");
+    let unreadable = || Error::corrupt(path, "not a minijob format file");
     if lines.next() != Some(FIRST_LINE) {
         return Err(unreadable());
     }
@@ -88,18 +88,18 @@ fn check(path: &Path, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes the lock of the directory. A process that somebody is starting holds copies of all files until its program begins: such a
-/// lock is gone at once. One that stays is another server's.
+/// Locks the directory, retrying briefly. A forked child process holds a copy of the lock until it calls
+/// `exec`. A lock that persists belongs to another server.
 fn lock(path: &Path) -> Result<File, Error> {
     let file = File::create(path).map_err(Error::io("create", path))?;
-    let give_up = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < give_up => std::thread::sleep(LOCK_RETRY),
+            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY),
             Err(rustix::io::Errno::WOULDBLOCK) => return Err(Error::Locked { path: path.to_path_buf() }),
             Err(errno) => {
-                return Err(Error::Io { doing: "lock", path: path.to_path_buf(), source: errno.into() });
+                return Err(Error::Io { action: "lock", path: path.to_path_buf(), source: errno.into() });
             }
         }
     }
@@ -110,12 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_that_is_given_back_at_once_is_waited_for() {
+    fn briefly_held_lock_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(LOCK);
         let held = lock(&path).unwrap();
         let releasing = std::thread::spawn(move || {
-            std::thread::sleep(LOCK_PATIENCE / 10);
+            std::thread::sleep(LOCK_TIMEOUT / 10);
             drop(held);
         });
         lock(&path).unwrap();
@@ -137,24 +137,24 @@ mod tests {
     #[test]
     fn a_second_owner_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let first = claim(dir.path()).unwrap();
-        let error = claim(dir.path()).unwrap_err();
+        let first = lock_dir(dir.path()).unwrap();
+        let error = lock_dir(dir.path()).unwrap_err();
         assert!(matches!(error, Error::Locked { .. }), "{error}");
         drop(first);
-        claim(dir.path()).unwrap();
+        lock_dir(dir.path()).unwrap();
     }
 
     #[test]
-    fn garbage_and_a_missing_format_file_are_damage() {
+    fn invalid_or_missing_format_file_is_corruption() {
         let dir = tempfile::tempdir().unwrap();
         for garbage in [&b""[..], b"\xff\xfe\x00", b"minijob log\nformat one\n", b"minijob log\n"] {
             std::fs::write(dir.path().join(FILE), garbage).unwrap();
-            let error = claim(dir.path()).unwrap_err();
+            let error = lock_dir(dir.path()).unwrap_err();
             assert!(matches!(error, Error::Corrupt { .. }), "{error}");
         }
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         std::fs::create_dir(dir.path().join(DATA)).unwrap();
-        let error = claim(dir.path()).unwrap_err();
+        let error = lock_dir(dir.path()).unwrap_err();
         assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     }
 }

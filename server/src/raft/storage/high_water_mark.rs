@@ -16,24 +16,25 @@ use crate::raft::storage::durable;
 const FILE: &str = "high_water_mark";
 const FIRST_LINE: &str = "minijob log high-water mark";
 
-/// A store and the note beside it.
-pub(super) struct Checked {
+/// A log store that maintains the high-water mark file.
+pub(super) struct MarkedStore {
     store: Box<dyn LogStore>,
     path: PathBuf,
-    noted: Note,
+    recorded: Mark,
     failed: bool,
 }
 
-/// Ordered by how much is known; what was purged counts from 1, 0 is nothing.
+/// The content of the file. Marks are ordered by progress. `purged_end` is the first index that is not
+/// purged, or 0 if none is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Note {
+struct Mark {
     written: bool,
     purged_end: u64,
 }
 
-impl Note {
-    fn of(state: &State) -> Self {
-        Note {
+impl Mark {
+    fn from_state(state: &State) -> Self {
+        Mark {
             written: *state != State::default(),
             purged_end: state.purged.as_ref().map_or(0, |(index, _)| index.saturating_add(1)),
         }
@@ -48,45 +49,45 @@ impl Note {
         let mut lines = text.lines().skip(1);
         let written = lines.next()?.strip_prefix("written ")?.parse().ok()?;
         let purged_end = lines.next()?.strip_prefix("purged-before ")?.parse().ok()?;
-        let note = Note { written, purged_end };
-        (note.encode() == text).then_some(note)
+        let mark = Mark { written, purged_end };
+        (mark.encode() == text).then_some(mark)
     }
 }
 
-/// Whether anything was ever made durable in `dir`. When in doubt it was.
+/// Returns whether any data was ever synced in `dir`. Returns true if that cannot be determined.
 pub(super) fn exists(dir: &Path) -> bool {
     dir.join(FILE).try_exists().unwrap_or(true)
 }
 
-impl Checked {
-    /// Compares what the store holds with the note in `dir`.
+impl MarkedStore {
+    /// Wraps a store after checking that it is not behind the mark in `dir`.
     pub(super) fn open(dir: &Path, store: Box<dyn LogStore>) -> Result<Self, Error> {
         let path = dir.join(FILE);
-        let noted = match std::fs::read(&path) {
-            Ok(bytes) => std::str::from_utf8(&bytes).ok().and_then(Note::decode),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Note::default()),
-            Err(source) => return Err(Error::Io { doing: "read", path, source }),
+        let recorded = match std::fs::read(&path) {
+            Ok(bytes) => std::str::from_utf8(&bytes).ok().and_then(Mark::decode),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Mark::default()),
+            Err(source) => return Err(Error::Io { action: "read", path, source }),
         };
-        let noted = noted.ok_or_else(|| Error::corrupt(&path, "its checksum does not match"))?;
-        let found = Note::of(&store.state());
-        if noted.written && !found.written {
+        let recorded = recorded.ok_or_else(|| Error::corrupt(&path, "its checksum does not match"))?;
+        let found = Mark::from_state(&store.state());
+        if recorded.written && !found.written {
             return Err(Error::corrupt(
                 &dir.join(super::format::DATA),
                 "it is empty, but something was stored in it",
             ));
         }
-        if found.purged_end < noted.purged_end {
-            let what = format!(
-                "it is older than it was: the log was purged before entry {}, now before {}",
-                noted.purged_end, found.purged_end
+        if found.purged_end < recorded.purged_end {
+            let reason = format!(
+                "it has reverted to an older state: the log was purged before entry {}, now before {}",
+                recorded.purged_end, found.purged_end
             );
-            return Err(Error::corrupt(&dir.join(super::format::DATA), what));
+            return Err(Error::corrupt(&dir.join(super::format::DATA), reason));
         }
-        Ok(Checked { store, path, noted, failed: false })
+        Ok(MarkedStore { store, path, recorded, failed: false })
     }
 }
 
-impl LogStore for Checked {
+impl LogStore for MarkedStore {
     fn append(&mut self, first_index: u64, records: &[Bytes]) -> Result<(), Error> {
         self.store.append(first_index, records)
     }
@@ -120,13 +121,13 @@ impl LogStore for Checked {
             return Err(Error::Failed);
         }
         self.store.sync()?;
-        // Only what is durable may be noted, or a power cut in between would look like damage.
-        let now = Note::of(&self.store.state());
-        if now > self.noted {
+        // Update the mark only after the sync. Otherwise a power loss in between would look like data loss.
+        let now = Mark::from_state(&self.store.state());
+        if now > self.recorded {
             let written = durable::write_file(&self.path, now.encode().as_bytes());
             self.failed = written.is_err();
             written.map_err(Error::io("write", &self.path))?;
-            self.noted = now;
+            self.recorded = now;
         }
         Ok(())
     }
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_has_vanished_or_gone_back_is_damage() {
+    fn missing_or_reverted_log_is_corruption() {
         let dir = tempfile::tempdir().unwrap();
 
         let mut store = open(dir.path()).unwrap();
@@ -154,7 +155,7 @@ mod tests {
         store.sync().unwrap();
         drop(store);
         drop(open(dir.path()).unwrap());
-        std::fs::write(dir.path().join(FILE), Note { written: true, purged_end: 10 }.encode()).unwrap();
+        std::fs::write(dir.path().join(FILE), Mark { written: true, purged_end: 10 }.encode()).unwrap();
         let error = open(dir.path()).err().unwrap().to_string();
         assert!(error.contains("purged before entry 10, now before 9"), "{error}");
         std::fs::remove_dir_all(dir.path().join("log")).unwrap();
@@ -163,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_note_is_damage() {
-        let text = Note { written: true, purged_end: 77 }.encode();
-        assert_eq!(Note::decode(&text), Some(Note { written: true, purged_end: 77 }));
+    fn damaged_mark_fails_to_decode() {
+        let text = Mark { written: true, purged_end: 77 }.encode();
+        assert_eq!(Mark::decode(&text), Some(Mark { written: true, purged_end: 77 }));
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] ^= 1;
-            assert_eq!(std::str::from_utf8(&bytes).ok().and_then(Note::decode), None, "byte {at}");
-            assert_eq!(Note::decode(&text[..at]), None, "cut at {at}");
+            assert_eq!(std::str::from_utf8(&bytes).ok().and_then(Mark::decode), None, "byte {at}");
+            assert_eq!(Mark::decode(&text[..at]), None, "cut at {at}");
         }
     }
 }

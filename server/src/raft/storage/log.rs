@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use crate::raft::batcher::ENTRY_BYTES_MAX;
 use crate::raft::codec;
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::any;
-use crate::raft::storage::writer::{Failure, Job, Writer};
+use crate::raft::fsm::applier::to_any_error;
+use crate::raft::storage::writer::{Job, Writer, WriterError};
 use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
 
 /// The most bytes in one message to a follower, so that it normally arrives within a heartbeat interval.
@@ -27,7 +27,7 @@ const REPLICATION_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 /// The longest delay before the commit index is written. After a crash the server learns it again from the cluster.
 const COMMITTED_SAVE_DELAY: Duration = Duration::from_millis(100);
 
-/// The log of one server. Clones share it.
+/// The Raft log of one server. Clones share it.
 pub(crate) struct Log<M> {
     writer: Writer,
     bounds: Arc<Mutex<Bounds>>,
@@ -121,21 +121,22 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = codec::encode_vote(vote);
         let saved = self.writer.complete(|done| Job::SaveVote { vote, done }).await;
-        saved.map_err(|error| StorageIOError::write_vote(any(&error)).into())
+        saved.map_err(|error| StorageIOError::write_vote(to_any_error(&error)).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let state = self.writer.state().await.map_err(|error| StorageIOError::read_vote(any(&error)))?;
+        let state =
+            self.writer.state().await.map_err(|error| StorageIOError::read_vote(to_any_error(&error)))?;
         let vote = state.vote.map(|vote| codec::decode_vote(&vote)).transpose();
-        vote.map_err(|error| StorageIOError::read_vote(any(&error)).into())
+        vote.map_err(|error| StorageIOError::read_vote(to_any_error(&error)).into())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        if self.writer.note_committed(codec::encode_mark(committed)) {
+        if self.writer.set_committed(codec::encode_mark(committed)) {
             let writer = self.writer.clone();
             tokio::spawn(async move {
                 sleep(COMMITTED_SAVE_DELAY).await;
-                // A store that has ended says so to whoever appends.
+                // If the writer has stopped, the next append reports the error.
                 writer.send(Job::SaveCommitted).await.ok();
             });
         }
@@ -155,7 +156,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     {
         let mut records = Vec::new();
         let mut first_index = None;
-        // What a snapshot already holds need not be logged again.
+        // Skip entries that a snapshot already covers.
         let purged = self.bounds().purged;
         let entries =
             entries.into_iter().filter(|entry| Some(entry.log_id.index) > purged).collect::<Vec<_>>();
@@ -171,8 +172,9 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
             return Ok(());
         };
         self.bounds().appended = entries.last().map(|entry| entry.log_id);
-        let done = Box::new(move |result: Result<(), Failure>| {
-            callback.log_io_completed(result.map_err(|error| io::Error::other(any(&error).to_string())));
+        let done = Box::new(move |result: Result<(), WriterError>| {
+            callback
+                .log_io_completed(result.map_err(|error| io::Error::other(to_any_error(&error).to_string())));
         });
         let sent = self.writer.send(Job::Append { first_index, records, done }).await;
         sent.map_err(|error| write_error(&error))
@@ -208,9 +210,9 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 fn read_error(error: &dyn StdError) -> StorageError {
-    StorageIOError::read_logs(any(error)).into()
+    StorageIOError::read_logs(to_any_error(error)).into()
 }
 
 fn write_error(error: &dyn StdError) -> StorageError {
-    StorageIOError::write_logs(any(error)).into()
+    StorageIOError::write_logs(to_any_error(error)).into()
 }

@@ -21,18 +21,18 @@ use bytes::Bytes;
 /// The largest record that the store accepts, with ample space for a full entry or a large membership.
 pub(crate) const RECORD_BYTES_MAX: usize = 4 << 20;
 
-/// What a store holds.
+/// The index range and metadata of a log store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// Index of the first entry present.
     pub first: Option<u64>,
     /// Index of the last entry present.
     pub last: Option<u64>,
-    /// What `save_vote` was last given.
+    /// The last value passed to `save_vote`.
     pub vote: Option<Bytes>,
-    /// What `save_committed` was last given.
+    /// The last value passed to `save_committed`.
     pub committed: Option<Bytes>,
-    /// What `purge_through` was last given.
+    /// The last arguments passed to `purge_through`.
     pub purged: Option<(u64, Bytes)>,
 }
 
@@ -43,49 +43,46 @@ impl State {
     }
 }
 
-/// How much a store holds.
+/// The disk usage of a log store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of the records present.
+    /// Total size of the stored records in bytes.
     pub log_bytes: u64,
-    /// Files that sled wrote outside its log; always 0, or the recipe for sled was broken.
+    /// Number of blob files that sled wrote outside its log. Always 0 unless records are split incorrectly.
     pub blobs: u64,
 }
 
-/// A durable log with one writer.
+/// A durable log with a single writer.
 ///
-/// Writes take effect for `read` and `state` at once, in the order of the calls, and are durable when `sync` returns.
-/// After a power cut the store holds the result of a prefix of the calls that includes every call before the last
-/// `sync`. After any error the store is unusable: writes and syncs fail until it is opened again.
+/// Writes are visible to `read` and `state` immediately and in call order, and are durable once `sync`
+/// returns. After a power loss, the store reflects a prefix of the calls that includes every call before the
+/// last `sync`. After any error, writes and syncs fail until the store is reopened.
 pub trait LogStore: Send {
-    /// Appends records with consecutive indexes from `first_index`, which must follow the last entry (or what was
-    /// purged); an empty log that was never purged takes any first index.
+    /// Appends records with consecutive indexes. `first_index` must directly follow the last stored or purged
+    /// entry. A log that has never held or purged an entry accepts any index.
     fn append(&mut self, first_index: u64, records: &[Bytes]) -> Result<(), Error>;
 
-    /// Remembers the vote.
     fn save_vote(&mut self, vote: &[u8]) -> Result<(), Error>;
 
-    /// Remembers how far the log is known to be committed. Nobody waits for this one to be durable.
+    /// Stores the committed log id. Callers do not wait for it to be durable.
     fn save_committed(&mut self, committed: &[u8]) -> Result<(), Error>;
 
-    /// Removes all entries from `index` on. Nothing happens when there are none.
+    /// Removes all entries from `index` on, if there are any.
     fn truncate_from(&mut self, index: u64) -> Result<(), Error>;
 
-    /// Removes all entries up to and including `index` and remembers `last_purged`. The log may go on after `index`
-    /// even when it never held it. An index at or below the one purged before changes nothing.
+    /// Removes all entries up to and including `index`, and stores `last_purged`. The log can continue after
+    /// `index` even if it never held that entry. Does nothing if `index` is already purged.
     fn purge_through(&mut self, index: u64, last_purged: &[u8]) -> Result<(), Error>;
 
-    /// The entries in `range` that are present, from its first on, until more than `max_bytes` would be returned; one
-    /// entry is returned whatever its size.
+    /// Returns the stored entries in `range`, in order, up to a total of `max_bytes`. The first entry is
+    /// returned regardless of its size.
     fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Bytes>, Error>;
 
-    /// What the store holds.
     fn state(&self) -> State;
 
     /// Makes everything written so far durable.
     fn sync(&mut self) -> Result<(), Error>;
 
-    /// How much the store holds.
     fn usage(&self) -> Usage;
 }
 
@@ -93,44 +90,42 @@ pub trait LogStore: Send {
 ///
 /// # Errors
 ///
-/// [`Error::Unsupported`] when another version wrote the directory, [`Error::Locked`] when another
-/// process has it open, [`Error::Corrupt`] when it is damaged, [`Error::Io`] and [`Error::Sled`] when the disk or the
-/// database failed. None of them changes what the directory holds.
+/// [`Error::Unsupported`] if another version wrote the directory, [`Error::Locked`] if another process has it
+/// open, [`Error::Corrupt`] if it is damaged, and [`Error::Io`] or [`Error::Sled`] if the disk or the
+/// database fails. The directory's content is unchanged in all cases.
 pub fn open(dir: &Path) -> Result<Box<dyn LogStore>, Error> {
-    let open = || sled::Store::open(format::claim(dir)?);
+    let open = || sled::Store::open(format::lock_dir(dir)?);
     let store = match open() {
-        Err(Error::Corrupt { path, what }) if !high_water_mark::exists(dir) => {
-            // Nothing was ever made durable here, so the power failed while the store was made. It is made again.
-            tracing::warn!(path = %path.display(), what, "a first start was cut off; starting over");
+        Err(Error::Corrupt { path, reason }) if !high_water_mark::exists(dir) => {
+            // No data was ever synced, so the power must have failed while the store was being created.
+            // Create it again.
+            tracing::warn!(path = %path.display(), reason, "the first start was interrupted; creating the log store again");
             format::set_aside(dir)?;
             open()?
         }
         opened => opened?,
     };
-    Ok(Box::new(high_water_mark::Checked::open(dir, Box::new(store))?))
+    Ok(Box::new(high_water_mark::MarkedStore::open(dir, Box::new(store))?))
 }
 
-/// Why a store could not be opened, read or written.
+/// An error opening, reading or writing a log store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file operation failed.
-    #[error("cannot {doing} {}", path.display())]
+    #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was attempted.
-        doing: &'static str,
-        /// On which file.
+        /// The operation that failed.
+        action: &'static str,
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
     /// The database failed.
-    #[error("cannot {doing} the database {}", path.display())]
+    #[error("cannot {action} the database {}", path.display())]
     Sled {
-        /// What was attempted.
-        doing: &'static str,
-        /// The database's directory.
+        /// The operation that failed.
+        action: &'static str,
+        /// The database directory.
         path: PathBuf,
-        /// What it said.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The directory was written by another version.
@@ -138,7 +133,7 @@ pub enum Error {
     Unsupported {
         /// The format file.
         path: PathBuf,
-        /// The format it names.
+        /// The format version that the file specifies.
         found: u32,
         /// The format that this binary reads.
         supported: u32,
@@ -149,37 +144,37 @@ pub enum Error {
         /// The lock file.
         path: PathBuf,
     },
-    /// Something that was once durable is damaged or missing.
+    /// Previously synced data is damaged or missing.
     #[error(
-        "{} is damaged: {what}; move the whole data directory aside and let this server join again as a new one",
+        "{} is damaged: {reason}; move the whole data directory aside and let this server join again as a new one",
         path.display()
     )]
     Corrupt {
         /// The damaged file or directory.
         path: PathBuf,
-        /// What is wrong with it, and where.
-        what: String,
+        /// A description of the damage and its location.
+        reason: String,
     },
-    /// The caller broke the contract; nothing was changed.
-    #[error("refused by the log store: {what}")]
+    /// The caller violated the `LogStore` contract. Nothing was changed.
+    #[error("invalid log store operation: {reason}")]
     Misuse {
-        /// What was asked and why it cannot be.
-        what: String,
+        /// A description of the invalid operation.
+        reason: String,
     },
-    /// An earlier write failed, and what is on disk is not known until the store is opened again.
-    #[error("the log store failed before and must be opened again")]
+    /// An earlier write failed, so the state on disk is unknown until the store is reopened.
+    #[error("the log store failed earlier and must be reopened")]
     Failed,
 }
 
 impl Error {
-    /// Wraps an I/O error; made for `map_err`.
-    pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    /// Returns a function for `map_err` that wraps an I/O error.
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
         let path = path.to_path_buf();
-        move |source| Error::Io { doing, path, source }
+        move |source| Error::Io { action, path, source }
     }
 
-    pub(crate) fn corrupt(path: &Path, what: impl Into<String>) -> Error {
-        Error::Corrupt { path: path.to_path_buf(), what: what.into() }
+    pub(crate) fn corrupt(path: &Path, reason: impl Into<String>) -> Error {
+        Error::Corrupt { path: path.to_path_buf(), reason: reason.into() }
     }
 }
 
@@ -188,11 +183,13 @@ fn check_append(state: &State, first_index: u64, records: &[Bytes]) -> Result<()
     if let Some(next) = state.next_index()
         && next != first_index
     {
-        return Err(Error::Misuse { what: format!("append at {first_index} where {next} is next") });
+        return Err(Error::Misuse {
+            reason: format!("cannot append at index {first_index}; the next index is {next}"),
+        });
     }
     match records.iter().map(Bytes::len).max() {
         Some(len) if len > RECORD_BYTES_MAX => Err(Error::Misuse {
-            what: format!("a record of {len} bytes, at most {} are allowed", RECORD_BYTES_MAX),
+            reason: format!("a record of {len} bytes exceeds the limit of {}", RECORD_BYTES_MAX),
         }),
         _ => Ok(()),
     }
@@ -201,9 +198,9 @@ fn check_append(state: &State, first_index: u64, records: &[Bytes]) -> Result<()
 /// Checks a truncation against the contract.
 fn check_truncate(state: &State, index: u64) -> Result<(), Error> {
     match &state.purged {
-        Some((purged, _)) if index <= *purged => {
-            Err(Error::Misuse { what: format!("truncate from {index}, which is purged through {purged}") })
-        }
+        Some((purged, _)) if index <= *purged => Err(Error::Misuse {
+            reason: format!("cannot truncate from index {index}; the log is purged through {purged}"),
+        }),
         _ => Ok(()),
     }
 }

@@ -15,7 +15,7 @@ fn append(store: &mut dyn LogStore, from: u64, count: u64, len: usize) {
     store.append(from, &records).unwrap();
 }
 
-/// What a store should hold, in the simplest way.
+/// A simple reference model of the store's content.
 #[derive(Clone, Debug, Default)]
 struct Model {
     entries: BTreeMap<u64, Bytes>,
@@ -43,9 +43,9 @@ enum Step {
     Append(Vec<usize>),
     Vote(u8),
     Committed(u8),
-    /// How many entries from the end.
+    /// Removes this many entries from the end.
     Truncate(u64),
-    /// How many entries from the beginning; more than there are purges beyond the log.
+    /// Removes this many entries from the start. The count may exceed the length of the log.
     Purge(u64),
     Sync,
     Reopen,
@@ -69,11 +69,12 @@ fn run(start: u64, steps: Vec<Step>) {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
     let mut model = Model::default();
-    // Consensus votes before it writes, and a vote is never taken back: a store that held something and is empty was damaged.
+    // Raft saves a vote before any entry and never removes it. Without one, an emptied store would be
+    // reported as corrupt.
     store.save_vote(b"first").unwrap();
     model.state.vote = Some(Bytes::from_static(b"first"));
     if start > 0 {
-        // Begins near the end of one of sled's trees.
+        // Start near the end of a sled tree.
         store.purge_through(start - 1, b"start").unwrap();
         model.state.purged = Some((start - 1, Bytes::from_static(b"start")));
     }
@@ -125,13 +126,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
     #[test]
-    fn sled_holds_what_it_was_given(near_edge: bool, steps in steps()) {
+    fn store_matches_reference_model(near_edge: bool, steps in steps()) {
         run(if near_edge { SLED_TREE_ENTRIES - 20 } else { 0 }, steps);
     }
 }
 
 #[test]
-fn a_read_stops_at_its_bytes_but_gives_one_entry() {
+fn read_respects_byte_limit_but_returns_one_entry() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
     append(&mut *store, 10, 5, 100);
@@ -142,7 +143,7 @@ fn a_read_stops_at_its_bytes_but_gives_one_entry() {
 }
 
 #[test]
-fn what_would_leave_a_hole_is_refused_and_changes_nothing() {
+fn operation_that_would_leave_a_gap_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
     append(&mut *store, 0, 5, 10);
@@ -161,7 +162,7 @@ fn what_would_leave_a_hole_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_damaged_database_is_refused_with_what_to_do() {
+fn damaged_database_error_explains_recovery() {
     for damaged in ["conf", "db"] {
         let dir = tempfile::tempdir().unwrap();
         let mut store = open(dir.path()).unwrap();
@@ -184,7 +185,7 @@ fn a_damaged_database_is_refused_with_what_to_do() {
     }
 }
 
-/// A child of this test binary with a limit on the size of files stands in for a full disk: the write fails half-way.
+/// Simulates a full disk with a file size limit in a child process, which makes a write fail halfway.
 #[test]
 fn a_full_disk_is_fatal_and_the_directory_opens_intact_afterwards() {
     const DIR: &str = "MINIJOB_TEST_FULL_DISK";
@@ -219,7 +220,8 @@ fn a_full_disk_is_fatal_and_the_directory_opens_intact_afterwards() {
 fn fill(path: &Path) {
     // sled extends its file by whole segments.
     let limit = 20 << 20;
-    // SAFETY: plain system calls with valid arguments; they concern only this process, which was started for it.
+    // SAFETY: These system calls have valid arguments and affect only this process, which was started for
+    // this test.
     unsafe {
         libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
         let limit = libc::rlimit { rlim_cur: limit, rlim_max: limit };
@@ -237,11 +239,11 @@ fn fill(path: &Path) {
             return;
         }
     }
-    panic!("the limit did not bite");
+    panic!("the file size limit was never reached");
 }
 
 #[test]
-fn a_first_start_that_was_cut_off_starts_over_but_only_where_nothing_was_stored() {
+fn interrupted_first_start_is_redone_only_if_nothing_was_stored() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
     std::fs::write(dir.path().join("log/conf"), [0; 64]).unwrap();

@@ -10,12 +10,12 @@ pub fn require_role(
     role: Role,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| match request.extensions().get::<Peer>() {
-        Some(peer) if peer.is(role) => Ok(request),
+        Some(peer) if peer.has_role(role) => Ok(request),
         Some(Peer { identity: Some(identity), .. }) => {
             Err(Status::permission_denied(format!("only a {role} may call this, not {}", identity.member)))
         }
         _ => Err(Status::permission_denied(format!(
-            "only a {role} of this cluster may call this, and shows its certificate: enrol it with the cluster's key file"
+            "only a {role} of this cluster may call this, and no certificate was presented; enroll with the cluster key file"
         ))),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use pki::tls::{Credentials, Expected, KeyConnector, Keys, explain, in_words};
+use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, explain, with_explanation};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -18,69 +18,68 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a connection is for. They are separate so that a snapshot never delays a sign of life.
+/// The kind of traffic on a connection. Separate connections keep snapshots from delaying heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Entries, heartbeats and votes.
     Log,
-    /// Snapshots; and, while the other one is full of entries, that the leader lives.
+    /// Snapshots, and also heartbeats while the log connection is busy.
     Snapshots,
-    /// Everything else: greetings, and requests of clients that only the leader answers.
+    /// Peer status requests and client requests that are forwarded to the leader.
     Calls,
 }
 
-/// An address that is none.
+/// An invalid server address.
 #[derive(Debug, thiserror::Error)]
-#[error("`{addr}` is not an address: it must be host:port")]
+#[error("invalid address `{addr}`: expected host:port")]
 pub struct BadAddress {
-    /// What it is.
     pub addr: String,
-    /// Why.
     source: tonic::transport::Error,
 }
 
-/// Makes connections to other servers.
+/// Opens connections to other servers.
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
-    /// Returns a channel that connects when it is first used, and anew after it broke. Called within a runtime; must not wait.
+    /// Returns a channel that connects on first use and reconnects after failures. Called within a tokio
+    /// runtime, and must not block.
     ///
     /// # Errors
-    /// [`BadAddress`]
+    /// [`BadAddress`] if `addr` is not `host:port`.
     fn dial(&self, addr: &str, purpose: Purpose) -> Result<Channel, BadAddress>;
 
-    /// The same for a server whose id is known: where connections tell who answers, another one is refused.
+    /// Like `dial`, but an authenticated connection also verifies that the server has this id.
     ///
     /// # Errors
-    /// [`BadAddress`]
+    /// [`BadAddress`] if `addr` is not `host:port`.
     fn dial_server(&self, id: u64, addr: &str, purpose: Purpose) -> Result<Channel, BadAddress> {
         let _ = id;
         self.dial(addr, purpose)
     }
 }
 
-/// Connections without TLS, for loopback.
+/// Dials without TLS, for loopback addresses.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Plain;
+pub struct PlainDialer;
 
-impl Dial for Plain {
+impl Dial for PlainDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
         Ok(endpoint(addr)?.connect_lazy())
     }
 }
 
-/// Connections with mutual TLS: this server shows its certificate, and who answers must be a server of the same cluster.
+/// Dials with mutual TLS. The peer must be a server of the same cluster.
 #[derive(Clone, Debug)]
-pub struct Secured {
+pub struct TlsDialer {
     credentials: Credentials,
 }
 
-impl Secured {
-    /// Shows what these credentials show at the time of each connection, and believes whom they believe then.
+impl TlsDialer {
+    /// Each connection uses the certificate and trusted CAs that `credentials` holds at that time.
     #[must_use]
     pub fn new(credentials: Credentials) -> Self {
         Self { credentials }
     }
 
-    fn channel(&self, addr: &str, expected: Expected) -> Result<Channel, BadAddress> {
+    fn channel(&self, addr: &str, expected: ExpectedServer) -> Result<Channel, BadAddress> {
         let connector = self.credentials.connector(expected);
         channel(addr, move |addr| {
             let connector = connector.clone();
@@ -89,31 +88,31 @@ impl Secured {
     }
 }
 
-impl Dial for Secured {
+impl Dial for TlsDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
-        self.channel(addr, Expected::default())
+        self.channel(addr, ExpectedServer::default())
     }
 
     fn dial_server(&self, id: u64, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
-        self.channel(addr, Expected { id: Some(id), name: None })
+        self.channel(addr, ExpectedServer { id: Some(id), name: None })
     }
 }
 
-/// Connections to who has the cluster's key, whoever that is: how servers meet before they have certificates.
+/// Dials any peer that has the cluster key. Servers use it before they have certificates.
 #[derive(Clone, Debug)]
-pub struct ByKey {
+pub struct ClusterKeyDialer {
     connector: KeyConnector,
 }
 
-impl ByKey {
-    /// Proves that this server has one of these keys, and wants the same proof.
+impl ClusterKeyDialer {
+    /// Both sides must prove that they have one of `keys`.
     #[must_use]
     pub fn new(keys: Keys) -> Self {
         Self { connector: KeyConnector::new(keys) }
     }
 }
 
-impl Dial for ByKey {
+impl Dial for ClusterKeyDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
         let connector = self.connector.clone();
         channel(addr, move |addr| {
@@ -123,7 +122,7 @@ impl Dial for ByKey {
     }
 }
 
-/// Returns a channel that shakes hands whenever it connects, and says once why it cannot.
+/// Returns a lazy channel that connects with `dial` and logs each new TLS failure once.
 fn channel<F, D, S>(addr: &str, dial: D) -> Result<Channel, BadAddress>
 where
     D: Fn(Arc<str>) -> F + Send + Sync + 'static,
@@ -131,38 +130,38 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let endpoint = endpoint(addr)?;
-    let (addr, told) = (Arc::<str>::from(addr), Arc::new(Told::default()));
+    let (addr, logger) = (Arc::<str>::from(addr), Arc::new(ErrorLogger::default()));
     let connect = service_fn(move |_| {
-        let (dialled, addr, told) = (dial(addr.clone()), addr.clone(), told.clone());
+        let (dialed, addr, logger) = (dial(addr.clone()), addr.clone(), logger.clone());
         async move {
-            let dialled = dialled.await;
-            told.note(&addr, dialled.as_ref().err());
-            // The library above hides its causes, which are what helps.
-            dialled.map(TokioIo::new).map_err(in_words)
+            let dialed = dialed.await;
+            logger.log(&addr, dialed.as_ref().err());
+            // Put the causes into the message, because tonic hides them.
+            dialed.map(TokioIo::new).map_err(with_explanation)
         }
     });
     Ok(endpoint.connect_with_connector_lazy(connect))
 }
 
-/// What was last said about a connection: it is tried many times a second, and told once.
+/// Logs a TLS error only when it changes, because connections are retried many times per second.
 #[derive(Debug, Default)]
-struct Told(Mutex<Option<String>>);
+struct ErrorLogger(Mutex<Option<String>>);
 
-impl Told {
-    fn note(&self, addr: &str, error: Option<&io::Error>) {
+impl ErrorLogger {
+    fn log(&self, addr: &str, error: Option<&io::Error>) {
         let reason = error.and_then(|error| explain(error));
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reason) = reason.as_ref().filter(|reason| last.as_ref() != Some(reason)) {
-            tracing::error!(addr, reason, "another server cannot be trusted");
+            tracing::error!(addr, reason, "TLS verification with another server failed");
         }
         *last = reason;
     }
 }
 
-/// Returns what every connection to a server at `addr` (host:port) shares: time limits and signs of life.
+/// Returns an endpoint for `addr` with the timeouts and keepalives of all server connections.
 ///
 /// # Errors
-/// [`BadAddress`]
+/// [`BadAddress`] if `addr` is not `host:port`.
 pub fn endpoint(addr: &str) -> Result<Endpoint, BadAddress> {
     let bad = |source| BadAddress { addr: addr.to_owned(), source };
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(bad)?;

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::links::Link;
-use super::{Failed, wire};
+use super::{CallError, wire};
 use crate::raft::fsm::Fsm;
 use crate::raft::transport::dial::CONNECT_TIMEOUT;
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -34,16 +34,16 @@ struct Call {
     vote: Vote,
     previous: Option<LogId>,
     last: LogId,
-    response: AbortOnDropHandle<Result<v1::RaftAppended, Status>>,
+    response: AbortOnDropHandle<Result<v1::AppendResponse, Status>>,
 }
 
 impl Call {
     fn start<M: Fsm>(link: &Link, request: &Request<M>, last: LogId) -> Self {
         let mut client = link.log.clone();
-        let message = wire::append(link.route(), request);
+        let message = wire::encode_append_request(link.route(), request);
         let response = AbortOnDropHandle::new(tokio::spawn(async move {
             let result = timeout(APPEND_TIMEOUT, client.append(message)).await;
-            let late = |_| Err(Status::deadline_exceeded("the follower did not answer"));
+            let late = |_| Err(Status::deadline_exceeded("the follower did not respond in time"));
             result.unwrap_or_else(late).map(tonic::Response::into_inner)
         }));
         Self { vote: request.vote, previous: request.prev_log_id, last, response }
@@ -62,7 +62,7 @@ impl InFlight {
         link: &Link,
         request: &Request<M>,
         last: LogId,
-    ) -> Result<AppendEntriesResponse<u64>, Failed> {
+    ) -> Result<AppendEntriesResponse<u64>, CallError> {
         let mut slot = self.0.lock().await;
         let call = match slot.take() {
             Some(call) if call.is_prefix_of(request, last) => {
@@ -75,7 +75,7 @@ impl InFlight {
         let delivered = call.last;
         *slot = None;
         let response = response.unwrap_or_else(|_| Err(Status::cancelled("the call was canceled")))?;
-        Ok(match wire::appended_from(&response)? {
+        Ok(match wire::decode_append_response(&response)? {
             // The retry has more entries than the call carried.
             AppendEntriesResponse::Success if delivered < last => {
                 AppendEntriesResponse::PartialSuccess(Some(delivered))
@@ -88,6 +88,7 @@ impl InFlight {
 /// Sends `request` without its entries and ignores the response.
 fn send_heartbeat<M: Fsm>(link: &Link, request: &Request<M>) {
     let mut client = link.snapshots.clone();
-    let message = wire::append::<M>(link.route(), &Request { entries: Vec::new(), ..*request });
+    let message =
+        wire::encode_append_request::<M>(link.route(), &Request { entries: Vec::new(), ..*request });
     tokio::spawn(async move { timeout(CONNECT_TIMEOUT, client.append(message)).await });
 }

@@ -12,10 +12,10 @@ use tonic::{Code, Status};
 use super::dial::{BadAddress, Dial, Purpose};
 use super::in_flight::InFlight;
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
-use crate::raft::transport::route::Own;
+use crate::raft::transport::route::LocalRoute;
 use crate::raft::types::Peer;
 
-/// All connections of one server. Clones share them.
+/// The connections to all other servers. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
     shared: Arc<Shared>,
@@ -23,36 +23,36 @@ pub(crate) struct Links {
 
 #[derive(Debug)]
 struct Shared {
-    own: Own,
+    own: LocalRoute,
     dial: Arc<dyn Dial>,
-    /// As many as there ever were servers.
-    known: Mutex<BTreeMap<u64, Link>>,
+    /// Links by server id. Entries are never removed.
+    links: Mutex<BTreeMap<u64, Link>>,
 }
 
 /// The connections to one server. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    pub(crate) own: Own,
+    pub(crate) own: LocalRoute,
     pub(crate) target: u64,
     pub(crate) peer: Peer,
     pub(crate) log: RaftClient<Channel>,
     pub(crate) snapshots: RaftClient<Channel>,
     pub(super) in_flight: InFlight,
-    /// When the last message was sent that this server took from us as its leader.
-    followed_at: Arc<Mutex<Option<Instant>>>,
-    /// What was last refused, so that it is told once and not five times a second.
-    refusal: Arc<Mutex<Option<String>>>,
+    /// The send time of the last request that the peer acknowledged as a follower.
+    acked_at: Arc<Mutex<Option<Instant>>>,
+    /// The last logged rejection, kept to avoid logging it on every heartbeat.
+    last_rejection: Arc<Mutex<Option<String>>>,
 }
 
 impl Links {
-    pub(crate) fn new(own: Own, dial: Arc<dyn Dial>) -> Self {
-        Self { shared: Arc::new(Shared { own, dial, known: Mutex::default() }) }
+    pub(crate) fn new(own: LocalRoute, dial: Arc<dyn Dial>) -> Self {
+        Self { shared: Arc::new(Shared { own, dial, links: Mutex::default() }) }
     }
 
-    /// Returns the connections to a server; the same ones as long as its address stays.
-    pub(crate) fn to(&self, target: u64, peer: &Peer) -> Result<Link, BadAddress> {
-        let mut known = self.shared.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(link) = known.get(&target).filter(|link| link.peer == *peer) {
+    /// Returns the link to a server. It is reused until the server's address or name changes.
+    pub(crate) fn get(&self, target: u64, peer: &Peer) -> Result<Link, BadAddress> {
+        let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(link) = links.get(&target).filter(|link| link.peer == *peer) {
             return Ok(link.clone());
         }
         let client = |purpose| {
@@ -68,46 +68,53 @@ impl Links {
             log: client(Purpose::Log)?,
             snapshots: client(Purpose::Snapshots)?,
             in_flight: InFlight::default(),
-            followed_at: Arc::default(),
-            refusal: Arc::default(),
+            acked_at: Arc::default(),
+            last_rejection: Arc::default(),
         };
-        known.insert(target, link.clone());
+        links.insert(target, link.clone());
         Ok(link)
     }
 
-    /// Returns how long ago each server took a message from us as its leader, of those that ever have.
-    pub(crate) fn followed(&self) -> BTreeMap<u64, Duration> {
-        let known = self.shared.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.iter().filter_map(|(id, link)| Some((*id, link.followed_at()?.elapsed()))).collect()
+    /// Returns the time since each follower's last acknowledgment. Omits servers that have never
+    /// acknowledged.
+    pub(crate) fn ack_ages(&self) -> BTreeMap<u64, Duration> {
+        let links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.iter().filter_map(|(id, link)| Some((*id, link.acked_at()?.elapsed()))).collect()
     }
 }
 
 impl Link {
-    /// What goes with every message to this server.
+    /// Returns the routing header for messages to this peer.
     pub(crate) fn route(&self) -> proto::wire::v1::Route {
         self.own.route_to(self.target)
     }
 
-    /// The server has taken a message that was sent then.
-    pub(super) fn follows(&self, sent_at: Instant) {
-        *self.followed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(sent_at);
+    /// Records that the peer acknowledged a request that was sent at `sent_at`.
+    pub(super) fn record_ack(&self, sent_at: Instant) {
+        *self.acked_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(sent_at);
     }
 
-    fn followed_at(&self) -> Option<Instant> {
-        *self.followed_at.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acked_at(&self) -> Option<Instant> {
+        *self.acked_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells a person about a server that answers and refuses; one that does not answer is told by who waits for it.
-    pub(crate) fn note(&self, status: &Status) {
-        let refused = status.code() == Code::FailedPrecondition;
-        let said = refused.then(|| status.message().to_owned());
-        let mut last = self.refusal.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(reason) = said.as_ref().filter(|said| last.as_ref() != Some(said)) {
+    /// Logs a rejection by the peer, unless it repeats the previous one. Connection failures are not logged
+    /// here.
+    pub(crate) fn log_rejection(&self, status: &Status) {
+        let rejected = status.code() == Code::FailedPrecondition;
+        let rejection = rejected.then(|| status.message().to_owned());
+        let mut last = self.last_rejection.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(reason) = rejection.as_ref().filter(|rejection| last.as_ref() != Some(rejection)) {
             let Peer { name, addr } = &self.peer;
-            tracing::error!(peer = name, addr, reason, "another server refuses our messages");
+            tracing::error!(
+                peer = name,
+                addr,
+                reason,
+                "another server is rejecting this server's Raft messages"
+            );
         }
-        if refused {
-            *last = said;
+        if rejected {
+            *last = rejection;
         }
     }
 }

@@ -28,7 +28,7 @@ use self::dial::BadAddress;
 use self::links::{Link, Links};
 use crate::raft::codec::DecodeError;
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::any;
+use crate::raft::fsm::applier::to_any_error;
 use crate::raft::storage::RECORD_BYTES_MAX;
 use crate::raft::types::{Peer, TypeConfig, Vote};
 
@@ -40,14 +40,15 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Below the election timeout, so that a returning follower is contacted before it campaigns.
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// The term in which openraft lets every server stand that makes a cluster, whenever it comes to that and without asking anybody. One that
-/// comes late would depose a leader of this term with a lower id: so nobody is asked for a vote in it, and the first leader is elected as all are.
-const FOUNDING_TERM: u64 = 1;
+/// The term of the election that openraft starts on every bootstrap call, without a pre-vote. A server that
+/// bootstraps late could depose a leader with a lower id in this term. Vote requests for it are therefore
+/// never sent, and the first leader is elected normally.
+const BOOTSTRAP_TERM: u64 = 1;
 
-/// Makes connections.
+/// openraft's connection factory.
 pub(crate) struct Network(pub(crate) Links);
 
-/// The way to one server, or why there is none.
+/// The link to one server, or the error that its address is invalid.
 pub(crate) struct Connection(Result<Link, BadAddress>);
 
 type RpcError = RPCError<u64, Peer, RaftError<u64>>;
@@ -62,7 +63,7 @@ impl<M: Fsm> RaftNetworkFactory<TypeConfig<M>> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
-        Connection(self.0.to(target, peer))
+        Connection(self.0.get(target, peer))
     }
 }
 
@@ -74,29 +75,30 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let link = self.link()?;
         let sent_at = Instant::now();
-        let answered = match request.entries.last().map(|entry| entry.log_id) {
+        let result = match request.entries.last().map(|entry| entry.log_id) {
             Some(last) => link.in_flight.send(link, &request, last).await,
-            // Without entries it asks whether we lead at this moment, which no earlier answer tells.
-            None => match link.log.append(wire::append(link.route(), &request)).await {
-                Ok(response) => wire::appended_from(response.get_ref()).map_err(Failed::from),
+            // A request without entries confirms current leadership, so it cannot reuse an earlier call's
+            // response.
+            None => match link.log.append(wire::encode_append_request(link.route(), &request)).await {
+                Ok(response) => wire::decode_append_response(response.get_ref()).map_err(CallError::from),
                 Err(status) => Err(status.into()),
             },
         };
-        let response = answered.map_err(|error| error.of(link))?;
+        let response = result.map_err(|error| error.into_rpc_error(link))?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            link.follows(sent_at);
+            link.record_ack(sent_at);
         }
         Ok(response)
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
-        if request.vote.leader_id.term == FOUNDING_TERM {
+        if request.vote.leader_id.term == BOOTSTRAP_TERM {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
         let link = self.link()?;
-        let answered = link.log.vote(wire::vote(link.route(), &request)).await;
-        let response = answered.map_err(|status| Failed::from(status).of(link))?.into_inner();
-        wire::voted_from(&response).map_err(|error| Failed::from(error).of(link))
+        let result = link.log.vote(wire::encode_vote_request(link.route(), &request)).await;
+        let response = result.map_err(|status| CallError::from(status).into_rpc_error(link))?.into_inner();
+        wire::decode_vote_response(&response).map_err(|error| CallError::from(error).into_rpc_error(link))
     }
 
     async fn full_snapshot(
@@ -112,8 +114,8 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
             sent = crate::raft::snapshot::send::send(&link, vote, &snapshot.meta, &snapshot.snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    let reason = any(&error).to_string();
-                    tracing::warn!(peer = link.peer.name, reason, "a snapshot could not be sent");
+                    let reason = to_any_error(&error).to_string();
+                    tracing::warn!(peer = link.peer.name, reason, "cannot send a snapshot");
                     Err(StreamingError::Unreachable(Unreachable::new(&error)))
                 }
             },
@@ -121,44 +123,44 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(pauses())
+        Backoff::new(backoff_delays())
     }
 }
 
-/// The pauses between tries to reach a server, for ever.
-fn pauses() -> impl Iterator<Item = Duration> {
+/// Returns the endless sequence of retry delays for an unreachable server.
+fn backoff_delays() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)))
 }
 
-/// Why a message has no answer.
+/// A failed Raft RPC.
 #[derive(Debug)]
-enum Failed {
-    /// The connection or the other server failed: a reason to wait a moment.
-    Call(Box<Status>),
-    /// The answer cannot be read.
-    Answer(DecodeError),
+enum CallError {
+    /// The connection or the other server failed. Triggers a backoff.
+    Transport(Box<Status>),
+    /// The response cannot be decoded.
+    Decode(DecodeError),
 }
 
-impl From<Status> for Failed {
+impl From<Status> for CallError {
     fn from(status: Status) -> Self {
-        Failed::Call(Box::new(status))
+        CallError::Transport(Box::new(status))
     }
 }
 
-impl From<DecodeError> for Failed {
+impl From<DecodeError> for CallError {
     fn from(error: DecodeError) -> Self {
-        Failed::Answer(error)
+        CallError::Decode(error)
     }
 }
 
-impl Failed {
-    fn of(self, link: &Link) -> RpcError {
+impl CallError {
+    fn into_rpc_error(self, link: &Link) -> RpcError {
         match self {
-            Failed::Call(status) => {
-                link.note(&status);
+            CallError::Transport(status) => {
+                link.log_rejection(&status);
                 RPCError::Unreachable(Unreachable::new(&*status))
             }
-            Failed::Answer(error) => RPCError::Network(NetworkError::new(&any(&error))),
+            CallError::Decode(error) => RPCError::Network(NetworkError::new(&to_any_error(&error))),
         }
     }
 }
@@ -168,8 +170,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_and_stay_bounded() {
-        let pauses: Vec<_> = pauses().take(6).map(|pause| pause.as_millis()).collect();
+    fn backoff_grows_and_is_bounded() {
+        let pauses: Vec<_> = backoff_delays().take(6).map(|pause| pause.as_millis()).collect();
         assert_eq!(pauses, [50, 100, 200, 400, 400, 400]);
     }
 }

@@ -13,18 +13,17 @@ use crate::raft::codec;
 use crate::raft::election::Elections;
 use crate::raft::election::leader_contact::LeaderContact;
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::any;
+use crate::raft::fsm::applier::to_any_error;
 use crate::raft::snapshot::Snapshots;
-use crate::raft::snapshot::receive::{Incoming, Refusal};
+use crate::raft::snapshot::receive::{Incoming, ReceiveError};
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
-use crate::raft::transport::route::Own;
+use crate::raft::transport::route::LocalRoute;
 use crate::raft::transport::wire;
 use crate::raft::types::{Raft, SnapshotFile, Vote};
 
-/// The gRPC service for other servers. It needs no token of a person: whoever puts it on a port sees to it that only servers
-/// reach it.
+/// The Raft gRPC service. It does no authentication, so the caller must restrict it to servers.
 pub struct Service<M: Fsm> {
-    pub(super) own: Own,
+    pub(super) own: LocalRoute,
     pub(super) raft: Raft<M>,
     pub(super) contact: LeaderContact,
     pub(super) elections: Elections<M>,
@@ -51,7 +50,7 @@ impl<M: Fsm> fmt::Debug for Service<M> {
 
 impl<M: Fsm> Service<M> {
     pub(crate) fn new(
-        own: Own,
+        own: LocalRoute,
         raft: Raft<M>,
         contact: LeaderContact,
         elections: Elections<M>,
@@ -60,98 +59,111 @@ impl<M: Fsm> Service<M> {
         Self { own, raft, contact, elections, incoming: Arc::new(Incoming::new(snapshots)) }
     }
 
-    /// Returns it with the limits of messages between servers.
+    /// Wraps the service with the message size limits for Raft.
     pub(crate) fn into_server(self) -> RaftServer<Self> {
         RaftServer::new(self)
             .max_decoding_message_size(RAFT_MESSAGE_BYTES)
             .max_encoding_message_size(RAFT_MESSAGE_BYTES)
     }
 
-    /// Returns who sent a message that is meant for us.
+    /// Checks a message's routing header and returns the sender's id.
     fn accept(&self, route: Option<&v1::Route>) -> Result<u64, Status> {
         self.own.accept(route).map_err(|misdirected| Status::failed_precondition(misdirected.to_string()))
     }
 
-    /// The newest vote that this server has seen, as far as is known without asking the core, which may wait for its disk.
-    fn seen(&self) -> Vote {
+    /// Returns the latest known vote. Reads it from the metrics, because openraft's main task may be blocked
+    /// on the disk.
+    fn current_vote(&self) -> Vote {
         self.raft.server_metrics().borrow().vote
     }
 
-    /// Takes a leader's message for a sign of life, unless we know of a newer one.
-    fn hear(&self, vote: &Vote) {
-        if vote.committed && *vote >= self.seen() {
-            self.contact.leader();
+    /// Records contact with the leader of `vote`, unless a newer vote is known.
+    fn record_leader_contact(&self, vote: &Vote) {
+        if vote.committed && *vote >= self.current_vote() {
+            self.contact.record_contact();
         }
     }
 
-    async fn install(&self, id: u64) -> Result<v1::RaftInstalled, Status> {
-        let received = self.incoming.finish(id).await.map_err(refused)?;
-        // Whatever becomes of it, the next announcement begins a new file.
+    async fn install(&self, id: u64) -> Result<v1::InstallSnapshotResponse, Status> {
+        let received = self.incoming.finish(id).await.map_err(receive_status)?;
+        // The next transfer starts a new file, whether or not this installation succeeds.
         let (meta, vote, path) = (received.meta.clone(), received.vote, received.path.clone());
         let snapshot = Snapshot { meta, snapshot: Box::new(SnapshotFile { path }) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(|fatal| stopping(&fatal))?;
-        self.hear(&vote);
-        Ok(v1::RaftInstalled { vote: codec::encode_vote(&installed.vote) })
+        self.record_leader_contact(&vote);
+        Ok(v1::InstallSnapshotResponse { vote: codec::encode_vote(&installed.vote) })
     }
 }
 
 #[tonic::async_trait]
 impl<M: Fsm> v1::raft_server::Raft for Service<M> {
-    async fn append(&self, request: Request<v1::RaftAppend>) -> Result<Response<v1::RaftAppended>, Status> {
+    async fn append(
+        &self,
+        request: Request<v1::AppendRequest>,
+    ) -> Result<Response<v1::AppendResponse>, Status> {
         let request = request.into_inner();
         self.accept(request.route.as_ref())?;
-        let request = wire::append_from::<M>(request).map_err(|error| unreadable(&error))?;
+        let request = wire::decode_append_request::<M>(request).map_err(|error| decode_status(&error))?;
         let vote = request.vote;
-        // On arrival, too: a slow disk must not look like a silent leader.
-        self.hear(&vote);
-        let answer = self.raft.append_entries(request).await.map_err(|error| stopping(&error))?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.contact.leader();
+        // Record the contact before appending as well, so that a slow local disk does not trigger an
+        // election.
+        self.record_leader_contact(&vote);
+        let response = self.raft.append_entries(request).await.map_err(|error| stopping(&error))?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.contact.record_contact();
         }
-        Ok(Response::new(wire::appended(&answer)))
+        Ok(Response::new(wire::encode_append_response(&response)))
     }
 
-    async fn vote(&self, request: Request<v1::RaftVote>) -> Result<Response<v1::RaftVoted>, Status> {
+    async fn vote(&self, request: Request<v1::VoteRequest>) -> Result<Response<v1::VoteResponse>, Status> {
         let request = request.into_inner();
         let candidate = self.accept(request.route.as_ref())?;
-        let request = wire::vote_from(&request).map_err(|error| unreadable(&error))?;
-        let answer = self.raft.vote(request).await.map_err(|error| stopping(&error))?;
-        if answer.vote_granted {
-            self.contact.voted(candidate, self.elections.vote_within());
+        let request = wire::decode_vote_request(&request).map_err(|error| decode_status(&error))?;
+        let response = self.raft.vote(request).await.map_err(|error| stopping(&error))?;
+        if response.vote_granted {
+            self.contact.record_vote(candidate, self.elections.vote_timeout());
         }
-        Ok(Response::new(wire::voted(&answer)))
+        Ok(Response::new(wire::encode_vote_response(&response)))
     }
 
     async fn pre_vote(
         &self,
-        request: Request<v1::RaftPreVote>,
-    ) -> Result<Response<v1::RaftPreVoted>, Status> {
+        request: Request<v1::PreVoteRequest>,
+    ) -> Result<Response<v1::PreVoteResponse>, Status> {
         let request = request.into_inner();
         let candidate = self.accept(request.route.as_ref())?;
-        let its_log = codec::decode_mark(&request.last_log).map_err(|error| unreadable(&error))?;
-        let result = self.elections.answer(candidate, its_log).await.map_err(|fatal| stopping(&fatal))?;
-        let follows = self.seen().leader_id.node_id;
-        Ok(Response::new(v1::RaftPreVoted { result: result.into(), follows }))
+        let candidate_log = codec::decode_mark(&request.last_log).map_err(|error| decode_status(&error))?;
+        let result = self
+            .elections
+            .handle_pre_vote(candidate, candidate_log)
+            .await
+            .map_err(|fatal| stopping(&fatal))?;
+        let follows = self.current_vote().leader_id.node_id;
+        Ok(Response::new(v1::PreVoteResponse { result: result.into(), follows }))
     }
 
     async fn begin_snapshot(
         &self,
-        request: Request<v1::RaftSnapshot>,
-    ) -> Result<Response<v1::RaftSnapshotBegun>, Status> {
+        request: Request<v1::BeginSnapshotRequest>,
+    ) -> Result<Response<v1::BeginSnapshotResponse>, Status> {
         let request = request.into_inner();
         self.accept(request.route.as_ref())?;
-        let vote = codec::decode_vote(&request.vote).map_err(|error| unreadable(&error))?;
-        let meta = codec::decode_snapshot_meta(&request.meta).map_err(|error| unreadable(&error))?;
-        let seen = self.seen();
+        let vote = codec::decode_vote(&request.vote).map_err(|error| decode_status(&error))?;
+        let meta = codec::decode_snapshot_meta(&request.meta).map_err(|error| decode_status(&error))?;
+        let current_vote = self.current_vote();
         let applied = self.raft.data_metrics().borrow().last_applied;
-        let known = meta.last_log_id <= applied;
-        let mut begun =
-            v1::RaftSnapshotBegun { vote: codec::encode_vote(&seen), known, ..Default::default() };
-        if known || seen > vote {
+        let already_applied = meta.last_log_id <= applied;
+        let mut begun = v1::BeginSnapshotResponse {
+            vote: codec::encode_vote(&current_vote),
+            already_applied,
+            ..Default::default()
+        };
+        if already_applied || current_vote > vote {
             return Ok(Response::new(begun));
         }
-        let transfer = self.incoming.begin(request.meta, meta, vote, request.bytes).await.map_err(refused)?;
+        let transfer =
+            self.incoming.begin(request.meta, meta, vote, request.bytes).await.map_err(receive_status)?;
         (begun.transfer, begun.offset) = transfer;
         Ok(Response::new(begun))
     }
@@ -159,10 +171,10 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
     async fn snapshot(
         &self,
         request: Request<Streaming<v1::RaftChunk>>,
-    ) -> Result<Response<v1::RaftInstalled>, Status> {
+    ) -> Result<Response<v1::InstallSnapshotResponse>, Status> {
         let mut chunks = request.into_inner();
         let mut transfer = None;
-        // What arrived before a stream broke stays: the next one goes on from there.
+        // If the stream breaks, the received chunks are kept and the next stream resumes after them.
         while let Some(chunk) = chunks.message().await? {
             let id = match transfer {
                 Some(id) => id,
@@ -171,47 +183,48 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
                     *transfer.insert(chunk.transfer)
                 }
             };
-            let vote = self.incoming.write(id, chunk.offset, chunk.data).await.map_err(refused)?;
-            self.hear(&vote);
+            let vote = self.incoming.write(id, chunk.offset, chunk.data).await.map_err(receive_status)?;
+            self.record_leader_contact(&vote);
         }
-        let id = transfer.ok_or_else(|| Status::invalid_argument("the stream held no chunk"))?;
-        // Beside this call: it must come to an end even though the caller goes away.
+        let id = transfer.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
+        // Spawn a task, so that the installation finishes even if the caller disconnects.
         let service = self.clone();
         let installed = tokio::spawn(async move { service.install(id).await }).await;
         let installed = installed.map_err(|_| Status::internal("the installation of a snapshot panicked"))?;
         Ok(Response::new(installed?))
     }
 
-    async fn take_over(
+    async fn timeout_now(
         &self,
-        request: Request<v1::RaftTakeOver>,
-    ) -> Result<Response<v1::RaftTakenOver>, Status> {
+        request: Request<v1::TimeoutNowRequest>,
+    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
         let request = request.into_inner();
         let from = self.accept(request.route.as_ref())?;
-        let vote: Vote = codec::decode_vote(&request.vote).map_err(|error| unreadable(&error))?;
-        let stands = vote == self.seen() && vote == Vote::new_committed(vote.leader_id.term, from);
-        if stands {
+        let vote: Vote = codec::decode_vote(&request.vote).map_err(|error| decode_status(&error))?;
+        let campaigning =
+            vote == self.current_vote() && vote == Vote::new_committed(vote.leader_id.term, from);
+        if campaigning {
             let elections = self.elections.clone();
-            tokio::spawn(async move { elections.take_over(from).await });
+            tokio::spawn(async move { elections.accept_transfer(from).await });
         }
-        Ok(Response::new(v1::RaftTakenOver { stands }))
+        Ok(Response::new(v1::TimeoutNowResponse { campaigning }))
     }
 }
 
-fn unreadable(error: &codec::DecodeError) -> Status {
-    Status::failed_precondition(format!("the message cannot be read: {}", any(error)))
+fn decode_status(error: &codec::DecodeError) -> Status {
+    Status::failed_precondition(format!("cannot decode the message: {}", to_any_error(error)))
 }
 
-/// The core answers with an error only when it has ended.
+/// openraft returns an error only after it has stopped.
 fn stopping(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::unavailable(format!("the server is stopping: {error}"))
 }
 
-fn refused(refusal: Refusal) -> Status {
-    let said = any(&refusal).to_string();
-    match refusal {
-        Refusal::Superseded | Refusal::Busy | Refusal::Gap { .. } => Status::aborted(said),
-        Refusal::Damaged(_) => Status::data_loss(said),
-        Refusal::NoRoom { .. } | Refusal::Write(_) => Status::resource_exhausted(said),
+fn receive_status(error: ReceiveError) -> Status {
+    let message = to_any_error(&error).to_string();
+    match error {
+        ReceiveError::Superseded | ReceiveError::Busy | ReceiveError::Gap { .. } => Status::aborted(message),
+        ReceiveError::Damaged(_) => Status::data_loss(message),
+        ReceiveError::NoSpace { .. } | ReceiveError::Write(_) => Status::resource_exhausted(message),
     }
 }

@@ -3,22 +3,22 @@
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use proto::wire::v1;
-use server_core::membership::election::Place;
+use server_core::membership::election::LogPosition;
 
 use crate::raft::codec::{self, DecodeError};
 use crate::raft::fsm::Fsm;
 use crate::raft::types::{LogId, TypeConfig};
 
-/// As the pure decisions name it.
-pub(crate) fn place(id: LogId) -> Place {
-    Place { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
+/// Converts a log id to the position type that the election rules use.
+pub(crate) fn log_position(id: LogId) -> LogPosition {
+    LogPosition { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }
 
-pub(crate) fn append<M: Fsm>(
+pub(crate) fn encode_append_request<M: Fsm>(
     route: v1::Route,
     request: &AppendEntriesRequest<TypeConfig<M>>,
-) -> v1::RaftAppend {
-    v1::RaftAppend {
+) -> v1::AppendRequest {
+    v1::AppendRequest {
         route: Some(route),
         vote: codec::encode_vote(&request.vote),
         previous: codec::encode_mark(request.prev_log_id),
@@ -27,8 +27,8 @@ pub(crate) fn append<M: Fsm>(
     }
 }
 
-pub(crate) fn append_from<M: Fsm>(
-    request: v1::RaftAppend,
+pub(crate) fn decode_append_request<M: Fsm>(
+    request: v1::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig<M>>, DecodeError> {
     Ok(AppendEntriesRequest {
         vote: codec::decode_vote(&request.vote)?,
@@ -38,20 +38,22 @@ pub(crate) fn append_from<M: Fsm>(
     })
 }
 
-pub(crate) fn appended(response: &AppendEntriesResponse<u64>) -> v1::RaftAppended {
+pub(crate) fn encode_append_response(response: &AppendEntriesResponse<u64>) -> v1::AppendResponse {
     use v1::RaftAppendResult as Is;
     let (result, vote) = match response {
-        // We never say that a part was written, and openraft's own side does not either.
+        // A follower never returns `PartialSuccess`, so the wire format has no value for it.
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
             (Is::Success, Bytes::new())
         }
         AppendEntriesResponse::Conflict => (Is::Conflict, Bytes::new()),
         AppendEntriesResponse::HigherVote(vote) => (Is::HigherVote, codec::encode_vote(vote)),
     };
-    v1::RaftAppended { result: result.into(), vote }
+    v1::AppendResponse { result: result.into(), vote }
 }
 
-pub(crate) fn appended_from(response: &v1::RaftAppended) -> Result<AppendEntriesResponse<u64>, DecodeError> {
+pub(crate) fn decode_append_response(
+    response: &v1::AppendResponse,
+) -> Result<AppendEntriesResponse<u64>, DecodeError> {
     match response.result() {
         v1::RaftAppendResult::Success => Ok(AppendEntriesResponse::Success),
         v1::RaftAppendResult::Conflict => Ok(AppendEntriesResponse::Conflict),
@@ -62,28 +64,28 @@ pub(crate) fn appended_from(response: &v1::RaftAppended) -> Result<AppendEntries
     }
 }
 
-pub(crate) fn vote(route: v1::Route, request: &VoteRequest<u64>) -> v1::RaftVote {
-    v1::RaftVote {
+pub(crate) fn encode_vote_request(route: v1::Route, request: &VoteRequest<u64>) -> v1::VoteRequest {
+    v1::VoteRequest {
         route: Some(route),
         vote: codec::encode_vote(&request.vote),
         last_log: codec::encode_mark(request.last_log_id),
     }
 }
 
-pub(crate) fn vote_from(request: &v1::RaftVote) -> Result<VoteRequest<u64>, DecodeError> {
+pub(crate) fn decode_vote_request(request: &v1::VoteRequest) -> Result<VoteRequest<u64>, DecodeError> {
     let last_log = codec::decode_mark(&request.last_log)?;
     Ok(VoteRequest::new(codec::decode_vote(&request.vote)?, last_log))
 }
 
-pub(crate) fn voted(response: &VoteResponse<u64>) -> v1::RaftVoted {
-    v1::RaftVoted {
+pub(crate) fn encode_vote_response(response: &VoteResponse<u64>) -> v1::VoteResponse {
+    v1::VoteResponse {
         vote: codec::encode_vote(&response.vote),
         granted: response.vote_granted,
         last_log: codec::encode_mark(response.last_log_id),
     }
 }
 
-pub(crate) fn voted_from(response: &v1::RaftVoted) -> Result<VoteResponse<u64>, DecodeError> {
+pub(crate) fn decode_vote_response(response: &v1::VoteResponse) -> Result<VoteResponse<u64>, DecodeError> {
     let last_log = codec::decode_mark(&response.last_log)?;
     Ok(VoteResponse::new(codec::decode_vote(&response.vote)?, last_log, response.granted))
 }
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back() {
+    fn messages_round_trip() {
         let entry = Entry::<Adder> {
             log_id: id(2, 8),
             payload: EntryPayload::Normal(Batch::new(vec![add(1), Bytes::new()])),
@@ -112,7 +114,8 @@ mod tests {
             entries: vec![entry],
             leader_commit: None,
         };
-        let back = append_from::<Adder>(append(v1::Route::default(), &request)).unwrap();
+        let back =
+            decode_append_request::<Adder>(encode_append_request(v1::Route::default(), &request)).unwrap();
         assert_eq!((back.vote, back.prev_log_id, back.leader_commit), (request.vote, Some(id(2, 7)), None));
         assert_eq!(back.entries, request.entries);
         let answers = [
@@ -120,18 +123,21 @@ mod tests {
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(Vote::new(3, 6)),
         ];
-        for answer in answers {
-            assert_eq!(appended_from(&appended(&answer)).unwrap(), answer);
+        for response in answers {
+            assert_eq!(decode_append_response(&encode_append_response(&response)).unwrap(), response);
         }
         let request = VoteRequest::new(Vote::new(4, 6), Some(id(2, 8)));
-        assert_eq!(vote_from(&vote(v1::Route::default(), &request)).unwrap(), request);
+        assert_eq!(
+            decode_vote_request(&encode_vote_request(v1::Route::default(), &request)).unwrap(),
+            request
+        );
         let response = VoteResponse::new(Vote::new(4, 6), None, true);
-        assert_eq!(voted_from(&voted(&response)).unwrap(), response);
+        assert_eq!(decode_vote_response(&encode_vote_response(&response)).unwrap(), response);
     }
 
     #[test]
-    fn an_answer_that_says_nothing_is_none() {
-        assert!(appended_from(&v1::RaftAppended::default()).is_err());
-        assert!(vote_from(&v1::RaftVote::default()).is_err());
+    fn empty_messages_fail_to_decode() {
+        assert!(decode_append_response(&v1::AppendResponse::default()).is_err());
+        assert!(decode_vote_request(&v1::VoteRequest::default()).is_err());
     }
 }

@@ -13,9 +13,9 @@ use crate::sessions::LogsSpec;
 use crate::sessions::testing::{self, Agent, Connector};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(600);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server on a directory of its own.
+/// A server with its own temporary data directory.
 struct PlainServer {
     dir: tempfile::TempDir,
     server: Handle,
@@ -24,10 +24,10 @@ struct PlainServer {
 impl PlainServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let served = Self { server: serve_at(dir.path()).await, dir };
+        let fixture = Self { server: serve_at(dir.path()).await, dir };
         // Wait for the first command, so that it does not interleave with those of the test.
-        served.until("it leads", |state| state.reign.is_some()).await;
-        served
+        fixture.until("the server is the leader", |state| state.leader_epoch.is_some()).await;
+        fixture
     }
 
     async fn restart(self) -> Self {
@@ -37,12 +37,12 @@ impl PlainServer {
         Self { dir, server }
     }
 
-    fn door(&self) -> Connector {
+    fn connector(&self) -> Connector {
         Connector { addr: self.server.addr(), token: self.server.token().to_owned() }
     }
 
     async fn agent(&self, number: u64) -> Agent {
-        Agent::register(&self.door(), node_identity(number), vec![]).await.expect("it may register")
+        Agent::register(&self.connector(), node_identity(number), vec![]).await.expect("the agent registers")
     }
 
     async fn put(&self, name: &str, count: u32) -> Revision {
@@ -57,18 +57,21 @@ impl PlainServer {
         self.server.cluster().snapshot()
     }
 
-    /// Waits until the state is so; says what it was when the time is over.
-    async fn until(&self, what: &str, is_so: impl Fn(&State) -> bool) {
+    /// Waits until the state satisfies a predicate. Panics with the nodes and allocations on timeout.
+    async fn until(&self, description: &str, predicate: impl Fn(&State) -> bool) {
         let mut revisions = self.server.cluster().revisions();
         let reached = async {
-            while !is_so(&self.state()) {
-                revisions.changed().await.expect("the server lives");
+            while !predicate(&self.state()) {
+                revisions.changed().await.expect("the server is running");
             }
         };
-        if tokio::time::timeout(PATIENCE, reached).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, reached).await.is_err() {
             let state = self.state();
             let allocs: Vec<_> = state.allocs.iter().map(|(_, alloc)| alloc).collect();
-            panic!("not in time: {what}; nodes: {:?}; allocations: {allocs:?}", state.nodes);
+            panic!(
+                "timed out waiting until {description}; nodes: {:?}; allocations: {allocs:?}",
+                state.nodes
+            );
         }
     }
 }
@@ -80,9 +83,9 @@ async fn serve_at(dir: &std::path::Path) -> Handle {
     let overrides = Overrides { heartbeat: Some(millis(100)), node_timeout: Some(NODE_TIMEOUT) };
     let config = Config { timings, overrides, ..Config::new(dir, "s1", listener) };
     let server = start(config).await.expect("the server starts");
-    let mut reigns = server.cluster().reigns();
-    let leads = tokio::time::timeout(PATIENCE, reigns.wait_for(Option::is_some));
-    leads.await.expect("it leads in time").expect("it lives");
+    let mut epochs = server.cluster().leader_epochs();
+    let leads = tokio::time::timeout(TIMEOUT, epochs.wait_for(Option::is_some));
+    leads.await.expect("the server becomes the leader in time").expect("the server is running");
     server
 }
 
@@ -102,313 +105,328 @@ fn key(name: &str) -> JobKey {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_is_placed_on_all_nodes_and_their_agents_are_told() {
-    let served = PlainServer::start().await;
-    let (mut one, mut two) = (served.agent(1).await, served.agent(2).await);
-    assert!(one.to_run().is_empty(), "nothing is wanted yet");
-    let revision = served.put("web", 3).await;
-    let considered = served.server.cluster().considered(&key("web"), revision, Duration::from_secs(1)).await;
-    let state = considered.expect("placed within a second");
+async fn job_is_placed_and_assigned_to_agents() {
+    let fixture = PlainServer::start().await;
+    let (mut one, mut two) = (fixture.agent(1).await, fixture.agent(2).await);
+    assert!(one.to_run().is_empty(), "nothing is assigned yet");
+    let revision = fixture.put("web", 3).await;
+    let evaluated =
+        fixture.server.cluster().wait_until_evaluated(&key("web"), revision, Duration::from_secs(1)).await;
+    let state = evaluated.expect("placed within a second");
     let placed = active(&state);
     assert_eq!(placed.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [0, 1, 2]);
     let on = |agent: &Agent| placed.iter().filter(|(_, node)| *node == agent.identity.id).count();
     assert!(on(&one) > 0 && on(&two) > 0, "spread over both: {placed:?}");
     for agent in [&mut one, &mut two] {
-        let wanted = placed.iter().filter(|(_, node)| *node == agent.identity.id).count();
-        agent.hear_until("everything placed here is ordered", |agent| agent.to_run().len() == wanted).await;
-        let spec = agent.orders.values().next().and_then(|order| order.spec.clone()).expect("RUN has a spec");
+        let expected = placed.iter().filter(|(_, node)| *node == agent.identity.id).count();
+        agent
+            .receive_until("the node's allocations are assigned", |agent| agent.to_run().len() == expected)
+            .await;
+        let spec =
+            agent.assignments.values().next().and_then(|order| order.spec.clone()).expect("RUN has a spec");
         assert_eq!((spec.job.as_str(), spec.group.as_str(), spec.version), ("web", "web", 1));
         assert_eq!(
             spec.spec.map(|group| proto::wire::job::group_from_wire(group).unwrap().tasks.len()),
             Some(1)
         );
     }
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_asks_for_turns_of_its_own_allocations_alone() {
-    let served = PlainServer::start().await;
-    let (one, _two) = (served.agent(1).await, served.agent(2).await);
-    served.put("web", 2).await;
-    served.until("both are placed", |state| active(state).len() == 2).await;
-    let state = served.state();
+async fn agent_can_request_restarts_only_for_its_own_allocations() {
+    let fixture = PlainServer::start().await;
+    let (one, _two) = (fixture.agent(1).await, fixture.agent(2).await);
+    fixture.put("web", 2).await;
+    fixture.until("both are placed", |state| active(state).len() == 2).await;
+    let state = fixture.state();
     let all = state.allocs.iter().map(|(_, alloc)| alloc);
     let (own, foreign): (Vec<_>, Vec<_>) = all.partition(|alloc| alloc.node == one.identity.id);
     assert_eq!((own.len(), foreign.len()), (1, 1));
     let alloc_ids = vec![foreign[0].id.0, own[0].id.0];
-    one.send(agent_message::Kind::Stale(v1::Stale { alloc_ids })).await;
-    let mut waiting = served.server.hub().turns().watch();
-    let waiting = tokio::time::timeout(PATIENCE, waiting.wait_for(|all| !all.is_empty())).await;
-    let waiting = waiting.expect("it is heard").expect("the server lives").clone();
-    let said: Vec<_> = waiting.values().map(|(_, stale)| stale.clone()).collect();
-    assert_eq!(said, [[own[0].id].into()]);
-    served.server.stop().await;
+    one.send(agent_message::Kind::PendingRestarts(v1::PendingRestarts { alloc_ids })).await;
+    let mut waiting = fixture.server.hub().pending_restarts().watch();
+    let waiting = tokio::time::timeout(TIMEOUT, waiting.wait_for(|all| !all.is_empty())).await;
+    let waiting = waiting.expect("the request arrives").expect("the server is running").clone();
+    let reported: Vec<_> = waiting.values().map(|(_, stale)| stale.clone()).collect();
+    assert_eq!(reported, [[own[0].id].into()]);
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_report_is_in_the_state() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    served.put("web", 2).await;
-    agent.hear_until("both are ordered", |agent| agent.to_run().len() == 2).await;
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    fixture.put("web", 2).await;
+    agent.receive_until("both are assigned", |agent| agent.to_run().len() == 2).await;
     let ids = agent.to_run();
     let batch = agent.report(&ids, AllocState::Running).await;
-    agent.hear_until("the batch is acknowledged", |agent| agent.acks.contains(&batch)).await;
+    agent.receive_until("the batch is acknowledged", |agent| agent.acks.contains(&batch)).await;
     let running =
         |state: &State| state.allocs.iter().filter(|(_, alloc)| alloc.state == AllocState::Running).count();
-    assert_eq!(running(&served.state()), 2, "acknowledged after it was applied");
-    served
-        .until("both are believed healthy", |state| state.allocs.iter().all(|(_, alloc)| alloc.healthy))
+    assert_eq!(running(&fixture.state()), 2, "acknowledged after it was applied");
+    fixture
+        .until("both are marked healthy", |state| state.allocs.iter().all(|(_, alloc)| alloc.healthy))
         .await;
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_job_is_ordered_to_end_and_its_end_is_released() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    served.put("web", 1).await;
-    agent.hear_until("it is ordered", |agent| agent.to_run().len() == 1).await;
+async fn stopped_allocation_is_released_after_it_exits() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    fixture.put("web", 1).await;
+    agent.receive_until("the allocation is assigned", |agent| agent.to_run().len() == 1).await;
     let ids = agent.to_run();
     agent.report(&ids, AllocState::Running).await;
     let stop = Kind::StopJob { key: key("web"), purge: false };
-    served.server.cluster().write("test", RequestId::default(), stop).await.unwrap();
-    agent.hear_until("an order to stop", |agent| agent.to_stop() == ids).await;
+    fixture.server.cluster().write("test", RequestId::default(), stop).await.unwrap();
+    agent.receive_until("the stop is requested", |agent| agent.to_stop() == ids).await;
     agent.report(&ids, AllocState::Stopped).await;
-    agent.hear_until("it may be forgotten", |agent| agent.released == ids).await;
-    // The agent has not heard that and says it again.
+    agent.receive_until("the allocation is released", |agent| agent.released == ids).await;
+    // Simulate an agent that missed the release and reports again.
     agent.report(&ids, AllocState::Stopped).await;
-    agent.hear_until("told again", |agent| agent.released.len() == 2).await;
-    served.server.stop().await;
+    agent.receive_until("the allocation is released again", |agent| agent.released.len() == 2).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newer_session_of_a_node_takes_the_place_of_the_older() {
-    let served = PlainServer::start().await;
-    let mut older = served.agent(1).await;
-    let mut newer = served.agent(1).await;
-    assert!(older.hear_the_end().await.message().contains("newer session"), "the older one is closed");
-    served.put("web", 1).await;
-    newer.hear_until("the newer one is told", |agent| agent.to_run().len() == 1).await;
-    assert_eq!(served.server.hub().connected(), 1);
-    served.server.stop().await;
+async fn newer_session_replaces_the_older() {
+    let fixture = PlainServer::start().await;
+    let mut older = fixture.agent(1).await;
+    let mut newer = fixture.agent(1).await;
+    assert!(
+        older.receive_until_closed().await.message().contains("newer session"),
+        "the older one is closed"
+    );
+    fixture.put("web", 1).await;
+    newer.receive_until("the newer session gets the assignment", |agent| agent.to_run().len() == 1).await;
+    assert_eq!(fixture.server.hub().connected(), 1);
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_of_a_machine_is_refused() {
-    let served = PlainServer::start().await;
-    let _original = served.agent(1).await;
+    let fixture = PlainServer::start().await;
+    let _original = fixture.agent(1).await;
     let mut identity = node_identity(1);
     identity.machine_id = "another".into();
-    let refused = Agent::register(&served.door(), identity, vec![]).await.err().expect("refused");
+    let refused = Agent::register(&fixture.connector(), identity, vec![]).await.err().expect("refused");
     assert!(refused.message().contains("cloned VM"), "{refused}");
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_of_another_cluster_is_refused_before_it_is_known() {
-    let served = PlainServer::start().await;
-    let first = served.agent(1).await;
-    let ours = first.registered.position.expect("it has one");
-    let before = served.state().revision;
-    let theirs = v1::Position { incarnation: ours.incarnation ^ 1, ..ours };
+async fn agent_of_another_cluster_is_rejected_before_registration() {
+    let fixture = PlainServer::start().await;
+    let first = fixture.agent(1).await;
+    let ours = first.registered.position.expect("the registration has a position");
+    let before = fixture.state().revision;
+    let theirs = v1::Position { cluster_epoch: ours.cluster_epoch ^ 1, ..ours };
     for _ in 0..3 {
-        let refused = Agent::register_from(&served.door(), node_identity(2), vec![], Some(theirs)).await;
+        let refused =
+            Agent::register_from(&fixture.connector(), node_identity(2), vec![], Some(theirs)).await;
         let refused = proto::error::Error::from(&refused.err().expect("refused"));
         assert!(refused.message.contains("belongs to cluster"), "{}", refused.message);
-        assert!(refused.hint.contains("empty data folder"), "{}", refused.hint);
+        assert!(refused.hint.contains("empty data directory"), "{}", refused.hint);
     }
-    let state = served.state();
-    assert_eq!(state.nodes.len(), 1, "nothing is placed on it");
-    assert_eq!(state.revision, before, "and nothing is written for it");
-    Agent::register_from(&served.door(), node_identity(2), vec![], Some(ours))
+    let state = fixture.state();
+    assert_eq!(state.nodes.len(), 1, "the node is not registered");
+    assert_eq!(state.revision, before, "nothing is written to the log");
+    Agent::register_from(&fixture.connector(), node_identity(2), vec![], Some(ours))
         .await
-        .expect("it is one of ours");
+        .expect("an agent of this cluster registers");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_node_is_taken_for_lost_and_replaced_elsewhere() {
-    let served = PlainServer::start().await;
-    let (mut one, mut two) = (served.agent(1).await, served.agent(2).await);
-    served.put("web", 2).await;
-    one.hear_until("it has its share", |agent| agent.to_run().len() == 1).await;
-    let share = one.to_run();
-    one.report(&share, AllocState::Running).await;
-    one.fall_silent();
-    two.hear_until("it has everything", |agent| agent.to_run().len() == 2).await;
-    let end = one.hear_the_end().await;
+async fn node_without_heartbeats_is_lost_and_rescheduled() {
+    let fixture = PlainServer::start().await;
+    let (mut one, mut two) = (fixture.agent(1).await, fixture.agent(2).await);
+    fixture.put("web", 2).await;
+    one.receive_until("the first node has one allocation", |agent| agent.to_run().len() == 1).await;
+    let assigned = one.to_run();
+    one.report(&assigned, AllocState::Running).await;
+    one.stop_heartbeats();
+    two.receive_until("the second node has both allocations", |agent| agent.to_run().len() == 2).await;
+    let end = one.receive_until_closed().await;
     assert!(end.message().contains("register again"), "its session is closed: {end}");
-    let state = served.state();
+    let state = fixture.state();
     let down = state.nodes.get(&one.identity.id).map(|node| node.liveness);
     assert_eq!(down, Some(Liveness::Down));
     assert!(active(&state).iter().all(|(_, node)| *node == two.identity.id), "{:?}", active(&state));
-    // It comes back with what it still runs, which has been replaced.
-    let held = share.iter().map(|id| one.held(*id, AllocState::Running)).collect();
-    let mut back = Agent::register(&served.door(), one.identity.clone(), held).await.unwrap();
-    back.hear_until("what was replaced is ordered to stop", |agent| agent.to_stop() == share).await;
-    served.server.stop().await;
+    // The node returns, still running the allocation that was replaced.
+    let held = assigned.iter().map(|id| one.reported_alloc(*id, AllocState::Running)).collect();
+    let mut back = Agent::register(&fixture.connector(), one.identity.clone(), held).await.unwrap();
+    back.receive_until("the replaced allocation is stopped", |agent| agent.to_stop() == assigned).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_scheduler_goes_on_after_a_refused_plan() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    let reign = served.server.cluster().reign().expect("it leads");
-    // Somebody numbered a plan far ahead: the scheduler's own next ones come out of order and are refused.
-    let ahead = Plan { reign, seq: 1000, ..Plan::default() };
-    served.server.cluster().propose(Kind::ApplyPlan(ahead)).await.unwrap();
-    served.put("web", 1).await;
-    agent.hear_until("it is placed all the same", |agent| agent.to_run().len() == 1).await;
-    served.server.stop().await;
+async fn scheduler_continues_after_a_rejected_plan() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    let leader_epoch = fixture.server.cluster().leader_epoch().expect("the server is the leader");
+    // Apply a plan with a much higher sequence number, so that the scheduler's next plan is rejected as out
+    // of order.
+    let ahead = Plan { leader_epoch, seq: 1000, ..Plan::default() };
+    fixture.server.cluster().propose(Kind::ApplyPlan(ahead)).await.unwrap();
+    fixture.put("web", 1).await;
+    agent.receive_until("the allocation is still placed", |agent| agent.to_run().len() == 1).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_has_no_room_is_placed_when_a_node_comes() {
-    let served = PlainServer::start().await;
-    let revision = served.put("web", 2).await;
-    let considered = served.server.cluster().considered(&key("web"), revision, PATIENCE).await;
-    assert!(active(&considered.expect("looked at")).is_empty(), "there is no node");
-    let mut agent = served.agent(1).await;
-    agent.hear_until("everything comes here", |agent| agent.to_run().len() == 2).await;
-    served.server.stop().await;
+async fn unplaced_allocations_are_placed_when_a_node_registers() {
+    let fixture = PlainServer::start().await;
+    let revision = fixture.put("web", 2).await;
+    let evaluated = fixture.server.cluster().wait_until_evaluated(&key("web"), revision, TIMEOUT).await;
+    assert!(active(&evaluated.expect("the job is evaluated")).is_empty(), "there is no node");
+    let mut agent = fixture.agent(1).await;
+    agent.receive_until("both allocations are assigned", |agent| agent.to_run().len() == 2).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_set_that_is_larger_than_a_message_is_told_in_parts() {
-    let served = PlainServer::start().await;
+async fn large_desired_set_is_sent_in_parts() {
+    let fixture = PlainServer::start().await;
     let mut identity = node_identity(1);
     identity.capacity = proto::model::Resources { cpu_millis: 1_000_000, memory_bytes: 1 << 40 };
-    let mut agent = Agent::register(&served.door(), identity, vec![]).await.unwrap();
+    let mut agent = Agent::register(&fixture.connector(), identity, vec![]).await.unwrap();
     let mut large = job("web", 600);
     large.meta.insert("text".into(), "x".repeat(2000));
     let kind = Kind::PutJob { job: Box::new(large), expected: None, message: String::new() };
-    served.server.cluster().write("test", random_request_id(), kind).await.unwrap();
-    agent.hear_until("all are ordered", |agent| agent.to_run().len() == 600).await;
-    agent.orders.clear();
+    fixture.server.cluster().write("test", random_request_id(), kind).await.unwrap();
+    agent.receive_until("all are assigned", |agent| agent.to_run().len() == 600).await;
+    agent.assignments.clear();
     agent.send(agent_message::Kind::NeedComplete(v1::NeedComplete {})).await;
-    agent.hear_until("all are told again", |agent| agent.to_run().len() == 600).await;
-    served.server.stop().await;
+    agent.receive_until("all are sent again", |agent| agent.to_run().len() == 600).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_server_knows_everything_and_places_nothing_twice() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    served.put("web", 3).await;
-    agent.hear_until("all are ordered", |agent| agent.to_run().len() == 3).await;
+async fn restarted_server_keeps_state_and_places_nothing_twice() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    fixture.put("web", 3).await;
+    agent.receive_until("all are assigned", |agent| agent.to_run().len() == 3).await;
     let ids = agent.to_run();
     let batch = agent.report(&ids, AllocState::Running).await;
-    agent.hear_until("reported", |agent| agent.acks.contains(&batch)).await;
-    let (before, token) = (served.state(), served.server.token().to_owned());
-    let served = served.restart().await;
-    assert_eq!(served.server.token(), token);
-    served.until("it leads again", |state| state.reign != before.reign).await;
-    let held = ids.iter().map(|id| agent.held(*id, AllocState::Running)).collect();
-    let mut back = Agent::register(&served.door(), agent.identity.clone(), held).await.unwrap();
-    back.hear_until("the same are wanted", |agent| agent.to_run() == ids).await;
-    let revision = served.put("other", 1).await;
-    served.server.cluster().considered(&key("other"), revision, PATIENCE).await.expect("it schedules");
-    let state = served.state();
+    agent.receive_until("reported", |agent| agent.acks.contains(&batch)).await;
+    let (before, token) = (fixture.state(), fixture.server.token().to_owned());
+    let fixture = fixture.restart().await;
+    assert_eq!(fixture.server.token(), token);
+    fixture.until("a new leader epoch starts", |state| state.leader_epoch != before.leader_epoch).await;
+    let held = ids.iter().map(|id| agent.reported_alloc(*id, AllocState::Running)).collect();
+    let mut back = Agent::register(&fixture.connector(), agent.identity.clone(), held).await.unwrap();
+    back.receive_until("the same allocations are assigned", |agent| agent.to_run() == ids).await;
+    let revision = fixture.put("other", 1).await;
+    fixture
+        .server
+        .cluster()
+        .wait_until_evaluated(&key("other"), revision, TIMEOUT)
+        .await
+        .expect("the scheduler runs");
+    let state = fixture.state();
     assert_eq!(state.allocs.len(), 4, "three as before and one of the other job");
-    assert_eq!(state.incarnation, before.incarnation);
-    served.server.stop().await;
+    assert_eq!(state.cluster_epoch, before.cluster_epoch);
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_agent_runs_and_servers_have_forgotten_is_stopped_and_what_they_never_knew_is_kept() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    served.put("web", 2).await;
-    agent.hear_until("both are ordered", |agent| agent.to_run().len() == 2).await;
-    let mut forgotten = agent.held(agent.to_run()[0], AllocState::Running);
-    let unknown = agent.held(1_000_000, AllocState::Running);
-    let mut foreign = agent.held(agent.to_run()[1], AllocState::Running);
-    foreign.incarnation ^= 1;
-    // Another node's agent says that it runs them.
+async fn collected_allocations_are_stopped_and_unknown_ones_are_kept() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    fixture.put("web", 2).await;
+    agent.receive_until("both are assigned", |agent| agent.to_run().len() == 2).await;
+    let mut forgotten = agent.reported_alloc(agent.to_run()[0], AllocState::Running);
+    let unknown = agent.reported_alloc(1_000_000, AllocState::Running);
+    let mut foreign = agent.reported_alloc(agent.to_run()[1], AllocState::Running);
+    foreign.cluster_epoch ^= 1;
+    // Another node's agent reports that it runs these allocations.
     forgotten.status.as_mut().unwrap().id = 0;
     let held = vec![forgotten, unknown, foreign];
-    let other = Agent::register(&served.door(), node_identity(2), held).await.unwrap();
-    assert_eq!(other.to_stop(), [0], "only what was numbered in this life and is gone");
-    served.server.stop().await;
+    let other = Agent::register(&fixture.connector(), node_identity(2), held).await.unwrap();
+    assert_eq!(other.to_stop(), [0], "only the collected allocation of this cluster epoch is stopped");
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_asks_gets_the_complete_set_again() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    served.put("web", 1).await;
-    agent.hear_until("it is ordered", |agent| agent.to_run().len() == 1).await;
-    agent.orders.clear();
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    fixture.put("web", 1).await;
+    agent.receive_until("the allocation is assigned", |agent| agent.to_run().len() == 1).await;
+    agent.assignments.clear();
     agent.send(agent_message::Kind::NeedComplete(v1::NeedComplete {})).await;
-    agent.hear_until("it is told again", |agent| agent.to_run().len() == 1).await;
-    served.server.stop().await;
+    agent.receive_until("the allocation is sent again", |agent| agent.to_run().len() == 1).await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_does_not_read_is_disconnected() {
-    let served = PlainServer::start().await;
-    served.agent(1).await;
-    let agent = served.agent(1).await;
-    served.put("web", 30).await;
-    served.until("all are placed", |state| state.allocs.len() == 30).await;
+    let fixture = PlainServer::start().await;
+    fixture.agent(1).await;
+    let agent = fixture.agent(1).await;
+    fixture.put("web", 30).await;
+    fixture.until("all are placed", |state| state.allocs.len() == 30).await;
     let asking = async {
-        while served.server.hub().connected() > 0 {
+        while fixture.server.hub().connected() > 0 {
             agent.send(agent_message::Kind::NeedComplete(v1::NeedComplete {})).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.expect("its queue fills and it is sent away");
-    served.server.stop().await;
+    tokio::time::timeout(TIMEOUT, asking).await.expect("the agent is disconnected when its queue fills");
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_holds_more_output_than_a_command_may_register() {
-    let served = PlainServer::start().await;
-    let agent = served.agent(1).await;
+async fn agent_with_oversized_task_output_can_register() {
+    let fixture = PlainServer::start().await;
+    let agent = fixture.agent(1).await;
     let failed = |id: u64| {
-        let mut held = agent.held(id, AllocState::Failed);
-        let status = held.status.as_mut().expect("it has one");
-        let reason = proto::wire::status::reason_to_wire(&proto::model::EndReason::Exit(1));
-        let end = v1::TaskEnd { reason: Some(reason), tail: "x".repeat(4096), ..Default::default() };
-        status.tasks[0].last_end = Some(end);
+        let mut held = agent.reported_alloc(id, AllocState::Failed);
+        let status = held.status.as_mut().expect("the allocation has a status");
+        let reason = proto::wire::status::reason_to_wire(&proto::model::ExitReason::Exit(1));
+        let end = v1::TaskExit { reason: Some(reason), tail: "x".repeat(4096), ..Default::default() };
+        status.tasks[0].last_exit = Some(end);
         held
     };
     let held = (1_000_000..1_000_200).map(failed).collect();
-    let again = Agent::register(&served.door(), agent.identity.clone(), held).await;
+    let again = Agent::register(&fixture.connector(), agent.identity.clone(), held).await;
     assert!(again.is_ok(), "{:?}", again.err());
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_without_the_token_is_refused() {
-    let served = PlainServer::start().await;
-    let door = Connector { token: "0".repeat(32), ..served.door() };
-    let mut client = v1::agent_client::AgentClient::connect(format!("http://{}", door.addr)).await.unwrap();
-    let refused = client.session(door.request(tokio_stream::pending())).await.expect_err("refused");
+    let fixture = PlainServer::start().await;
+    let connector = Connector { token: "0".repeat(32), ..fixture.connector() };
+    let mut client =
+        v1::agent_client::AgentClient::connect(format!("http://{}", connector.addr)).await.unwrap();
+    let refused = client.session(connector.request(tokio_stream::pending())).await.expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_register_first_is_sent_away() {
-    let served = PlainServer::start().await;
-    let (up, mut down, _client) = testing::connect(&served.door()).await;
+async fn agent_must_register_first() {
+    let fixture = PlainServer::start().await;
+    let (up, mut down, _client) = testing::connect(&fixture.connector()).await;
     assert!(matches!(testing::next(&mut down).await, Ok(Some(server_message::Kind::Hello(_)))));
     testing::send(&up, agent_message::Kind::NeedComplete(v1::NeedComplete {})).await;
     let end = testing::next(&mut down).await.expect_err("refused");
-    assert!(end.message().contains("registers first"), "{end}");
-    let (up, mut down, _client) = testing::connect(&served.door()).await;
+    assert!(end.message().contains("must register first"), "{end}");
+    let (up, mut down, _client) = testing::connect(&fixture.connector()).await;
     assert!(matches!(testing::next(&mut down).await, Ok(Some(server_message::Kind::Hello(_)))));
     testing::send(&up, agent_message::Kind::Register(v1::Register::default())).await;
     let end = testing::next(&mut down).await.expect_err("refused");
     assert!(end.message().contains("wire version 0"), "{end}");
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn output_comes_on_a_connection_that_the_agent_dials() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
+async fn logs_arrive_on_a_reverse_connection() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
     let spec = LogsSpec {
         alloc: proto::ids::AllocId(7),
         task: "web".into(),
@@ -419,10 +437,10 @@ async fn output_comes_on_a_connection_that_the_agent_dials() {
         last: Some(Duration::from_secs(60)),
         since: None,
     };
-    let (hub, node) = (served.server.hub().clone(), agent.identity.id);
+    let (hub, node) = (fixture.server.hub().clone(), agent.identity.id);
     let reading = tokio::spawn(async move { hub.open_logs(node, spec).await });
-    agent.hear_until("it is asked", |agent| !agent.asked_for_logs.is_empty()).await;
-    let ask = agent.asked_for_logs[0].clone();
+    agent.receive_until("the log request arrives", |agent| !agent.log_requests.is_empty()).await;
+    let ask = agent.log_requests[0].clone();
     assert_eq!((ask.alloc_id, ask.task.as_str(), ask.stderr), (7, "web", true));
     assert_eq!((ask.tail, ask.last_ms), (Some(3), Some(60_000)));
     let (chunks, up) = tokio::sync::mpsc::channel(4);
@@ -431,20 +449,21 @@ async fn output_comes_on_a_connection_that_the_agent_dials() {
     chunks.send(chunk("one\n")).await.unwrap();
     chunks.send(chunk("two\n")).await.unwrap();
     let up = tokio_stream::wrappers::ReceiverStream::new(up);
-    let mut dialled = agent.client.clone().logs(agent.door.request(up)).await.unwrap().into_inner();
-    let mut output = reading.await.unwrap().expect("the agent dialled");
+    let mut dialed = agent.client.clone().logs(agent.connector.request(up)).await.unwrap().into_inner();
+    let mut output = reading.await.unwrap().expect("the agent connects");
     assert_eq!(output.recv().await.unwrap().data.as_ref(), b"one\n");
     assert_eq!(output.recv().await.unwrap().data.as_ref(), b"two\n");
     drop(output);
-    let end =
-        tokio::time::timeout(PATIENCE, dialled.message()).await.expect("the reader's end is the agent's");
+    let end = tokio::time::timeout(TIMEOUT, dialed.message())
+        .await
+        .expect("dropping the reader ends the agent's stream");
     assert!(matches!(end, Ok(None) | Err(_)), "{end:?}");
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_of_a_node_that_is_not_connected_is_unavailable() {
-    let served = PlainServer::start().await;
+    let fixture = PlainServer::start().await;
     let spec = LogsSpec {
         alloc: proto::ids::AllocId(7),
         task: "web".into(),
@@ -455,39 +474,41 @@ async fn output_of_a_node_that_is_not_connected_is_unavailable() {
         last: None,
         since: None,
     };
-    let error = served.server.hub().open_logs(NodeId(1), spec).await.expect_err("nobody is there");
+    let error = fixture.server.hub().open_logs(NodeId(1), spec).await.expect_err("the node is not connected");
     assert_eq!(error.kind, proto::error::Kind::Unavailable);
-    served.server.stop().await;
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_without_a_ticket_is_refused() {
-    let served = PlainServer::start().await;
-    let agent = served.agent(1).await;
+    let fixture = PlainServer::start().await;
+    let agent = fixture.agent(1).await;
     let up = tokio_stream::iter([v1::LogsUp { ticket: 5, ..Default::default() }]);
-    let mut dialled = agent.client.clone().logs(agent.door.request(up)).await.unwrap().into_inner();
-    assert_eq!(dialled.message().await.expect_err("refused").code(), tonic::Code::NotFound);
-    served.server.stop().await;
+    let mut dialed = agent.client.clone().logs(agent.connector.request(up)).await.unwrap().into_inner();
+    assert_eq!(dialed.message().await.expect_err("refused").code(), tonic::Code::NotFound);
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_cannot_be_read_ends_the_server() {
-    let served = PlainServer::start().await;
-    let before = served.state().revision;
-    let outcome = served.server.cluster().propose_bytes(b"\xff\xff\xff").await;
-    assert!(matches!(outcome, Ok(Outcome::Refused(_))), "{outcome:?}");
-    let mut fatal = served.server.fatal();
-    let reason = tokio::time::timeout(PATIENCE, fatal.wait_for(Option::is_some)).await.expect("it says so");
-    assert!(reason.unwrap().as_ref().is_some_and(|reason| reason.contains("cannot read")));
-    assert_eq!(served.state().revision, before, "nothing is applied any more");
-    served.server.stop().await;
+async fn undecodable_command_is_fatal() {
+    let fixture = PlainServer::start().await;
+    let before = fixture.state().revision;
+    let outcome = fixture.server.cluster().propose_bytes(b"\xff\xff\xff").await;
+    assert!(matches!(outcome, Ok(Outcome::Rejected(_))), "{outcome:?}");
+    let mut fatal = fixture.server.fatal();
+    let reason = tokio::time::timeout(TIMEOUT, fatal.wait_for(Option::is_some))
+        .await
+        .expect("the failure is reported");
+    assert!(reason.unwrap().as_ref().is_some_and(|reason| reason.contains("cannot decode")));
+    assert_eq!(fixture.state().revision, before, "nothing is applied any more");
+    fixture.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_server_tells_its_agents_and_is_gone_soon() {
-    let served = PlainServer::start().await;
-    let mut agent = served.agent(1).await;
-    let stopping = tokio::time::timeout(PATIENCE, served.server.stop());
-    stopping.await.expect("it does not wait for agents");
-    assert!(agent.hear_the_end().await.message().contains("stopping"));
+async fn stopping_server_notifies_agents_and_exits_promptly() {
+    let fixture = PlainServer::start().await;
+    let mut agent = fixture.agent(1).await;
+    let stopping = tokio::time::timeout(TIMEOUT, fixture.server.stop());
+    stopping.await.expect("the server does not wait for agents");
+    assert!(agent.receive_until_closed().await.message().contains("stopping"));
 }

@@ -4,41 +4,42 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::{AllocId, Incarnation, JobVersion, NodeId};
+use proto::ids::{AllocId, ClusterEpoch, JobVersion, NodeId};
 use proto::model::{AllocStatus, Desired};
 use proto::time::millis;
 use proto::wire::{job, v1};
 use server_core::state::{Alloc, State, Touched};
 
-/// What one session knows of what its agent has and was told.
+/// Tracks the allocations that an agent has reported and the assignments sent to it in one session.
 #[derive(Clone, Debug)]
 pub struct DesiredSet {
     node: NodeId,
-    told: BTreeMap<AllocId, SentAlloc>,
-    held: BTreeMap<AllocId, ReportedAlloc>,
+    sent: BTreeMap<AllocId, SentAlloc>,
+    reported: BTreeMap<AllocId, ReportedAlloc>,
 }
 
-/// An order that was sent.
+/// An assignment that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentAlloc {
     Run(JobVersion),
     Stop,
 }
 
-/// What the agent has, as it said.
+/// An allocation as the agent reported it.
 #[derive(Clone, Copy, Debug)]
 struct ReportedAlloc {
-    /// Placed in the present life of the cluster, so that servers may judge it though they do not know it.
-    ours: bool,
-    has_ended: bool,
+    /// Whether it was placed in the current cluster epoch. Only then may servers stop it without having a
+    /// record of it.
+    is_current_epoch: bool,
+    is_terminal: bool,
 }
 
-/// What to send.
+/// The changes to send to an agent.
 #[derive(Debug, Default, PartialEq)]
 pub struct Delta {
-    /// Orders, in the order of the allocations.
+    /// New or changed assignments.
     pub assignments: Vec<v1::Assignment>,
-    /// Allocations that the agent may forget.
+    /// Terminal allocations whose records the agent may delete.
     pub released: Vec<u64>,
 }
 
@@ -50,45 +51,54 @@ impl Delta {
 }
 
 impl DesiredSet {
-    /// Begins a session of an agent that has said what it holds.
+    /// Starts tracking a session from the allocations in the agent's registration.
     pub fn new<'a>(
         node: NodeId,
-        incarnation: Option<Incarnation>,
-        held: impl IntoIterator<Item = (Incarnation, &'a AllocStatus)>,
+        cluster_epoch: Option<ClusterEpoch>,
+        reported: impl IntoIterator<Item = (ClusterEpoch, &'a AllocStatus)>,
     ) -> Self {
-        let held = held.into_iter().map(|(of, status)| {
-            (status.id, ReportedAlloc { ours: Some(of) == incarnation, has_ended: status.state.has_ended() })
+        let reported = reported.into_iter().map(|(epoch, status)| {
+            (
+                status.id,
+                ReportedAlloc {
+                    is_current_epoch: Some(epoch) == cluster_epoch,
+                    is_terminal: status.state.is_terminal(),
+                },
+            )
         });
-        Self { node, told: BTreeMap::new(), held: held.collect() }
+        Self { node, sent: BTreeMap::new(), reported: reported.collect() }
     }
 
-    /// Takes note of what the agent reports. An end that is reported again is released again.
-    pub fn reported(&mut self, id: AllocId, has_ended: bool) {
-        self.held.entry(id).or_insert(ReportedAlloc { ours: true, has_ended }).has_ended = has_ended;
+    /// Records a status report. An allocation that is reported as terminal again is released again.
+    pub fn record_report(&mut self, id: AllocId, is_terminal: bool) {
+        self.reported
+            .entry(id)
+            .or_insert(ReportedAlloc { is_current_epoch: true, is_terminal })
+            .is_terminal = is_terminal;
     }
 
-    /// Forgets what the agent was told: it asks for everything.
-    pub fn start_over(&mut self) {
-        self.told.clear();
+    /// Clears the sent assignments, so that the next diff contains the complete set.
+    pub fn reset(&mut self) {
+        self.sent.clear();
     }
 
-    /// Returns what the agent must be told so that it knows what this state wants, and takes it as told.
+    /// Returns the changes that bring the agent up to date with `state`, and records them as sent.
     pub fn diff(&mut self, state: &State) -> Delta {
         let mut delta = Delta::default();
         let Some(node) = state.nodes.get(&self.node) else { return delta };
         for id in &node.allocs {
             if let Some(alloc) = state.allocs.get(*id) {
-                self.look_at(state, alloc, &mut delta);
+                self.diff_alloc(state, alloc, &mut delta);
             }
         }
-        let held: Vec<AllocId> = self.held.keys().copied().collect();
-        held.into_iter().for_each(|id| self.look_for(state, id, &mut delta));
-        let held = &self.held;
-        self.told.retain(|id, _| node.allocs.contains(id) || held.contains_key(id));
+        let reported: Vec<AllocId> = self.reported.keys().copied().collect();
+        reported.into_iter().for_each(|id| self.diff_missing(state, id, &mut delta));
+        let reported = &self.reported;
+        self.sent.retain(|id, _| node.allocs.contains(id) || reported.contains_key(id));
         delta
     }
 
-    /// As [`DesiredSet::diff`], where nothing else was touched since the last time.
+    /// Like [`DesiredSet::diff`], but checks only the allocations that changed since the last call.
     pub fn diff_touched(&mut self, state: &State, touched: &Touched) -> Delta {
         let ids = match touched {
             Touched::One(id) => &[*id],
@@ -99,35 +109,31 @@ impl DesiredSet {
         let ids: BTreeSet<AllocId> = ids.iter().copied().collect();
         for id in ids {
             match state.allocs.get(id).filter(|alloc| alloc.node == self.node) {
-                Some(alloc) => self.look_at(state, alloc, &mut delta),
-                None => self.look_for(state, id, &mut delta),
+                Some(alloc) => self.diff_alloc(state, alloc, &mut delta),
+                None => self.diff_missing(state, id, &mut delta),
             }
         }
         delta
     }
 
-    /// Looks at what the agent has and the state does not know.
-    fn look_for(&mut self, state: &State, id: AllocId, delta: &mut Delta) {
+    /// Handles an allocation that the agent reported but that may be missing from the state.
+    fn diff_missing(&mut self, state: &State, id: AllocId, delta: &mut Delta) {
         let known = state.allocs.get(id).is_some();
-        match self.held.get(&id).copied() {
-            // It was placed in this life of the cluster and is forgotten, so its end was known once.
-            Some(held) if held.ours && !known && id.0 < state.next_id => {
-                if held.has_ended {
-                    self.release(id, delta)
-                } else {
-                    self.stop(id, delta)
-                }
+        match self.reported.get(&id).copied() {
+            // It was placed in this cluster epoch and then garbage collected, so it was terminal.
+            Some(reported) if reported.is_current_epoch && !known && id.0 < state.next_id => {
+                if reported.is_terminal { self.release(id, delta) } else { self.stop(id, delta) }
             }
             Some(_) => {}
-            None if !known => drop(self.told.remove(&id)),
+            None if !known => drop(self.sent.remove(&id)),
             None => {}
         }
     }
 
-    fn look_at(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
-        match (alloc.has_ended(), self.held.get(&alloc.id)) {
-            (true, Some(held)) if held.has_ended => self.release(alloc.id, delta),
-            // Servers took it for gone and have replaced it.
+    fn diff_alloc(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
+        match (alloc.is_terminal(), self.reported.get(&alloc.id)) {
+            (true, Some(reported)) if reported.is_terminal => self.release(alloc.id, delta),
+            // The state has it as terminal and may have replaced it, but the agent still runs it.
             (true, Some(_)) => self.stop(alloc.id, delta),
             (true, None) => {}
             (false, _) => match alloc.desired {
@@ -139,34 +145,34 @@ impl DesiredSet {
     }
 
     fn run(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
-        let told = SentAlloc::Run(alloc.version);
-        if self.told.get(&alloc.id) == Some(&told) {
+        let sent = SentAlloc::Run(alloc.version);
+        if self.sent.get(&alloc.id) == Some(&sent) {
             return;
         }
         let Some(spec) = spec(state, alloc) else {
-            tracing::error!(alloc = %alloc.id, "the version that an allocation runs is not kept: its agent is not told of it");
+            tracing::error!(alloc = %alloc.id, "cannot send an allocation to its agent because its job version is no longer stored");
             return;
         };
-        self.told.insert(alloc.id, told);
-        let order = v1::Order::Run.into();
-        delta.assignments.push(v1::Assignment { alloc_id: alloc.id.0, order, spec: Some(spec) });
+        self.sent.insert(alloc.id, sent);
+        let desired_status = v1::DesiredStatus::Run.into();
+        delta.assignments.push(v1::Assignment { alloc_id: alloc.id.0, desired_status, spec: Some(spec) });
     }
 
     fn stop(&mut self, id: AllocId, delta: &mut Delta) {
-        if self.told.insert(id, SentAlloc::Stop) != Some(SentAlloc::Stop) {
-            let order = v1::Order::Stop.into();
-            delta.assignments.push(v1::Assignment { alloc_id: id.0, order, spec: None });
+        if self.sent.insert(id, SentAlloc::Stop) != Some(SentAlloc::Stop) {
+            let desired_status = v1::DesiredStatus::Stop.into();
+            delta.assignments.push(v1::Assignment { alloc_id: id.0, desired_status, spec: None });
         }
     }
 
     fn release(&mut self, id: AllocId, delta: &mut Delta) {
-        self.held.remove(&id);
-        self.told.remove(&id);
+        self.reported.remove(&id);
+        self.sent.remove(&id);
         delta.released.push(id.0);
     }
 }
 
-/// Describes an allocation to its agent; none when its version is not kept.
+/// Builds the spec of an allocation for its agent. Returns `None` if its job version is no longer stored.
 fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
     let record = state.jobs.get(alloc.job.as_ref())?;
     let described = &record.version(alloc.version)?.job;

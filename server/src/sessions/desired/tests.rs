@@ -1,7 +1,7 @@
 use proto::ids::JobKey;
 use proto::model::{AllocState, StopReason};
 use server_core::state::{Gc, Kind};
-use server_core::testing::{INCARNATION, World, job, node_identity};
+use server_core::testing::{CLUSTER_EPOCH, World, job, node_identity};
 
 use super::*;
 
@@ -17,16 +17,16 @@ fn node() -> NodeId {
     node_identity(0).id
 }
 
-fn session(held: &[(Incarnation, u64, AllocState)]) -> DesiredSet {
-    let held: Vec<(Incarnation, AllocStatus)> = held
+fn session(held: &[(ClusterEpoch, u64, AllocState)]) -> DesiredSet {
+    let held: Vec<(ClusterEpoch, AllocStatus)> = held
         .iter()
         .map(|(of, id, state)| (*of, AllocStatus { id: AllocId(*id), seq: 1, state: *state, tasks: vec![] }))
         .collect();
-    DesiredSet::new(node(), Some(INCARNATION), held.iter().map(|(of, status)| (*of, status)))
+    DesiredSet::new(node(), Some(CLUSTER_EPOCH), held.iter().map(|(of, status)| (*of, status)))
 }
 
-fn orders(delta: &Delta) -> Vec<(u64, v1::Order)> {
-    delta.assignments.iter().map(|one| (one.alloc_id, one.order())).collect()
+fn desired_statuses(delta: &Delta) -> Vec<(u64, v1::DesiredStatus)> {
+    delta.assignments.iter().map(|one| (one.alloc_id, one.desired_status())).collect()
 }
 
 fn report(world: &mut World, id: u64, state: AllocState) {
@@ -36,75 +36,84 @@ fn report(world: &mut World, id: u64, state: AllocState) {
 }
 
 #[test]
-fn what_was_told_is_not_told_again() {
+fn assignments_are_not_sent_twice() {
     let world = world();
-    let mut wanted = session(&[]);
-    assert_eq!(orders(&wanted.diff(&world.state)), [(1, v1::Order::Run), (2, v1::Order::Run)]);
-    assert!(wanted.diff(&world.state).is_empty());
-    wanted.start_over();
-    assert_eq!(wanted.diff(&world.state).assignments.len(), 2);
+    let mut desired = session(&[]);
+    assert_eq!(
+        desired_statuses(&desired.diff(&world.state)),
+        [(1, v1::DesiredStatus::Run), (2, v1::DesiredStatus::Run)]
+    );
+    assert!(desired.diff(&world.state).is_empty());
+    desired.reset();
+    assert_eq!(desired.diff(&world.state).assignments.len(), 2);
 }
 
 #[test]
-fn an_allocation_that_takes_over_a_newer_version_is_told_again() {
+fn allocation_is_sent_again_after_in_place_update() {
     let mut world = world();
-    let mut wanted = session(&[]);
-    wanted.diff(&world.state);
+    let mut desired = session(&[]);
+    desired.diff(&world.state);
     let mut changed = job("web", 2);
     changed.groups.get_mut("web").unwrap().tasks.get_mut("web").unwrap().logs.max_files = 3;
     world.put(changed);
     world.settle();
-    let delta = wanted.diff(&world.state);
+    let delta = desired.diff(&world.state);
     let versions: Vec<u64> =
         delta.assignments.iter().filter_map(|one| Some(one.spec.as_ref()?.version)).collect();
-    assert_eq!((orders(&delta), versions), (vec![(1, v1::Order::Run), (2, v1::Order::Run)], vec![2, 2]));
+    assert_eq!(
+        (desired_statuses(&delta), versions),
+        (vec![(1, v1::DesiredStatus::Run), (2, v1::DesiredStatus::Run)], vec![2, 2])
+    );
 }
 
 #[test]
-fn an_order_to_end_is_told_once_and_the_end_is_released_until_it_is_heard() {
+fn stop_is_sent_once_and_release_follows_each_report() {
     let mut world = world();
-    let mut wanted = session(&[]);
-    wanted.diff(&world.state);
+    let mut desired = session(&[]);
+    desired.diff(&world.state);
     world.apply(Kind::StopJob { key: JobKey::new("default", "web"), purge: false });
     world.settle();
-    assert_eq!(orders(&wanted.diff(&world.state)), [(1, v1::Order::Stop), (2, v1::Order::Stop)]);
-    wanted.reported(AllocId(1), true);
-    assert!(wanted.diff(&world.state).is_empty(), "the end is not in the state yet");
+    assert_eq!(
+        desired_statuses(&desired.diff(&world.state)),
+        [(1, v1::DesiredStatus::Stop), (2, v1::DesiredStatus::Stop)]
+    );
+    desired.record_report(AllocId(1), true);
+    assert!(desired.diff(&world.state).is_empty(), "the exit is not in the state yet");
     report(&mut world, 1, AllocState::Stopped);
-    assert_eq!(wanted.diff(&world.state).released, [1]);
-    assert!(wanted.diff(&world.state).is_empty());
-    wanted.reported(AllocId(1), true);
-    assert_eq!(wanted.diff(&world.state).released, [1], "said again, released again");
+    assert_eq!(desired.diff(&world.state).released, [1]);
+    assert!(desired.diff(&world.state).is_empty());
+    desired.record_report(AllocId(1), true);
+    assert_eq!(desired.diff(&world.state).released, [1], "a repeated report is released again");
 }
 
 #[test]
-fn what_servers_have_forgotten_is_stopped_or_released_only_if_it_is_of_this_life() {
+fn collected_allocation_is_stopped_only_in_current_cluster_epoch() {
     let mut world = world();
-    let other = Incarnation(INCARNATION.0 + 1);
+    let other = ClusterEpoch(CLUSTER_EPOCH.0 + 1);
     report(&mut world, 1, AllocState::Failed);
     world.apply(Kind::Gc(Gc { allocs: vec![AllocId(1)] }));
-    let mut running = session(&[(INCARNATION, 1, AllocState::Running)]);
-    assert_eq!(orders(&running.diff(&world.state))[1], (1, v1::Order::Stop));
-    let mut ended = session(&[(INCARNATION, 1, AllocState::Failed)]);
+    let mut running = session(&[(CLUSTER_EPOCH, 1, AllocState::Running)]);
+    assert_eq!(desired_statuses(&running.diff(&world.state))[1], (1, v1::DesiredStatus::Stop));
+    let mut ended = session(&[(CLUSTER_EPOCH, 1, AllocState::Failed)]);
     assert_eq!(ended.diff(&world.state).released, [1]);
     let next = world.state.next_id;
-    let mut kept = session(&[(other, 1, AllocState::Running), (INCARNATION, next, AllocState::Running)]);
+    let mut kept = session(&[(other, 1, AllocState::Running), (CLUSTER_EPOCH, next, AllocState::Running)]);
     let delta = kept.diff(&world.state);
-    assert_eq!((orders(&delta), delta.released), (vec![(2, v1::Order::Run)], vec![]));
+    assert_eq!((desired_statuses(&delta), delta.released), (vec![(2, v1::DesiredStatus::Run)], vec![]));
 }
 
 #[test]
-fn what_the_state_takes_for_ended_and_still_runs_is_stopped() {
+fn terminal_allocation_that_still_runs_is_stopped() {
     let mut world = world();
     report(&mut world, 1, AllocState::Failed);
-    let mut wanted = session(&[(INCARNATION, 1, AllocState::Running)]);
-    assert!(orders(&wanted.diff(&world.state)).contains(&(1, v1::Order::Stop)));
-    wanted.reported(AllocId(1), true);
-    assert_eq!(wanted.diff(&world.state).released, [1]);
+    let mut desired = session(&[(CLUSTER_EPOCH, 1, AllocState::Running)]);
+    assert!(desired_statuses(&desired.diff(&world.state)).contains(&(1, v1::DesiredStatus::Stop)));
+    desired.record_report(AllocId(1), true);
+    assert_eq!(desired.diff(&world.state).released, [1]);
 }
 
 #[test]
-fn what_was_lost_with_the_node_is_not_ordered_to_run() {
+fn lost_allocation_is_not_assigned() {
     let mut world = world();
     let generation = world.state.nodes.get(&node()).unwrap().generation;
     let down = server_core::state::LivenessChange {

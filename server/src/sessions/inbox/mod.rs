@@ -12,7 +12,7 @@ use prost::Message as _;
 use proto::ids::{AllocId, Generation, NodeId};
 use proto::model::AllocStatus;
 use proto::wire::{BadMessage, status, v1};
-use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Refusal};
+use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Rejection};
 
 use crate::cluster::Cluster;
 use crate::raft::ProposeError;
@@ -23,15 +23,15 @@ pub(crate) const STATUS_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
 const STATUSES_PENDING: usize = 20_000;
 /// Maximum unacknowledged batches per node. An agent sends at most one batch every 20 ms.
 const BATCHES_PENDING: usize = 1000;
-/// After a proposal that found no room in the queue, or whose outcome is not known. Applying a report twice changes nothing.
-const RETRY: Duration = Duration::from_millis(100);
+/// Delay before a proposal is retried after a full queue or an unknown outcome. Reports are idempotent.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Reports of one session.
+/// The status reports of one session.
 pub(super) struct Inbox {
     cluster: Cluster,
     node: NodeId,
     generation: Generation,
-    gathered: PendingReports,
+    pending: PendingReports,
     in_flight: Option<InFlight>,
 }
 
@@ -41,43 +41,44 @@ struct InFlight {
     outcome: Pin<Box<dyn Future<Output = Result<Outcome, ProposeError>> + Send>>,
 }
 
-/// What became of reports.
+/// The result of proposing status reports.
 #[derive(Debug)]
-pub(super) enum Settled {
-    /// Applied: these batches are acknowledged.
+pub(super) enum ReportOutcome {
+    /// The reports were applied. Holds the batch numbers to acknowledge.
     Acks(Vec<u64>),
-    /// The session is over.
-    Refused(Refusal),
-    /// This server does not lead.
-    NotLeading,
+    /// The state rejected the reports, which ends the session.
+    Refused(Rejection),
+    /// This server is not the leader.
+    NotLeader,
 }
 
-/// An agent sends more than it lets be acknowledged.
+/// An agent has sent too many unacknowledged reports.
 #[derive(Debug, thiserror::Error)]
-#[error("too many reports wait for the log")]
+#[error("too many status reports are pending")]
 pub(super) struct Overflow;
 
 impl Inbox {
     pub(super) fn new(cluster: Cluster, node: NodeId, generation: Generation) -> Self {
-        Self { cluster, node, generation, gathered: PendingReports::default(), in_flight: None }
+        Self { cluster, node, generation, pending: PendingReports::default(), in_flight: None }
     }
 
-    /// Takes in a batch.
+    /// Queues a batch of reports.
     pub(super) fn accept(&mut self, batch: u64, statuses: Vec<(AllocStatus, usize)>) -> Result<(), Overflow> {
-        self.gathered.accept(batch, statuses)
+        self.pending.accept(batch, statuses)
     }
 
-    /// Waits until something is settled; for ever while nothing was reported. May be dropped and called again.
-    pub(super) async fn settled(&mut self) -> Settled {
+    /// Proposes queued reports and waits for the next outcome. Stays pending while the queue is empty.
+    /// Cancel-safe.
+    pub(super) async fn outcome(&mut self) -> ReportOutcome {
         loop {
             let flight = match &mut self.in_flight {
                 Some(flight) => flight,
                 None => {
-                    let Some((acks, statuses)) = self.gathered.next() else {
+                    let Some((acks, statuses)) = self.pending.next() else {
                         return std::future::pending().await;
                     };
                     if statuses.is_empty() {
-                        return Settled::Acks(acks);
+                        return ReportOutcome::Acks(acks);
                     }
                     let outcome = self.propose(statuses.clone(), Duration::ZERO);
                     self.in_flight.insert(InFlight { acks, statuses, outcome })
@@ -86,16 +87,18 @@ impl Inbox {
             let outcome = flight.outcome.as_mut().await;
             let Some(InFlight { acks, statuses, .. }) = self.in_flight.take() else { continue };
             match outcome {
-                Ok(Outcome::Refused(refusal)) => return Settled::Refused(refusal),
-                Ok(_) => return Settled::Acks(acks),
-                Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => return Settled::NotLeading,
+                Ok(Outcome::Rejected(refusal)) => return ReportOutcome::Refused(refusal),
+                Ok(_) => return ReportOutcome::Acks(acks),
+                Err(ProposeError::NotLeader { .. } | ProposeError::Stopped) => {
+                    return ReportOutcome::NotLeader;
+                }
                 Err(
                     error @ (ProposeError::Unavailable
                     | ProposeError::Unknown
                     | ProposeError::TooLarge { .. }),
                 ) => {
-                    tracing::debug!(node = %self.node, %error, "reports are proposed again");
-                    let outcome = self.propose(statuses.clone(), RETRY);
+                    tracing::debug!(node = %self.node, %error, "cannot commit status reports; retrying");
+                    let outcome = self.propose(statuses.clone(), RETRY_INTERVAL);
                     self.in_flight = Some(InFlight { acks, statuses, outcome });
                 }
             }
@@ -117,7 +120,7 @@ impl Inbox {
     }
 }
 
-/// Reports that wait, in the order of their arrival.
+/// Queued reports in arrival order.
 #[derive(Default)]
 struct PendingReports {
     latest: BTreeMap<AllocId, (AllocStatus, usize)>,
@@ -127,7 +130,7 @@ struct PendingReports {
 
 enum Entry {
     Status(AllocId),
-    /// Everything of that batch is before this.
+    /// Marks the end of a batch.
     Batch(u64),
 }
 
@@ -147,7 +150,8 @@ impl PendingReports {
         Ok(())
     }
 
-    /// Takes what fits into one command, and the batches that are settled with it; none when nothing waits.
+    /// Takes as many reports as fit into one command, with the numbers of the batches that they complete.
+    /// Returns `None` if the queue is empty.
     fn next(&mut self) -> Option<(Vec<u64>, Vec<AllocStatus>)> {
         let (mut acks, mut statuses, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(entry) = self.order.pop_front() {
@@ -171,13 +175,14 @@ impl PendingReports {
     }
 }
 
-/// Bytes around a report in a command: its tag and its length.
+/// Encoding overhead of a report in a command: its tag and length.
 const FRAME_BYTES: usize = 8;
 
-/// Reads a report, and the bytes that it takes in a command. One that is larger than a command loses its output first.
+/// Decodes a report and returns it with its size in a command. Task output is dropped if the report would not
+/// fit into a command.
 ///
 /// # Errors
-/// [`BadMessage`] when it makes no sense.
+/// [`BadMessage`] if the report is invalid.
 pub(super) fn read(mut report: v1::AllocStatus) -> Result<(AllocStatus, usize), BadMessage> {
     if report.encoded_len() + FRAME_BYTES > STATUS_BYTES_MAX {
         shorten(&mut report);
@@ -186,14 +191,14 @@ pub(super) fn read(mut report: v1::AllocStatus) -> Result<(AllocStatus, usize), 
     Ok((status::from_wire(report)?, bytes))
 }
 
-/// Characters of a start's error that are kept when a report is too large.
+/// Number of characters of a start error that are kept when a report is too large.
 const MESSAGE_CHARS: usize = 200;
 
-/// Drops what explains ends and keeps what decides.
+/// Drops task output and truncates start errors. Keeps every field that affects scheduling.
 pub(super) fn shorten(report: &mut v1::AllocStatus) {
-    for end in report.tasks.iter_mut().filter_map(|task| task.last_end.as_mut()) {
+    for end in report.tasks.iter_mut().filter_map(|task| task.last_exit.as_mut()) {
         end.tail = String::new();
-        if let Some(v1::end_reason::Kind::StartFailed(failed)) =
+        if let Some(v1::exit_reason::Kind::StartFailed(failed)) =
             end.reason.as_mut().and_then(|reason| reason.kind.as_mut())
         {
             failed.message = failed.message.chars().take(MESSAGE_CHARS).collect();

@@ -12,48 +12,48 @@ fn batch(ids: &[u64], seq: u64, bytes: usize) -> Vec<(AllocStatus, usize)> {
 
 #[test]
 fn only_the_latest_report_of_an_allocation_is_kept() {
-    let mut gathered = PendingReports::default();
-    gathered.accept(1, batch(&[1, 2], 1, 10)).unwrap();
-    gathered.accept(2, batch(&[1], 2, 10)).unwrap();
-    let (acks, statuses) = gathered.next().unwrap();
+    let mut pending = PendingReports::default();
+    pending.accept(1, batch(&[1, 2], 1, 10)).unwrap();
+    pending.accept(2, batch(&[1], 2, 10)).unwrap();
+    let (acks, statuses) = pending.next().unwrap();
     assert_eq!(acks, [1, 2]);
     assert_eq!(statuses, [status(1, 2), status(2, 1)]);
-    assert!(gathered.next().is_none());
+    assert!(pending.next().is_none());
 }
 
 #[test]
-fn a_batch_is_acknowledged_with_the_command_that_holds_its_last_report() {
-    let mut gathered = PendingReports::default();
+fn batch_is_acknowledged_with_its_last_report() {
+    let mut pending = PendingReports::default();
     let third = STATUS_BYTES_MAX / 3;
-    gathered.accept(1, batch(&[1, 2, 3, 4], 1, third)).unwrap();
-    gathered.accept(2, vec![]).unwrap();
-    let (acks, statuses) = gathered.next().unwrap();
+    pending.accept(1, batch(&[1, 2, 3, 4], 1, third)).unwrap();
+    pending.accept(2, vec![]).unwrap();
+    let (acks, statuses) = pending.next().unwrap();
     assert_eq!((acks.len(), statuses.len()), (0, 3), "the fourth did not fit");
-    let (acks, statuses) = gathered.next().unwrap();
+    let (acks, statuses) = pending.next().unwrap();
     assert_eq!((acks, statuses.len()), (vec![1, 2], 1));
 }
 
 #[test]
-fn an_agent_that_never_waits_for_acknowledgements_is_refused() {
-    let mut gathered = PendingReports::default();
-    let refused = (0..).find(|number| gathered.accept(*number, vec![]).is_err());
+fn too_many_pending_reports_are_rejected() {
+    let mut pending = PendingReports::default();
+    let refused = (0..).find(|number| pending.accept(*number, vec![]).is_err());
     assert_eq!(refused, Some(BATCHES_PENDING as u64));
-    let mut gathered = PendingReports::default();
+    let mut pending = PendingReports::default();
     let many: Vec<u64> = (0..=STATUSES_PENDING as u64).collect();
-    assert!(gathered.accept(1, batch(&many, 1, 10)).is_err());
+    assert!(pending.accept(1, batch(&many, 1, 10)).is_err());
 }
 
 #[test]
-fn a_report_that_is_larger_than_a_command_loses_its_output_and_nothing_else() {
-    let end = v1::TaskEnd {
-        reason: Some(proto::wire::status::reason_to_wire(&proto::model::EndReason::Exit(3))),
+fn oversized_report_loses_only_its_output() {
+    let end = v1::TaskExit {
+        reason: Some(proto::wire::status::reason_to_wire(&proto::model::ExitReason::Exit(3))),
         tail: "x".repeat(4096),
         ..Default::default()
     };
     let task = |number: usize| v1::TaskStatus {
         name: format!("t{number}"),
         phase: v1::TaskPhase::Ended.into(),
-        last_end: Some(end.clone()),
+        last_exit: Some(end.clone()),
         ..Default::default()
     };
     let tasks: Vec<_> = (0..100).map(task).collect();
@@ -61,7 +61,7 @@ fn a_report_that_is_larger_than_a_command_loses_its_output_and_nothing_else() {
     let (status, bytes) = read(report).unwrap();
     assert!(bytes <= STATUS_BYTES_MAX, "{bytes} bytes");
     assert_eq!(status.tasks.len(), 100);
-    let ends = status.tasks.iter().filter_map(|task| task.last_end.as_ref());
-    assert!(ends.clone().all(|end| end.reason == proto::model::EndReason::Exit(3) && end.tail.is_empty()));
+    let ends = status.tasks.iter().filter_map(|task| task.last_exit.as_ref());
+    assert!(ends.clone().all(|end| end.reason == proto::model::ExitReason::Exit(3) && end.tail.is_empty()));
     assert_eq!(ends.count(), 100);
 }

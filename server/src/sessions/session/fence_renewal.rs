@@ -14,62 +14,63 @@ use crate::cluster::Cluster;
 /// Interval between quorum confirmations for fences. A renewal is delayed by at most this much.
 const FENCE_ROUND: Duration = Duration::from_millis(200);
 
-/// A heartbeat that asks for its acknowledgement to fences.
+/// A heartbeat that requests a fence renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FenceHeartbeat {
-    /// When it came, by this server's clock.
+    /// The arrival time, on this server's boot clock.
     pub(super) arrived: BootTime,
-    /// When it was sent, by the agent's.
+    /// The send time, on the agent's boot clock.
     pub(super) boottime_ms: u64,
 }
 
-/// The heartbeats of one session: one that is being confirmed, and the latest that came meanwhile.
+/// The fence renewals of one session: the heartbeat that is being confirmed, and the latest one that arrived
+/// since.
 #[derive(Default)]
 pub(super) struct FenceRenewal {
-    under_way: Option<Pin<Box<dyn Future<Output = Option<FenceHeartbeat>> + Send>>>,
+    in_flight: Option<Pin<Box<dyn Future<Output = Option<FenceHeartbeat>> + Send>>>,
     next: Option<(Cluster, FenceHeartbeat)>,
 }
 
 impl FenceRenewal {
-    /// Takes in a heartbeat that has just come.
+    /// Queues a heartbeat that has just arrived.
     pub(super) fn begin(&mut self, cluster: &Cluster, boottime_ms: u64) {
-        let beat = FenceHeartbeat { arrived: boottime(), boottime_ms };
-        self.next = Some((cluster.clone(), beat));
-        self.go_on();
+        let fence_heartbeat = FenceHeartbeat { arrived: boottime(), boottime_ms };
+        self.next = Some((cluster.clone(), fence_heartbeat));
+        self.start_next();
     }
 
-    fn go_on(&mut self) {
-        if self.under_way.is_none()
-            && let Some((cluster, beat)) = self.next.take()
+    fn start_next(&mut self) {
+        if self.in_flight.is_none()
+            && let Some((cluster, fence_heartbeat)) = self.next.take()
         {
-            self.under_way = Some(Box::pin(confirm(cluster, beat)));
+            self.in_flight = Some(Box::pin(confirm(cluster, fence_heartbeat)));
         }
     }
 
-    /// Waits for the next heartbeat that is confirmed; for ever where none is. Safe to cancel.
+    /// Waits for the next confirmed heartbeat. Stays pending if there is none. Cancel-safe.
     pub(super) async fn confirmed(&mut self) -> FenceHeartbeat {
-        while let Some(under_way) = &mut self.under_way {
-            let outcome = under_way.await;
-            self.under_way = None;
-            self.go_on();
-            if let Some(beat) = outcome {
-                return beat;
+        while let Some(in_flight) = &mut self.in_flight {
+            let outcome = in_flight.await;
+            self.in_flight = None;
+            self.start_next();
+            if let Some(fence_heartbeat) = outcome {
+                return fence_heartbeat;
             }
         }
         std::future::pending().await
     }
 }
 
-/// Returns the heartbeat when a majority has confirmed this server later than it came; none when that cannot be had.
-async fn confirm(cluster: Cluster, beat: FenceHeartbeat) -> Option<FenceHeartbeat> {
-    if !cluster.leads_alone() {
-        tokio::time::sleep(FENCE_ROUND.saturating_sub(into_round(beat.arrived))).await;
+/// Returns the heartbeat once a quorum has confirmed leadership after its arrival, or `None` if that fails.
+async fn confirm(cluster: Cluster, fence_heartbeat: FenceHeartbeat) -> Option<FenceHeartbeat> {
+    if !cluster.is_sole_leader() {
+        tokio::time::sleep(FENCE_ROUND.saturating_sub(round_elapsed(fence_heartbeat.arrived))).await;
     }
-    cluster.confirm_lead().await.ok().map(|()| beat)
+    cluster.confirm_leadership().await.ok().map(|()| fence_heartbeat)
 }
 
-/// Returns how long the present round of all sessions has gone on.
-fn into_round(now: BootTime) -> std::time::Duration {
+/// Returns the time elapsed in the current `FENCE_ROUND` interval.
+fn round_elapsed(now: BootTime) -> std::time::Duration {
     std::time::Duration::from_millis(now.0 % FENCE_ROUND.as_millis() as u64)
 }
 
@@ -78,9 +79,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_sessions_ask_at_the_same_instants() {
+    fn all_sessions_confirm_at_the_same_instants() {
         for now in [0, 1, 199, 200, 1_234_567] {
-            let calls = BootTime(now).plus(FENCE_ROUND.saturating_sub(into_round(BootTime(now))));
+            let calls = BootTime(now).plus(FENCE_ROUND.saturating_sub(round_elapsed(BootTime(now))));
             assert_eq!(calls.0 % 200, 0, "{now}");
             assert!(calls.0 > now && calls.0 <= now + 200);
         }

@@ -2,7 +2,7 @@
 //! from.
 
 use prost::Message as _;
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::time::millis;
 use proto::wire::v1::{self, server_message::Kind};
 use server_core::state::State;
@@ -13,27 +13,29 @@ use super::super::desired::Delta;
 /// Bytes of assignments per message. Most sets fit into one message, well below the limit of the agent.
 const SESSION_MESSAGE_BYTES: usize = 1 << 20;
 
-/// Returns where a state is in the history of the cluster.
+/// Returns the cluster epoch, leader epoch and revision of a state.
 pub fn position(state: &State) -> v1::Position {
     v1::Position {
-        incarnation: state.incarnation.map_or(0, |id| id.0),
-        reign: state.reign.map_or(0, |record| record.reign.0),
+        cluster_epoch: state.cluster_epoch.map_or(0, |id| id.0),
+        leader_epoch: state.leader_epoch.map_or(0, |record| record.epoch.0),
         revision: state.revision.0,
     }
 }
 
-/// Answers a registration of an agent that knows a life of the cluster, or none: if that one is over, it hears that this one goes on from it.
-pub(super) fn registered(state: &State, known: Option<Incarnation>) -> Kind {
-    let previous = known.filter(|known| state.descends_from(*known)).or(state.previous_incarnation);
+/// Builds the response to a registration. If the agent knows an earlier cluster epoch that this one was
+/// restored from, the response names it as the predecessor.
+pub(super) fn registered(state: &State, agent_epoch: Option<ClusterEpoch>) -> Kind {
+    let previous = agent_epoch.filter(|known| state.descends_from(*known)).or(state.previous_cluster_epoch);
     Kind::Registered(v1::Registered {
         position: Some(position(state)),
-        previous_incarnation: previous.map_or(0, |id| id.0),
+        previous_cluster_epoch: previous.map_or(0, |id| id.0),
         heartbeat_ms: millis(state.settings.heartbeat),
         node_timeout_ms: millis(state.settings.node_timeout),
     })
 }
 
-/// Answers a heartbeat that was sent then by the agent's clock, from the state that its lease was renewed by: an agent hears of a shorter lease as that begins.
+/// Builds the response to a heartbeat. `state` must be the state that renewed the lease, so that the agent
+/// learns of a shorter timeout as soon as it applies.
 pub fn heartbeat_ack(state: &State, boottime_ms: u64) -> v1::HeartbeatAck {
     v1::HeartbeatAck {
         boottime_ms,
@@ -42,16 +44,19 @@ pub fn heartbeat_ack(state: &State, boottime_ms: u64) -> v1::HeartbeatAck {
     }
 }
 
-/// Says where to go: empty when nobody leads, or when it is this server and its reign has not begun.
+/// Builds a redirect to the leader. The address is empty if there is no leader, or if this server is still
+/// establishing leadership.
 pub(super) fn redirect(hub: &Hub) -> v1::ServerMessage {
     let leadership = hub.cluster().leadership();
     let now = leadership.borrow();
-    let leader = now.leader.clone().filter(|_| !now.leading).unwrap_or_default();
+    let leader = now.leader.clone().filter(|_| !now.is_leader).unwrap_or_default();
     v1::ServerMessage { kind: Some(Kind::Redirect(v1::Redirect { leader })) }
 }
 
-/// Writes the complete set, in as many messages as it takes. What a set does not name goes on, so that any part of it is a set;
-/// all but the last say that more follow, because an agent that has rebooted starts nothing before it knows everything.
+/// Builds the complete set, split into as many messages as necessary.
+///
+/// Each part is a valid set, because omitted allocations keep running. All parts but the last set `more`,
+/// because a rebooted agent starts nothing until it has the whole set.
 pub fn complete(state: &State, delta: Delta) -> Vec<Kind> {
     let parts = parts(delta);
     let last = parts.len() - 1;
@@ -59,8 +64,8 @@ pub fn complete(state: &State, delta: Delta) -> Vec<Kind> {
     parts.into_iter().enumerate().map(|part| Kind::Complete(set(part))).collect()
 }
 
-/// Writes changes to the set of revision `base`. What does not fit into one message follows as sets of the same position: a
-/// second increment to the same revision would be taken for the first one come twice.
+/// Builds an increment to the set at revision `base`. Any overflow follows as sets at the same position,
+/// because the agent would treat a second increment to the same revision as a duplicate.
 pub fn increment(state: &State, base: Revision, delta: Delta) -> Vec<Kind> {
     let mut parts = parts(delta).into_iter();
     let first = parts.next().map(|part| {
@@ -83,7 +88,7 @@ fn complete_part(state: &State, part: Delta) -> v1::CompleteSet {
     }
 }
 
-/// Cuts what is to be sent into messages; one at least.
+/// Splits a delta into message-sized parts. Always returns at least one.
 fn parts(delta: Delta) -> Vec<Delta> {
     let mut parts = Vec::new();
     let mut open = Delta { assignments: Vec::new(), released: delta.released };
@@ -110,11 +115,11 @@ mod tests {
     fn large(id: u64) -> v1::Assignment {
         let meta = BTreeMap::from([("text".to_owned(), "x".repeat(SESSION_MESSAGE_BYTES * 2 / 3))]);
         let spec = v1::AllocSpec { meta, ..Default::default() };
-        v1::Assignment { alloc_id: id, order: v1::Order::Run.into(), spec: Some(spec) }
+        v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Run.into(), spec: Some(spec) }
     }
 
     #[test]
-    fn a_large_increment_is_one_increment_and_sets_of_the_same_position() {
+    fn large_increment_overflows_into_sets_at_same_position() {
         let delta = Delta { assignments: (1..4).map(large).collect(), released: vec![9] };
         let state = State { revision: Revision(7), ..State::default() };
         let sent = increment(&state, Revision(5), delta);
@@ -131,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_part_of_a_set_says_that_nothing_follows() {
+    fn only_the_last_part_clears_the_more_flag() {
         let delta = Delta { assignments: (1..4).map(large).collect(), released: Vec::new() };
         let parts = complete(&State::default(), delta);
         let more: Vec<bool> =
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_is_sent_even_when_nothing_is_wanted() {
+    fn empty_set_is_still_sent() {
         assert_eq!(complete(&State::default(), Delta::default()).len(), 1);
     }
 }

@@ -11,58 +11,59 @@ use std::pin::pin;
 
 use pki::Member;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, Generation, NodeId, Reign, Revision};
+use proto::ids::{AllocId, Generation, LeaderEpoch, NodeId, Revision};
 use proto::model::Liveness;
-use proto::wire::neighbour;
+use proto::wire::monitored;
 use proto::wire::v1::{self, agent_message, server_message};
-use server_core::state::{NEIGHBOURS_PER_NODE, State, Touched};
+use server_core::state::{MAX_MONITORED_PER_NODE, State, Touched};
 use tonic::{Status, Streaming};
 
 use super::Hub;
 use super::desired::DesiredSet;
 use super::hub::{Outgoing, SessionHandle};
-use super::inbox::{self, Inbox, Settled};
+use super::inbox::{self, Inbox, ReportOutcome};
 use fence_renewal::{FenceHeartbeat, FenceRenewal};
 
-/// Why a session ended.
-pub(super) enum End {
-    /// The agent went away, or reads too slowly to be told.
-    Gone,
-    /// Another server leads, or none.
-    NotLeading,
-    /// The agent is told why and comes back.
+/// The reason that a session ended.
+pub(super) enum SessionEnd {
+    /// The agent disconnected or reads too slowly.
+    Disconnected,
+    /// This server is not the leader.
+    NotLeader,
+    /// The session ends with this error, and the agent reconnects.
     Status(Status),
 }
 
-impl From<Error> for End {
+impl From<Error> for SessionEnd {
     fn from(error: Error) -> Self {
         Self::Status(error.into())
     }
 }
 
-/// Serves a session until it ends. `shown` is the member that the agent has proven to be; none: there is no TLS.
+/// Serves a session until it ends. `certified` is the identity in the agent's certificate, or `None` without
+/// TLS.
 pub(super) async fn run(
     hub: Hub,
-    shown: Option<Member>,
+    certified: Option<Member>,
     inbound: Streaming<v1::AgentMessage>,
     out: Outgoing,
 ) {
     let closing = hub.closing().clone();
     let served = async {
-        match register::open(&hub, shown, inbound, &out).await {
+        match register::open(&hub, certified, inbound, &out).await {
             Ok(session) => session.serve().await,
             Err(end) => end,
         }
     };
     let end = closing.run_until_cancelled(served).await;
-    // A stopping server gives up its reign too, and the agent is to hear the reason rather than its consequence.
+    // A stopping server also loses leadership. Report the shutdown to the agent, since that is the cause.
     let end = end.filter(|_| !closing.is_cancelled());
-    let end = end.unwrap_or_else(|| End::Status(Status::unavailable("the server is stopping")));
-    // With a full queue nobody reads, and the closed stream says the same.
+    let end = end.unwrap_or_else(|| SessionEnd::Status(Status::unavailable("the server is stopping")));
+    // If the queue is full, the agent is not reading, and closing the stream is enough.
     match end {
-        End::Gone => {}
-        End::NotLeading => drop(out.try_send(Ok(message::redirect(&hub)))),
-        End::Status(status) => drop(out.try_send(Err(status))),
+        SessionEnd::Disconnected => {}
+        SessionEnd::NotLeader => drop(out.try_send(Ok(message::redirect(&hub)))),
+        SessionEnd::Status(status) => drop(out.try_send(Err(status))),
     }
 }
 
@@ -73,15 +74,16 @@ struct Session {
     out: Outgoing,
     node: NodeId,
     generation: Generation,
-    reign: Reign,
+    leader_epoch: LeaderEpoch,
     entry: SessionHandle,
-    wanted: DesiredSet,
+    desired: DesiredSet,
     inbox: Inbox,
-    /// The revision of the last set or increment sent.
+    /// The revision of the last complete set or increment that was sent.
     base: Revision,
-    /// The last one that is known to know this session: in a quiet cluster a heartbeat need not look at it again.
+    /// The last revision at which this session was validated. Heartbeats skip the check while the revision is
+    /// unchanged.
     checked: Revision,
-    /// Heartbeats that ask for an acknowledgement to fences.
+    /// Heartbeats that are waiting for a fence renewal.
     fences: FenceRenewal,
 }
 
@@ -92,22 +94,23 @@ impl Drop for Session {
 }
 
 impl Session {
-    async fn serve(mut self) -> End {
-        let (reign, mut reigns) = (self.reign, self.hub.cluster().reigns());
-        // Thousands of sessions wait in the same list: who is in it stays, instead of leaving and coming back with each message.
-        let mut reigned = pin!(reigns.wait_for(|now| *now != Some(reign)));
+    async fn serve(mut self) -> SessionEnd {
+        let (leader_epoch, mut epochs) = (self.leader_epoch, self.hub.cluster().leader_epochs());
+        // Create these futures once. Thousands of sessions share the same waiter list, and registering again
+        // for each message is costly.
+        let mut epoch_ended = pin!(epochs.wait_for(|now| *now != Some(leader_epoch)));
         let mut closed = pin!(self.entry.close.clone().cancelled_owned());
         loop {
             let step = tokio::select! {
                 message = self.inbound.message() => match message {
                     Ok(Some(message)) => self.handle(message),
-                    Ok(None) | Err(_) => Err(End::Gone),
+                    Ok(None) | Err(_) => Err(SessionEnd::Disconnected),
                 },
-                (touched, state) = self.entry.changes.taken() => self.send_changes(&touched, &state),
-                settled = self.inbox.settled() => self.acknowledge(settled),
-                beat = self.fences.confirmed() => self.renew_fences(&beat),
+                (touched, state) = self.entry.changes.take() => self.send_changes(&touched, &state),
+                outcome = self.inbox.outcome() => self.acknowledge(outcome),
+                fence_heartbeat = self.fences.confirmed() => self.renew_fences(&fence_heartbeat),
                 () = &mut closed => Err(superseded().into()),
-                _ = &mut reigned => Err(End::NotLeading),
+                _ = &mut epoch_ended => Err(SessionEnd::NotLeader),
             };
             if let Err(end) = step {
                 return end;
@@ -115,41 +118,41 @@ impl Session {
         }
     }
 
-    fn handle(&mut self, message: v1::AgentMessage) -> Result<(), End> {
+    fn handle(&mut self, message: v1::AgentMessage) -> Result<(), SessionEnd> {
         match message.kind {
             Some(agent_message::Kind::Heartbeat(heartbeat)) => self.heartbeat(&heartbeat),
-            Some(agent_message::Kind::Status(batch)) => self.take_in(batch),
+            Some(agent_message::Kind::Status(batch)) => self.handle_status(batch),
             Some(agent_message::Kind::NeedComplete(_)) => {
-                self.wanted.start_over();
+                self.desired.reset();
                 self.send_complete_set()
             }
-            Some(agent_message::Kind::Answer(answer)) => {
-                self.hub.calls().settle(self.node, self.generation, answer);
+            Some(agent_message::Kind::Response(answer)) => {
+                self.hub.calls().complete(self.node, self.generation, answer);
                 Ok(())
             }
             Some(agent_message::Kind::Register(_)) => {
                 Err(Error::new(ErrorKind::Invalid, "an agent registers once per session").into())
             }
-            Some(agent_message::Kind::Stale(stale)) => {
+            Some(agent_message::Kind::PendingRestarts(stale)) => {
                 let state = self.hub.cluster().snapshot();
-                // An agent has no say in what runs elsewhere.
+                // Ignore allocations of other nodes.
                 let is_own = |id: &AllocId| state.allocs.get(*id).is_some_and(|it| it.node == self.node);
                 let stale = stale.alloc_ids.into_iter().map(AllocId).filter(is_own).collect();
-                self.hub.turns().put(self.node, self.generation, stale);
+                self.hub.pending_restarts().put(self.node, self.generation, stale);
                 Ok(())
             }
-            Some(agent_message::Kind::Neighbours(said)) => {
-                // Those of a kind that this version does not know are none of its business.
-                let all = said.all.into_iter().take(NEIGHBOURS_PER_NODE).map(neighbour::from_wire);
-                self.hub.neighbours().put(self.node, self.generation, all.flatten().collect());
+            Some(agent_message::Kind::Monitored(report)) => {
+                // Skip resources of a kind that this version does not know.
+                let all = report.all.into_iter().take(MAX_MONITORED_PER_NODE).map(monitored::from_wire);
+                self.hub.monitored().put(self.node, self.generation, all.flatten().collect());
                 Ok(())
             }
-            // A newer agent may say what this version does not know.
+            // Ignore messages of a newer agent that this version does not know.
             None => Ok(()),
         }
     }
 
-    fn heartbeat(&mut self, heartbeat: &v1::Heartbeat) -> Result<(), End> {
+    fn heartbeat(&mut self, heartbeat: &v1::Heartbeat) -> Result<(), SessionEnd> {
         let state = self.hub.cluster().snapshot();
         if state.revision != self.checked {
             self.check(&state)?;
@@ -162,45 +165,48 @@ impl Session {
         self.send(server_message::Kind::HeartbeatAck(message::heartbeat_ack(&state, heartbeat.boottime_ms)))
     }
 
-    /// Tells the agent that the fences of its allocations hold on from a heartbeat. Noted before it is sent.
-    fn renew_fences(&mut self, beat: &FenceHeartbeat) -> Result<(), End> {
+    /// Renews the node's fences from a confirmed heartbeat. The renewal is recorded before it is sent.
+    fn renew_fences(&mut self, fence_heartbeat: &FenceHeartbeat) -> Result<(), SessionEnd> {
         let is_current = || self.check(&self.hub.cluster().snapshot()).is_ok();
-        match self.hub.leases().acknowledge(self.node, beat.arrived, is_current) {
-            true => self.send(server_message::Kind::FenceAck(v1::FenceAck { boottime_ms: beat.boottime_ms })),
-            // The next heartbeat is told why.
+        match self.hub.leases().acknowledge(self.node, fence_heartbeat.arrived, is_current) {
+            true => self.send(server_message::Kind::FenceAck(v1::FenceAck {
+                boottime_ms: fence_heartbeat.boottime_ms,
+            })),
+            // The session is no longer valid. The next heartbeat ends it with the reason.
             false => Ok(()),
         }
     }
 
-    fn take_in(&mut self, batch: v1::StatusBatch) -> Result<(), End> {
+    fn handle_status(&mut self, batch: v1::StatusBatch) -> Result<(), SessionEnd> {
         let reports: Result<Vec<_>, _> = batch.statuses.into_iter().map(inbox::read).collect();
         let reports = reports.map_err(|bad| Error::new(ErrorKind::Invalid, bad.to_string()))?;
         for (status, _) in &reports {
-            self.wanted.reported(status.id, status.state.has_ended());
+            self.desired.record_report(status.id, status.state.is_terminal());
         }
         let taken = self.inbox.accept(batch.batch, reports);
         taken.map_err(|overflow| Error::new(ErrorKind::Unavailable, overflow.to_string()).into())
     }
 
-    fn acknowledge(&mut self, settled: Settled) -> Result<(), End> {
-        match settled {
-            // The newest number answers for all before it: after a stall of the log a thousand may have settled at once.
-            Settled::Acks(batches) => batches
+    fn acknowledge(&mut self, outcome: ReportOutcome) -> Result<(), SessionEnd> {
+        match outcome {
+            // Acknowledgments are cumulative, so send only the highest. A thousand batches may complete at
+            // once after a log stall.
+            ReportOutcome::Acks(batches) => batches
                 .into_iter()
                 .max()
                 .map_or(Ok(()), |batch| self.send(server_message::Kind::StatusAck(v1::StatusAck { batch }))),
-            Settled::Refused(refusal) => Err(Error::from(refusal).into()),
-            Settled::NotLeading => Err(End::NotLeading),
+            ReportOutcome::Refused(refusal) => Err(Error::from(refusal).into()),
+            ReportOutcome::NotLeader => Err(SessionEnd::NotLeader),
         }
     }
 
     /// Sends what was touched since the last set or increment.
-    fn send_changes(&mut self, touched: &Touched, state: &State) -> Result<(), End> {
+    fn send_changes(&mut self, touched: &Touched, state: &State) -> Result<(), SessionEnd> {
         self.check(state)?;
         if state.revision <= self.base {
             return Ok(());
         }
-        let delta = self.wanted.diff_touched(state, touched);
+        let delta = self.desired.diff_touched(state, touched);
         if delta.is_empty() {
             return Ok(());
         }
@@ -209,40 +215,40 @@ impl Session {
     }
 
     /// Sends the complete set.
-    fn send_complete_set(&mut self) -> Result<(), End> {
+    fn send_complete_set(&mut self) -> Result<(), SessionEnd> {
         let state = self.hub.cluster().snapshot();
         self.check(&state)?;
-        let delta = self.wanted.diff(&state);
+        let delta = self.desired.diff(&state);
         self.base = state.revision;
         message::complete(&state, delta).into_iter().try_for_each(|kind| self.send(kind))
     }
 
-    /// Makes sure that the state still knows this session.
-    fn check(&self, state: &State) -> Result<(), End> {
-        if state.reign.map(|record| record.reign) != Some(self.reign) {
-            return Err(End::NotLeading);
+    /// Checks that the leader epoch is unchanged, the node is up, and this is its current session.
+    fn check(&self, state: &State) -> Result<(), SessionEnd> {
+        if state.leader_epoch.map(|record| record.epoch) != Some(self.leader_epoch) {
+            return Err(SessionEnd::NotLeader);
         }
         match state.nodes.get(&self.node).filter(|node| node.generation == self.generation) {
             Some(node) if node.liveness == Liveness::Up => Ok(()),
             Some(_) => Err(conflict(
-                "this node did not answer in time and is taken for lost: it must register again",
+                "this node missed its heartbeats and was marked as lost; it must register again",
             )
             .into()),
             None => Err(superseded().into()),
         }
     }
 
-    fn send(&self, kind: server_message::Kind) -> Result<(), End> {
+    fn send(&self, kind: server_message::Kind) -> Result<(), SessionEnd> {
         let sent = self.out.try_send(Ok(v1::ServerMessage { kind: Some(kind) }));
         sent.map_err(|_| {
-            tracing::warn!(node = %self.node, "the agent does not read what it is sent and is disconnected");
-            End::Gone
+            tracing::warn!(node = %self.node, "disconnecting an agent that is not reading its messages");
+            SessionEnd::Disconnected
         })
     }
 }
 
 fn superseded() -> Error {
-    conflict("a newer session of this node has begun")
+    conflict("a newer session of this node has started")
 }
 
 fn conflict(message: &str) -> Error {

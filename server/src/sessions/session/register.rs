@@ -5,7 +5,7 @@ use std::time::Duration;
 use pki::Member;
 use prost::Message as _;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{Generation, Incarnation, Reign, Revision};
+use proto::ids::{ClusterEpoch, Generation, LeaderEpoch, Revision};
 use proto::model::{AllocStatus, NodeIdentity, Resources};
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{BadMessage, agent, job, status};
@@ -18,112 +18,115 @@ use super::super::desired::DesiredSet;
 use super::super::hub::Outgoing;
 use super::super::inbox::{self, Inbox};
 use super::fence_renewal::FenceRenewal;
-use super::{End, Session, message, superseded};
+use super::{Session, SessionEnd, message, superseded};
 use crate::sessions::FIRST_MESSAGE_TIMEOUT;
 use crate::sessions::inbox::STATUS_BYTES_MAX;
 
-/// The oldest wire version that is understood.
+/// The oldest supported wire version of agents.
 const WIRE_OLDEST: u32 = 1;
-/// How long an agent waits here for a reign that is about to begin, instead of being sent away at once.
-const REIGN_WITHIN: Duration = Duration::from_secs(1);
+/// How long a connecting agent waits for this server to start a leader epoch before it is redirected.
+const LEADER_EPOCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What an agent says when it registers.
+/// The decoded registration of an agent.
 struct Registration {
     identity: NodeIdentity,
-    held: Vec<(Incarnation, AllocStatus, Resources)>,
+    allocs: Vec<(ClusterEpoch, AllocStatus, Resources)>,
 }
 
-/// Opens a session, up to and including its complete set.
+/// Registers an agent and sends it the complete set.
 pub(super) async fn open(
     hub: &Hub,
-    shown: Option<Member>,
+    certified: Option<Member>,
     mut inbound: Streaming<v1::AgentMessage>,
     out: &Outgoing,
-) -> Result<Session, End> {
-    let reign = reign_soon(hub).await.ok_or(End::NotLeading)?;
+) -> Result<Session, SessionEnd> {
+    let leader_epoch = wait_for_leader_epoch(hub).await.ok_or(SessionEnd::NotLeader)?;
     let hello = v1::Hello { revision: hub.cluster().snapshot().revision.0 };
     if out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Hello(hello)) })).is_err() {
-        return Err(End::Gone);
+        return Err(SessionEnd::Disconnected);
     }
     let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
-    let first = first.map_err(|_| invalid("an agent registers first, within 5 s"))?;
+    let first = first.map_err(|_| invalid("an agent must register first, within 5s"))?;
     let Ok(Some(v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)) })) = first else {
-        return Err(invalid("an agent registers first").into());
+        return Err(invalid("an agent must register first").into());
     };
-    let (position, seen) = (register.position, Revision(register.seen));
+    let (position, seen) = (register.position, Revision(register.hello_revision));
     let registration = read(register)?;
-    if let Some(shown) = &shown {
-        is_itself(&registration.identity, shown)?;
+    if let Some(certified) = &certified {
+        check_identity(&registration.identity, certified)?;
     }
-    let known = position.map(|at| Incarnation(at.incarnation)).filter(|id| id.0 != 0);
-    belongs_here(&hub.cluster().snapshot(), known)?;
+    let agent_epoch = position.map(|at| ClusterEpoch(at.cluster_epoch)).filter(|id| id.0 != 0);
+    check_cluster(&hub.cluster().snapshot(), agent_epoch)?;
     let node = registration.identity.id;
     keep_lease(hub, &registration.identity);
-    let held: Vec<(Incarnation, AllocStatus)> =
-        registration.held.iter().map(|(of, status, _)| (*of, status.clone())).collect();
+    let reported: Vec<(ClusterEpoch, AllocStatus)> =
+        registration.allocs.iter().map(|(of, status, _)| (*of, status.clone())).collect();
     let generation = register_node(hub, registration, seen).await?;
     let Some(entry) = hub.insert_session(node, generation) else {
         return Err(superseded().into());
     };
     let state = hub.cluster().snapshot();
     hub.leases().renew(&state, node, generation);
-    let held = held.iter().map(|(of, status)| (*of, status));
+    let reported = reported.iter().map(|(of, status)| (*of, status));
     let mut session = Session {
         hub: hub.clone(),
         inbound,
         out: out.clone(),
         node,
         generation,
-        reign,
+        leader_epoch,
         entry,
-        wanted: DesiredSet::new(node, state.incarnation, held),
+        desired: DesiredSet::new(node, state.cluster_epoch, reported),
         inbox: Inbox::new(hub.cluster().clone(), node, generation),
         base: state.revision,
         checked: Revision(0),
         fences: FenceRenewal::default(),
     };
-    session.send(message::registered(&state, known))?;
+    session.send(message::registered(&state, agent_epoch))?;
     session.send_complete_set()?;
     hub.mark_registered(node, generation, out.clone());
     Ok(session)
 }
 
-/// Refuses an agent that speaks for a node whose certificate it does not show.
-fn is_itself(says: &NodeIdentity, shown: &Member) -> Result<(), Error> {
-    if (shown.id, &shown.name) == (says.id.0, &says.name) {
+/// Rejects an agent whose node id or name differs from its certificate.
+fn check_identity(claimed: &NodeIdentity, certified: &Member) -> Result<(), Error> {
+    if (certified.id, &certified.name) == (claimed.id.0, &claimed.name) {
         return Ok(());
     }
-    let message = format!("node {} ({}) is not what the certificate of {shown} says", says.name, says.id);
-    let hint = "start the agent once with --key-file, so that it enrols under its own name";
+    let message =
+        format!("node {} ({}) does not match the certificate of {certified}", claimed.name, claimed.id);
+    let hint = "start the agent once with --key-file, so that it enrolls under its own name";
     Err(Error::new(ErrorKind::Forbidden, message).hint(hint))
 }
 
-/// Refuses an agent that belongs to another cluster before anything of it enters the log: it would not follow these servers, and
-/// would only ask again and again. One that has never heard of a cluster is welcome.
-fn belongs_here(state: &State, known: Option<Incarnation>) -> Result<(), Error> {
-    let Some(theirs) = known else { return Ok(()) };
-    if state.incarnation == Some(theirs) || state.descends_from(theirs) {
+/// Rejects an agent of another cluster before anything is written to the log. Such an agent would reject
+/// these servers and keep registering. An agent that has never joined a cluster is accepted.
+fn check_cluster(state: &State, agent_epoch: Option<ClusterEpoch>) -> Result<(), Error> {
+    let Some(theirs) = agent_epoch else { return Ok(()) };
+    if state.cluster_epoch == Some(theirs) || state.descends_from(theirs) {
         return Ok(());
     }
-    let ours = state.incarnation.unwrap_or(Incarnation(0));
+    let ours = state.cluster_epoch.unwrap_or(ClusterEpoch(0));
     let message = format!("this agent belongs to cluster {theirs}, these servers are cluster {ours}");
-    let hint = "point it at the servers of its cluster; or, if that cluster is gone for good, stop the agent, end what it \
-                still runs, and start it with an empty data folder";
+    let hint = "point the agent at its own cluster's servers; if that cluster no longer exists, stop the agent and its \
+                tasks, and start it with an empty data directory";
     Err(Error::new(ErrorKind::Refused, message).hint(hint))
 }
 
-/// Returns this server's reign, if one begins soon. Nobody waits where another server is known to lead: there the node's lease is running.
-async fn reign_soon(hub: &Hub) -> Option<Reign> {
-    let (mut reigns, mut leadership) = (hub.cluster().reigns(), hub.cluster().leadership());
+/// Returns this server's leader epoch, waiting briefly for one to start. Returns `None` immediately if
+/// another server is the leader, because the node's lease is expiring there.
+async fn wait_for_leader_epoch(hub: &Hub) -> Option<LeaderEpoch> {
+    let (mut epochs, mut leadership) = (hub.cluster().leader_epochs(), hub.cluster().leadership());
     tokio::select! {
-        _ = reigns.wait_for(Option::is_some) => {}
-        _ = leadership.wait_for(|now| !now.leading && now.leader.is_some()) => return None,
-        () = sleep(REIGN_WITHIN) => return None,
+        _ = epochs.wait_for(Option::is_some) => {}
+        _ = leadership.wait_for(|now| !now.is_leader && now.leader.is_some()) => return None,
+        () = sleep(LEADER_EPOCH_TIMEOUT) => return None,
     }
-    hub.cluster().reign()
+    hub.cluster().leader_epoch()
 }
 
-/// Who knocks is alive: the lease of the session before must not run out while the registration is on its way into the log.
+/// Renews the lease of the node's previous session, so that it does not expire while the registration is
+/// being committed.
 fn keep_lease(hub: &Hub, identity: &NodeIdentity) {
     let state = hub.cluster().snapshot();
     let known = state.nodes.get(&identity.id).filter(|node| node.identity.machine_id == identity.machine_id);
@@ -132,13 +135,19 @@ fn keep_lease(hub: &Hub, identity: &NodeIdentity) {
     }
 }
 
-async fn register_node(hub: &Hub, registration: Registration, seen: Revision) -> Result<Generation, End> {
-    let Registration { identity, held } = registration;
-    match hub.cluster().propose(Kind::RegisterNode { identity, held, seen: Some(seen) }).await {
+async fn register_node(
+    hub: &Hub,
+    registration: Registration,
+    seen: Revision,
+) -> Result<Generation, SessionEnd> {
+    let Registration { identity, allocs } = registration;
+    match hub.cluster().propose(Kind::RegisterNode { identity, reported: allocs, seen: Some(seen) }).await {
         Ok(Outcome::Registered { generation }) => Ok(generation),
-        Ok(Outcome::Refused(refusal)) => Err(Error::from(refusal).into()),
-        Ok(_) => Err(Error::new(ErrorKind::Internal, "a registration had no number").into()),
-        Err(error) if error.kind == ErrorKind::NotLeader => Err(End::NotLeading),
+        Ok(Outcome::Rejected(refusal)) => Err(Error::from(refusal).into()),
+        Ok(_) => {
+            Err(Error::new(ErrorKind::Internal, "the registration returned no session generation").into())
+        }
+        Err(error) if error.kind == ErrorKind::NotLeader => Err(SessionEnd::NotLeader),
         Err(error) => Err(error.into()),
     }
 }
@@ -151,28 +160,30 @@ fn read(register: v1::Register) -> Result<Registration, Error> {
         );
         return Err(Error::new(ErrorKind::Refused, message));
     }
-    let v1::Register { identity, mut held, .. } = register;
-    shorten_all(&mut held);
+    let v1::Register { identity, mut allocs, .. } = register;
+    shorten_all(&mut allocs);
     let bad = |bad: BadMessage| invalid(&bad.to_string());
-    let identity = identity.ok_or_else(|| invalid("an agent says who it is"))?;
+    let identity = identity.ok_or_else(|| invalid("the registration has no node identity"))?;
     let identity = agent::identity_from_wire(identity).map_err(bad)?;
-    let held = held.into_iter().map(held_from_wire).collect::<Result<_, _>>().map_err(bad)?;
-    Ok(Registration { identity, held })
+    let allocs = allocs.into_iter().map(reported_alloc_from_wire).collect::<Result<_, _>>().map_err(bad)?;
+    Ok(Registration { identity, allocs })
 }
 
-/// Makes everything that an agent holds fit into one command, if it does not: it must be taken in as a whole, because what is not
-/// named counts as gone. The output of what failed is what can be missed.
-fn shorten_all(held: &mut [v1::Held]) {
-    let bytes: usize = held.iter().map(v1::Held::encoded_len).sum();
+/// Drops task output if the reported allocations might not fit into one command. They cannot be split across
+/// commands, because an allocation that is missing from a registration counts as gone.
+fn shorten_all(held: &mut [v1::ReportedAlloc]) {
+    let bytes: usize = held.iter().map(v1::ReportedAlloc::encoded_len).sum();
     if bytes > STATUS_BYTES_MAX / 2 {
         held.iter_mut().filter_map(|held| held.status.as_mut()).for_each(inbox::shorten);
     }
 }
 
-fn held_from_wire(held: v1::Held) -> Result<(Incarnation, AllocStatus, Resources), BadMessage> {
+fn reported_alloc_from_wire(
+    held: v1::ReportedAlloc,
+) -> Result<(ClusterEpoch, AllocStatus, Resources), BadMessage> {
     let report = held.status.ok_or(BadMessage { field: "status" })?;
     let resources = held.resources.map(job::resources_from_wire).unwrap_or_default();
-    Ok((Incarnation(held.incarnation), status::from_wire(report)?, resources))
+    Ok((ClusterEpoch(held.cluster_epoch), status::from_wire(report)?, resources))
 }
 
 fn invalid(message: &str) -> Error {

@@ -15,29 +15,29 @@ use support::process;
 use crate::task::Task;
 use crate::{Result, wait};
 
-/// Each machine has one server and one agent.
-pub(super) const MACHINES: usize = 3;
+/// Each host has one server and one agent.
+pub(super) const HOSTS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// The directories and loopback ports of a cluster.
 pub(super) struct Layout {
     pub(super) dir: PathBuf,
-    /// Four free ports per machine.
-    pub(super) ports: [[u16; 4]; MACHINES],
+    /// Four free ports per host.
+    pub(super) ports: [[u16; 4]; HOSTS],
 }
 
 impl Layout {
-    pub(super) fn server_dir(&self, machine: usize) -> PathBuf {
-        self.dir.join(format!("server{machine}"))
+    pub(super) fn server_dir(&self, host: usize) -> PathBuf {
+        self.dir.join(format!("server{host}"))
     }
 
-    pub(super) fn agent_dir(&self, machine: usize) -> PathBuf {
-        self.dir.join(format!("agent{machine}"))
+    pub(super) fn agent_dir(&self, host: usize) -> PathBuf {
+        self.dir.join(format!("agent{host}"))
     }
 
-    /// Returns the address with the port of that index on each machine.
-    pub(super) fn addresses(&self, index: usize) -> [String; MACHINES] {
+    /// Returns one address per host, using the port at `index`.
+    pub(super) fn addresses(&self, index: usize) -> [String; HOSTS] {
         self.ports.map(|ports| format!("127.0.0.1:{}", ports[index]))
     }
 }
@@ -45,14 +45,14 @@ impl Layout {
 /// How to run and query a scheduler.
 pub(super) trait Product {
     fn program(&self) -> &Path;
-    fn server(&self, layout: &Layout, machine: usize) -> Result<Command>;
-    fn agent(&self, layout: &Layout, machine: usize) -> Result<Command>;
+    fn server(&self, layout: &Layout, host: usize) -> Result<Command>;
+    fn agent(&self, layout: &Layout, host: usize) -> Result<Command>;
     /// Returns a CLI command that is configured for the cluster.
     fn cli(&self, layout: &Layout) -> Result<Command>;
     /// Writes the file of a service job, and returns the CLI arguments that submit it without waiting.
     fn job(&self, layout: &Layout, name: &str, count: usize, script: &Path) -> Result<Vec<String>>;
     fn ready_nodes(&self, cluster: &Cluster) -> Result<usize>;
-    /// Returns the leader's machine, once all servers are voters.
+    /// Returns the index of the leader's host, once all servers are voters.
     fn leader(&self, cluster: &Cluster) -> Result<usize>;
 }
 
@@ -95,18 +95,18 @@ impl<'a> Cluster<'a> {
     }
 
     fn start_daemons(&mut self) -> Result<()> {
-        for machine in 0..MACHINES {
-            let command = self.product.server(&self.layout, machine)?;
-            self.servers.push(spawn(command, &self.layout.server_dir(machine))?);
+        for host in 0..HOSTS {
+            let command = self.product.server(&self.layout, host)?;
+            self.servers.push(spawn(command, &self.layout.server_dir(host))?);
         }
         wait::until(START_TIMEOUT, || self.leader())?;
-        for machine in 0..MACHINES {
-            let command = self.product.agent(&self.layout, machine)?;
-            self.agents.push(spawn(command, &self.layout.agent_dir(machine))?);
+        for host in 0..HOSTS {
+            let command = self.product.agent(&self.layout, host)?;
+            self.agents.push(spawn(command, &self.layout.agent_dir(host))?);
         }
         wait::until(START_TIMEOUT, || match self.product.ready_nodes(self)? {
-            MACHINES => Ok(()),
-            ready => Err(format!("{ready} of {MACHINES} nodes are ready").into()),
+            HOSTS => Ok(()),
+            ready => Err(format!("{ready} of {HOSTS} nodes are ready").into()),
         })
     }
 
@@ -133,12 +133,12 @@ impl<'a> Cluster<'a> {
         self.product.leader(self)
     }
 
-    pub(super) fn server_pid(&self, machine: usize) -> u32 {
-        self.servers[machine].id()
+    pub(super) fn server_pid(&self, host: usize) -> u32 {
+        self.servers[host].id()
     }
 
-    pub(super) fn agent_pid(&self, machine: usize) -> u32 {
-        self.agents[machine].id()
+    pub(super) fn agent_pid(&self, host: usize) -> u32 {
+        self.agents[host].id()
     }
 
     /// Returns the daemons, their helper processes and the tasks.
@@ -147,19 +147,19 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns one agent, its helper processes and its tasks.
-    pub(super) fn node_processes(&self, machine: usize) -> Vec<u32> {
-        process::mentioning(&self.layout.agent_dir(machine))
+    pub(super) fn node_processes(&self, host: usize) -> Vec<u32> {
+        process::mentioning(&self.layout.agent_dir(host))
     }
 
-    pub(super) fn kill_server(&mut self, machine: usize) {
-        kill(&mut self.servers[machine]);
+    pub(super) fn kill_server(&mut self, host: usize) {
+        kill(&mut self.servers[host]);
     }
 
     /// Kills the agent first, so that it cannot report the exit of its tasks.
-    pub(super) fn kill_node(&mut self, machine: usize) {
-        kill(&mut self.agents[machine]);
-        self.cgroups.extend(self.node_processes(machine).into_iter().filter_map(minijob_cgroup));
-        process::sweep(&self.layout.agent_dir(machine));
+    pub(super) fn kill_node(&mut self, host: usize) {
+        kill(&mut self.agents[host]);
+        self.cgroups.extend(self.node_processes(host).into_iter().filter_map(minijob_cgroup));
+        process::kill_mentioning(&self.layout.agent_dir(host));
     }
 
     /// Returns the error message followed by the end of each daemon's log.
@@ -168,9 +168,7 @@ impl<'a> Cluster<'a> {
         if wait::is_interrupted() {
             return message;
         }
-        for dir in (0..MACHINES)
-            .flat_map(|machine| [self.layout.server_dir(machine), self.layout.agent_dir(machine)])
-        {
+        for dir in (0..HOSTS).flat_map(|host| [self.layout.server_dir(host), self.layout.agent_dir(host)]) {
             let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             message +=
@@ -183,8 +181,8 @@ impl<'a> Cluster<'a> {
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
         self.servers.iter_mut().for_each(kill);
-        (0..self.agents.len()).for_each(|machine| self.kill_node(machine));
-        process::sweep(&self.layout.dir);
+        (0..self.agents.len()).for_each(|host| self.kill_node(host));
+        process::kill_mentioning(&self.layout.dir);
         // As root, Nomad mounts a tmpfs for the secrets of each task.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let mounts = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1)).map(Path::new);
@@ -226,8 +224,8 @@ fn kill(daemon: &mut Child) {
     daemon.wait().ok();
 }
 
-fn free_ports() -> Result<[[u16; 4]; MACHINES]> {
-    let mut ports = [[0; 4]; MACHINES];
+fn free_ports() -> Result<[[u16; 4]; HOSTS]> {
+    let mut ports = [[0; 4]; HOSTS];
     // All listeners stay open until the end, so that the ports differ.
     let mut listeners = Vec::new();
     for port in ports.as_flattened_mut() {

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use crate::report::{median, rounded, summary};
 use crate::task::time_to_last;
 use crate::{Options, Result, wait};
-use cluster::{Cluster, MACHINES, Product};
+use cluster::{Cluster, HOSTS, Product};
 use products::{Minijob, Nomad};
 
 /// Time for the daemons to become idle before a measurement.
 const SETTLE: Duration = Duration::from_secs(10);
-/// Nomad needs five minutes to replace the work of its leader's machine.
+/// Nomad needs five minutes to reschedule the allocations of its leader's host.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// A ratio holds if it is at least this fraction of the recorded one.
 const TOLERANCE: f64 = 2.0 / 3.0;
@@ -45,13 +45,13 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "node-lost",
-        rows: &[Row("node lost until its work runs elsewhere", "s", 4.5)],
+        rows: &[Row("node lost until its tasks run elsewhere", "s", 4.5)],
         repeated: false,
         measure: |cluster, options| fail_over(cluster, options, false),
     },
     Scenario {
         name: "leader-lost",
-        rows: &[Row("leader's machine lost until its work runs elsewhere", "s", 65.0)],
+        rows: &[Row("leader's host lost until its tasks run elsewhere", "s", 65.0)],
         repeated: false,
         measure: |cluster, options| fail_over(cluster, options, true),
     },
@@ -122,14 +122,15 @@ fn start_many(cluster: &mut Cluster, options: &Options) -> Result<Vec<f64>> {
     Ok(vec![time_to_last(submitted, &starts).as_secs_f64(), per_task / 1e3])
 }
 
-/// Kills the agent and the tasks of a follower's machine, or those of the leader's machine together with the leader.
+/// Kills the agent and the tasks on a follower's host. With `kill_leader`, it uses the leader's host and
+/// kills the leader too.
 fn fail_over(cluster: &mut Cluster, options: &Options, kill_leader: bool) -> Result<Vec<f64>> {
-    cluster.submit(2 * MACHINES)?;
-    let starts = cluster.task.starts(2 * MACHINES, TIMEOUT)?;
+    cluster.submit(2 * HOSTS)?;
+    let starts = cluster.task.starts(2 * HOSTS, TIMEOUT)?;
     // Nomad does not replace allocations promptly while their deployment is in progress, which takes at least 10 s.
     wait::sleep(Duration::from_secs(10) + options.duration(SETTLE))?;
     let leader = cluster.leader()?;
-    let victim = if kill_leader { leader } else { (leader + 1) % MACHINES };
+    let victim = if kill_leader { leader } else { (leader + 1) % HOSTS };
     let processes = cluster.node_processes(victim);
     let lost = starts.iter().filter(|start| processes.contains(&start.pid)).count();
     if lost == 0 {
@@ -153,7 +154,7 @@ fn status(cluster: &mut Cluster, options: &Options) -> Result<Vec<f64>> {
 
 fn size(cluster: &mut Cluster, _: &Options) -> Result<Vec<f64>> {
     let leader = memory("Rss", [cluster.server_pid(cluster.leader()?)]);
-    let agents: Vec<f64> = (0..MACHINES).map(|machine| memory("Rss", [cluster.agent_pid(machine)])).collect();
+    let agents: Vec<f64> = (0..HOSTS).map(|host| memory("Rss", [cluster.agent_pid(host)])).collect();
     let binary = cluster.product.program().metadata()?.len() as f64;
     Ok(vec![leader / 1e6, median(&agents) / 1e6, binary / 1e6])
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::cluster::{Cluster, Layout, MACHINES, Product, command, output};
+use super::cluster::{Cluster, HOSTS, Layout, Product, command, output};
 use crate::Result;
 
 /// minijob with a cluster key, and therefore with TLS.
@@ -18,13 +18,13 @@ impl Minijob {
         Ok(Self(program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?))
     }
 
-    fn daemon(&self, layout: &Layout, role: &str, machine: usize, dir: &Path) -> Result<Command> {
+    fn daemon(&self, layout: &Layout, role: &str, host: usize, dir: &Path) -> Result<Command> {
         let key = layout.dir.join("cluster.key");
         if !key.exists() {
             output(command(&self.0).args(["operator", "key"]).arg(&key))?;
         }
         let mut daemon = command(&self.0);
-        daemon.args([role, "--name", &format!("{role}{machine}")]);
+        daemon.args([role, "--name", &format!("{role}{host}")]);
         daemon.arg("--key-file").arg(key).arg("--data-dir").arg(dir.join("data"));
         Ok(daemon)
     }
@@ -35,16 +35,16 @@ impl Product for Minijob {
         &self.0
     }
 
-    fn server(&self, layout: &Layout, machine: usize) -> Result<Command> {
+    fn server(&self, layout: &Layout, host: usize) -> Result<Command> {
         let addresses = layout.addresses(0);
-        let mut server = self.daemon(layout, "server", machine, &layout.server_dir(machine))?;
-        server.args(["--listen", &addresses[machine], "--join", &addresses.join(",")]);
-        server.args(["--bootstrap-expect", &MACHINES.to_string()]);
+        let mut server = self.daemon(layout, "server", host, &layout.server_dir(host))?;
+        server.args(["--listen", &addresses[host], "--join", &addresses.join(",")]);
+        server.args(["--bootstrap-expect", &HOSTS.to_string()]);
         Ok(server)
     }
 
-    fn agent(&self, layout: &Layout, machine: usize) -> Result<Command> {
-        let mut agent = self.daemon(layout, "agent", machine, &layout.agent_dir(machine))?;
+    fn agent(&self, layout: &Layout, host: usize) -> Result<Command> {
+        let mut agent = self.daemon(layout, "agent", host, &layout.agent_dir(host))?;
         agent.args(["--servers", &layout.addresses(0).join(",")]);
         Ok(agent)
     }
@@ -122,8 +122,8 @@ impl Product for Nomad {
         &self.0
     }
 
-    fn server(&self, layout: &Layout, machine: usize) -> Result<Command> {
-        let ([http, rpc, serf, _], peers) = (layout.ports[machine], layout.addresses(2));
+    fn server(&self, layout: &Layout, host: usize) -> Result<Command> {
+        let ([http, rpc, serf, _], peers) = (layout.ports[host], layout.addresses(2));
         let role = format!(
             r#"ports {{
   http = {http}
@@ -132,7 +132,7 @@ impl Product for Nomad {
 }}
 server {{
   enabled = true
-  bootstrap_expect = {MACHINES}
+  bootstrap_expect = {HOSTS}
   server_join {{
     retry_join = {peers:?}
     retry_interval = "1s"
@@ -140,11 +140,11 @@ server {{
 }}
 "#
         );
-        self.daemon(layout, &format!("server{machine}"), &layout.server_dir(machine), &role)
+        self.daemon(layout, &format!("server{host}"), &layout.server_dir(host), &role)
     }
 
-    fn agent(&self, layout: &Layout, machine: usize) -> Result<Command> {
-        let ([.., http], servers) = (layout.ports[machine], layout.addresses(1));
+    fn agent(&self, layout: &Layout, host: usize) -> Result<Command> {
+        let ([.., http], servers) = (layout.ports[host], layout.addresses(1));
         let role = format!(
             r#"ports {{
   http = {http}
@@ -165,7 +165,7 @@ plugin "raw_exec" {{
 }}
 "#
         );
-        self.daemon(layout, &format!("agent{machine}"), &layout.agent_dir(machine), &role)
+        self.daemon(layout, &format!("agent{host}"), &layout.agent_dir(host), &role)
     }
 
     fn cli(&self, layout: &Layout) -> Result<Command> {
@@ -227,13 +227,12 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Finds the leader's machine in a list of servers. The other arguments are the product's names of the JSON fields.
+/// Finds the leader's host in a list of servers. The other arguments are the product's names of the JSON
+/// fields.
 fn leader(servers: &Value, voter: &str, leader: &str, name: &str) -> Result<usize> {
     let voters = items(servers).filter(|server| server[voter] == true).count();
     let name = items(servers).find(|server| server[leader] == true).and_then(|server| server[name].as_str());
-    let machine =
-        (0..MACHINES).find(|machine| name.is_some_and(|name| name.starts_with(&format!("server{machine}"))));
-    machine
-        .filter(|_| voters == MACHINES)
+    let host = (0..HOSTS).find(|host| name.is_some_and(|name| name.starts_with(&format!("server{host}"))));
+    host.filter(|_| voters == HOSTS)
         .ok_or_else(|| format!("the servers have not formed a cluster: {servers}").into())
 }

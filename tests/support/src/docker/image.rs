@@ -1,4 +1,4 @@
-//! Images that are made on the spot: a static busybox, and what an image may say of its containers.
+//! Builds test images from a static busybox and an image configuration.
 
 use std::fs::{Permissions, read, write};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -7,30 +7,31 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::Engine;
+use super::DockerDaemon;
 use super::registry::AUTH;
 
-impl Engine {
-    /// Makes an image named `REPO:TAG` of a static busybox with all its programs. `config` is that of the image format: `{"User": "nobody",
-    /// "StopSignal": "SIGUSR1", "Entrypoint": ["sleep"], "Healthcheck": {"Test": ["CMD", "true"], "Interval": 1000000000}}`; without `Cmd` and
-    /// `Entrypoint` a container must name its command.
+impl DockerDaemon {
+    /// Creates an image named `REPO:TAG` that contains a static busybox and all its applets. `config` uses
+    /// the image configuration format, for example `{"User": "nobody", "StopSignal": "SIGUSR1", "Entrypoint":
+    /// ["sleep"]}`. Without `Cmd` or `Entrypoint`, each container must specify a command.
     ///
     /// # Panics
-    /// When there is no static busybox, or the engine refuses.
+    /// If no static busybox is installed or the daemon rejects the image.
     pub fn image(&self, name: &str, config: &Value) {
         let root = tempfile::tempdir().expect("a directory");
         busybox(root.path());
-        self.image_of(root.path(), name, config).unwrap_or_else(|error| panic!("the image {name}: {error}"));
+        self.image_from_dir(root.path(), name, config)
+            .unwrap_or_else(|error| panic!("cannot create image {name}: {error}"));
     }
 
-    /// Makes an image of what is in a directory.
+    /// Creates an image from the contents of a directory.
     ///
     /// # Errors
-    /// When the engine refuses.
+    /// If the daemon rejects the image.
     ///
     /// # Panics
-    /// When the disk is full.
-    pub fn image_of(&self, root: &Path, name: &str, config: &Value) -> Result<(), String> {
+    /// If the disk is full.
+    pub fn image_from_dir(&self, root: &Path, name: &str, config: &Value) -> Result<(), String> {
         let dir = tempfile::tempdir().expect("a directory");
         let at = |name: &str| dir.path().join(name);
         tar(root, &at("layer.tar"));
@@ -42,47 +43,47 @@ impl Engine {
         let manifest = json!([{ "Config": "image.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
         write(at("image.json"), image.to_string()).expect("writable");
         write(at("manifest.json"), manifest.to_string()).expect("writable");
-        let whole = tempfile::NamedTempFile::new().expect("a file");
-        tar(dir.path(), whole.path());
-        let bytes = read(whole.path()).expect("readable");
+        let archive = tempfile::NamedTempFile::new().expect("a file");
+        tar(dir.path(), archive.path());
+        let bytes = read(archive.path()).expect("readable");
         self.follow("POST /images/load?quiet=1", &["Content-Type: application/x-tar"], &bytes).map(drop)
     }
 
-    /// Pulls an image as `docker pull` would, with the password of registries that have one or without.
+    /// Pulls an image as `docker pull` would. With `has_password`, it sends the test registry credentials.
     ///
     /// # Errors
-    /// What the engine says when it cannot.
+    /// If the pull fails. The error contains the daemon's message.
     pub fn pull(&self, name: &str, has_password: bool) -> Result<(), String> {
         let (repo, tag) = name.rsplit_once(':').expect("an image for tests has a tag");
         let auth = if has_password { AUTH } else { "X-Registry-Auth: e30=" };
         self.follow(&format!("POST /images/create?fromImage={repo}&tag={tag}"), &[auth], b"").map(drop)
     }
 
-    /// Removes an image, if it is there.
-    pub fn forget_image(&self, name: &str) {
-        self.ask(&format!("DELETE /images/{name}?force=1"), &[], b"").ok();
+    /// Removes an image if it exists.
+    pub fn remove_image(&self, name: &str) {
+        self.send(&format!("DELETE /images/{name}?force=1"), &[], b"").ok();
     }
 }
 
-/// Fills the root directory of the image.
+/// Populates the image's root directory with busybox.
 fn busybox(root: &Path) {
     let at = |name: &str| root.join(name);
     for (dir, mode) in [(".", 0o755), ("bin", 0o755), ("etc", 0o755), ("tmp", 0o1777)] {
         std::fs::create_dir_all(at(dir)).expect("writable");
-        std::fs::set_permissions(at(dir), Permissions::from_mode(mode)).expect("ours");
+        std::fs::set_permissions(at(dir), Permissions::from_mode(mode)).expect("set permissions");
     }
-    let own = ["/bin/busybox", "/usr/bin/busybox"].into_iter().map(Path::new).find(|path| path.is_file());
-    let own = own.expect("there is no busybox: tests/run installs busybox-static");
-    std::fs::copy(own, at("bin/busybox")).expect("readable");
-    let programs = Command::new(own).arg("--list").output().expect("it runs").stdout;
+    let binary = ["/bin/busybox", "/usr/bin/busybox"].into_iter().map(Path::new).find(|path| path.is_file());
+    let binary = binary.expect("busybox not found: tests/run installs busybox-static");
+    std::fs::copy(binary, at("bin/busybox")).expect("readable");
+    let programs = Command::new(binary).arg("--list").output().expect("it runs").stdout;
     for program in String::from_utf8_lossy(&programs).lines().filter(|name| *name != "busybox") {
-        symlink("busybox", at("bin").join(program)).expect("each is there once");
+        symlink("busybox", at("bin").join(program)).expect("applet names are unique");
     }
     write(at("etc/passwd"), "root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n").expect("writable");
     write(at("etc/group"), "root:x:0:\nnogroup:x:65534:\n").expect("writable");
 }
 
-/// Packs what is in a directory, the same for the same files.
+/// Creates a reproducible tar archive of a directory.
 fn tar(from: &Path, to: &Path) {
     let mut tar = Command::new("tar");
     tar.args(["--owner=0", "--group=0", "--mtime=@0", "--sort=name", "-cf"])

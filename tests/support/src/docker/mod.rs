@@ -1,12 +1,13 @@
 //! A real Docker daemon and image registry. Both need root.
 //!
-//! Each daemon has its own network, mounts, data and cgroups, so several can run at once, and nothing of it outlives the test process. Its
-//! published ports are in its own network: a test calls [`Engine::enter`] first.
+//! Each daemon has separate network and mount namespaces, data and cgroups, so several can run at once.
+//! Everything is cleaned up when the test process exits. Published ports exist only in the daemon's network
+//! namespace, so a test must call [`DockerDaemon::enter`] first.
 
-mod hold;
+mod dockerd;
 pub mod http;
 mod image;
-mod own;
+mod namespaces;
 mod registry;
 
 use std::os::unix::net::UnixStream;
@@ -16,124 +17,127 @@ use std::sync::OnceLock;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-pub use hold::Inside;
+pub use namespaces::NetnsGuard;
 pub use registry::{PASSWORD, Registry, USER};
 
-use own::Own;
+use dockerd::Dockerd;
 
-/// A Docker Engine.
-pub struct Engine {
+/// An isolated Docker daemon.
+pub struct DockerDaemon {
     socket: PathBuf,
-    own: Own,
+    dockerd: Dockerd,
 }
 
-impl Engine {
-    /// Returns the engine that all tests of this process share. Who ends engines starts one of their own.
+impl DockerDaemon {
+    /// Returns the daemon that all tests in this process share. Tests that stop or kill a daemon must start
+    /// their own.
     ///
     /// # Panics
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     #[must_use]
     pub fn shared() -> &'static Self {
-        static SHARED: OnceLock<Engine> = OnceLock::new();
+        static SHARED: OnceLock<DockerDaemon> = OnceLock::new();
         SHARED.get_or_init(|| Self::start(&[]))
     }
 
-    /// Starts an engine, with more flags of `dockerd` such as `--live-restore`, and waits until it answers.
+    /// Starts a daemon with extra `dockerd` flags, such as `--live-restore`, and waits until it responds.
     ///
     /// # Panics
-    /// When there is none to be had; says why.
+    /// If the daemon cannot be started.
     #[must_use]
     pub fn start(flags: &[&str]) -> Self {
-        Self::own(flags, &[]).unwrap_or_else(|why| panic!("cannot start a Docker daemon: {why}"))
+        Self::try_start(flags, &[]).unwrap_or_else(|error| panic!("cannot start a Docker daemon: {error}"))
     }
 
-    /// Starts an engine whose programs have more variables, such as a `PATH` that finds them elsewhere.
+    /// Starts a daemon with extra flags and environment variables, such as a different `PATH`.
     ///
     /// # Errors
-    /// What keeps it from answering, with the last that it said.
-    pub fn own(flags: &[&str], env: &[(&str, String)]) -> Result<Self, String> {
-        let own = Own::new(flags, env)?;
-        let engine = Self { socket: own.socket(), own };
-        engine.answers()?;
-        Ok(engine)
+    /// If the daemon cannot be started or does not respond. The error includes the end of its log.
+    pub fn try_start(flags: &[&str], env: &[(&str, String)]) -> Result<Self, String> {
+        let dockerd = Dockerd::new(flags, env)?;
+        let docker = Self { socket: dockerd.socket(), dockerd };
+        docker.try_ensure_running()?;
+        Ok(docker)
     }
 
-    /// Returns the path of its socket.
     #[must_use]
     pub fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// Takes this thread into the engine's network, until what is returned is dropped: there its published ports are, its registries, and
-    /// the way to its containers. Programs, threads and runtimes that begin meanwhile are there too.
-    pub fn enter(&self) -> Inside {
-        self.own.hold.enter()
+    /// Moves this thread into the daemon's network namespace until the guard is dropped, so that it can reach
+    /// published ports, registries and containers. Processes, threads and runtimes started in the meantime
+    /// inherit the namespace.
+    pub fn enter(&self) -> NetnsGuard {
+        self.dockerd.namespaces.enter()
     }
 
-    /// Kills the engine. Its containers run on.
+    /// Kills the daemon. Its containers keep running.
     pub fn kill(&self) {
-        self.own.end(Signal::SIGKILL);
+        self.dockerd.terminate(Signal::SIGKILL);
     }
 
-    /// Kills the engine as if it had died a moment after it started this container: the next one does not know of that.
+    /// Simulates a daemon crash just after it started a container: kills the daemon and removes the start
+    /// from its saved state.
     ///
     /// # Panics
-    /// When there is no such container.
+    /// If the container does not exist.
     pub fn forget_start(&self, container: &str) {
         self.kill();
-        let path = self.own.dir.join("data/containers").join(container).join("config.v2.json");
-        let text = std::fs::read_to_string(&path).expect("the engine keeps what it knows");
-        let mut known: Value = serde_json::from_str(&text).expect("as JSON");
-        let state = &mut known["State"];
+        let path = self.dockerd.dir.join("data/containers").join(container).join("config.v2.json");
+        let text = std::fs::read_to_string(&path).expect("read the container state");
+        let mut saved: Value = serde_json::from_str(&text).expect("valid JSON");
+        let state = &mut saved["State"];
         (state["Running"], state["Pid"]) = (false.into(), 0.into());
         state["StartedAt"] = "0001-01-01T00:00:00Z".into();
-        std::fs::write(&path, known.to_string()).expect("it is writable");
+        std::fs::write(&path, saved.to_string()).expect("write the container state");
     }
 
-    /// Stops the engine as a system does, which stops its containers unless it was started with `--live-restore`.
+    /// Stops the daemon with SIGTERM. This also stops its containers, unless it was started with
+    /// `--live-restore`.
     pub fn stop(&self) {
-        self.own.end(Signal::SIGTERM);
+        self.dockerd.terminate(Signal::SIGTERM);
     }
 
-    /// Starts the engine on the same data, if it does not run, and waits until it answers.
+    /// Starts the daemon on its existing data if it is not running, and waits until it responds.
     ///
     /// # Panics
-    /// When it does not answer; with the last that it said.
-    pub fn begin(&self) {
-        self.answers().unwrap_or_else(|why| panic!("{why}"));
+    /// If the daemon does not respond. The message includes the end of its log.
+    pub fn ensure_running(&self) {
+        self.try_ensure_running().unwrap_or_else(|error| panic!("{error}"));
     }
 
-    fn answers(&self) -> Result<(), String> {
-        let ping = || self.ask("GET /_ping", &[], b"").map(drop);
-        self.own.begin(ping)
+    fn try_ensure_running(&self) -> Result<(), String> {
+        let ping = || self.send("GET /_ping", &[], b"").map(drop);
+        self.dockerd.ensure_running(ping)
     }
 
-    /// Sends a request, such as `POST /containers/create?name=x`, with a JSON body unless that is null, and returns the answer; null when it
-    /// has none.
+    /// Sends a request such as `POST /containers/create?name=x` and returns the JSON response. `Null` stands
+    /// for an empty request or response body.
     ///
     /// # Errors
-    /// When it is refused, with the engine's words.
+    /// If the request fails. The error contains the daemon's message.
     pub fn call(&self, request: &str, body: &Value) -> Result<Value, String> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = self.ask(request, &["Content-Type: application/json"], body.as_bytes())?;
-        if answer.is_empty() {
+        let response = self.send(request, &["Content-Type: application/json"], body.as_bytes())?;
+        if response.is_empty() {
             Ok(Value::Null)
         } else {
-            serde_json::from_slice(&answer).map_err(|error| error.to_string())
+            serde_json::from_slice(&response).map_err(|error| error.to_string())
         }
     }
 
-    fn ask(&self, request: &str, lines: &[&str], body: &[u8]) -> Result<Vec<u8>, String> {
+    fn send(&self, request: &str, headers: &[&str], body: &[u8]) -> Result<Vec<u8>, String> {
         let stream = UnixStream::connect(&self.socket).map_err(|error| error.to_string())?;
-        http::call(stream, request, lines, body)
+        http::call(stream, request, headers, body)
     }
 
-    /// Sends a request that answers with its progress, and returns what was said last.
-    fn follow(&self, request: &str, lines: &[&str], body: &[u8]) -> Result<Value, String> {
-        let answer = self.ask(request, lines, body)?;
+    /// Sends a request whose response is a stream of progress messages, and returns the last message.
+    fn follow(&self, request: &str, headers: &[&str], body: &[u8]) -> Result<Value, String> {
+        let response = self.send(request, headers, body)?;
         let mut last = Value::Null;
-        for said in serde_json::Deserializer::from_slice(&answer).into_iter::<Value>() {
-            last = said.map_err(|error| error.to_string())?;
+        for message in serde_json::Deserializer::from_slice(&response).into_iter::<Value>() {
+            last = message.map_err(|error| error.to_string())?;
             if let Some(error) = last["error"].as_str() {
                 return Err(error.to_owned());
             }

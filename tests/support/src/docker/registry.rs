@@ -1,4 +1,4 @@
-//! A registry of images on a loopback port of an engine's network: Debian's `docker-registry`.
+//! Runs Debian's `docker-registry` on a loopback port in a Docker daemon's network namespace.
 
 use std::fs::File;
 use std::process::{Child, Stdio};
@@ -6,23 +6,22 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::Engine;
+use super::DockerDaemon;
 
-/// Who may use a registry with a password.
+/// The user name for password-protected registries.
 pub const USER: &str = "minijob";
-/// Their password.
+/// The password of that user.
 pub const PASSWORD: &str = "open sesame";
 
-/// Both as a registry with a password keeps them, by bcrypt.
+/// The credentials as an htpasswd entry, hashed with bcrypt.
 const HTPASSWD: &str = "minijob:$2b$04$2sYwu.eVWVFwLmhf0iSjz.FJ4OUnuHMUmiaaW8QzBsLUiv9R62UcO\n";
-/// Both as an engine is told them: `{"username":"minijob","password":"open sesame"}` in base64.
+/// The credentials as a Docker API header: `{"username":"minijob","password":"open sesame"}` in base64.
 pub(super) const AUTH: &str =
     "X-Registry-Auth: eyJ1c2VybmFtZSI6Im1pbmlqb2IiLCJwYXNzd29yZCI6Im9wZW4gc2VzYW1lIn0=";
 
-/// Until a registry listens.
-const LISTENS_WITHIN: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A running registry. Dropped, it is gone with all its images.
+/// A running registry. Dropping it stops the process and deletes its images.
 pub struct Registry {
     child: Child,
     addr: String,
@@ -30,14 +29,14 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts an empty registry that an engine reaches without TLS; with `has_password` it asks for [`USER`] and [`PASSWORD`].
+    /// Starts an empty registry without TLS. With `has_password`, it requires [`USER`] and [`PASSWORD`].
     ///
     /// # Panics
-    /// When there is none, or it does not listen; with what it said.
+    /// If the registry is not installed or does not start listening.
     #[must_use]
-    pub fn start(engine: &Engine, has_password: bool) -> Self {
-        let beside = engine.own.dir.clone();
-        let dir = tempfile::Builder::new().prefix("registry-").tempdir_in(beside).expect("writable");
+    pub fn start(docker: &DockerDaemon, has_password: bool) -> Self {
+        let parent = docker.dockerd.dir.clone();
+        let dir = tempfile::Builder::new().prefix("registry-").tempdir_in(parent).expect("writable");
         let at = |name: &str| dir.path().join(name);
         let mut config = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}, delete: {{enabled: true}}}}\nhttp: {{addr: '127.0.0.1:0'}}\n",
@@ -52,44 +51,48 @@ impl Registry {
         }
         std::fs::write(at("config.yml"), config).expect("writable");
         let program = &crate::paths::peer("docker-registry");
-        let mut command = engine.own.hold.command(program);
+        let mut command = docker.dockerd.namespaces.command(program);
         command.arg("serve").arg(at("config.yml")).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(File::create(at("log")).expect("writable"));
         let mut child = command.spawn().expect("the registry starts");
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
             let log = std::fs::read_to_string(at("log")).unwrap_or_default();
-            let told = log.split_once("listening on ").map(|(_, rest)| rest);
-            let addr =
-                told.and_then(|rest| rest.split_once(['"', ',', ' ', '\n'])).map(|(addr, _)| addr.to_owned());
+            let after_prefix = log.split_once("listening on ").map(|(_, rest)| rest);
+            let addr = after_prefix
+                .and_then(|rest| rest.split_once(['"', ',', ' ', '\n']))
+                .map(|(addr, _)| addr.to_owned());
             if let Some(addr) = addr {
                 return Self { child, addr, _dir: dir };
             }
-            let ended = child.try_wait().ok().flatten();
-            assert!(ended.is_none() && begun.elapsed() < LISTENS_WITHIN, "no registry ({ended:?}): {log}");
+            let exit_status = child.try_wait().ok().flatten();
+            assert!(
+                exit_status.is_none() && start.elapsed() < STARTUP_TIMEOUT,
+                "the registry did not start ({exit_status:?}): {log}"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Returns its address as it stands in the names of its images: `127.0.0.1:40123`.
+    /// Returns the address that prefixes image names, such as `127.0.0.1:40123`.
     #[must_use]
     pub fn addr(&self) -> &str {
         &self.addr
     }
 
-    /// Pushes an image that the engine has as `name`, such as `app:1`, and returns its full name in this registry and its digest. The
-    /// engine forgets the full name, and would have to pull it.
+    /// Pushes the local `image` as `name`, such as `app:1`, and returns its full name in this registry and
+    /// its digest. The full name is then removed from the daemon, so using it requires a pull.
     ///
     /// # Panics
-    /// When the engine or the registry refuses.
-    pub fn push(&self, engine: &Engine, image: &str, name: &str) -> (String, String) {
+    /// If the daemon or the registry rejects the push.
+    pub fn push(&self, docker: &DockerDaemon, image: &str, name: &str) -> (String, String) {
         let (repo, tag) = name.split_once(':').expect("an image for tests has a tag");
         let (repo, full) = (format!("{}/{repo}", self.addr), format!("{}/{name}", self.addr));
-        let pushed = engine
+        let pushed = docker
             .call(&format!("POST /images/{image}/tag?repo={repo}&tag={tag}"), &Value::Null)
-            .and_then(|_| engine.follow(&format!("POST /images/{repo}/push?tag={tag}"), &[AUTH], b""))
+            .and_then(|_| docker.follow(&format!("POST /images/{repo}/push?tag={tag}"), &[AUTH], b""))
             .unwrap_or_else(|error| panic!("{full}: {error}"));
-        engine.forget_image(&full);
+        docker.remove_image(&full);
         let digest = pushed["aux"]["Digest"].as_str();
         (full.clone(), digest.unwrap_or_else(|| panic!("{full} has no digest: {pushed}")).to_owned())
     }

@@ -1,4 +1,4 @@
-//! A real Alertmanager for tests: Debian's, which `tests/run` installs. Nothing of it outlives its test.
+//! A real Alertmanager from the Debian package that `tests/run` installs. It exits with its test.
 
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::webhook::Webhook;
 use crate::daemon::Daemon;
 use crate::docker::http;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 
-/// See the module. Dropped, it ends.
+/// A running Alertmanager, killed on drop.
 pub struct Alertmanager {
     _dir: tempfile::TempDir,
     addr: String,
@@ -19,10 +19,11 @@ pub struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Starts one on a free port and waits until it answers. It tells a webhook of each alert by itself, at once, and when it is over.
+    /// Starts Alertmanager on a free port and waits until it responds. It forwards each alert to `webhook`
+    /// separately and immediately, both when the alert fires and when it resolves.
     ///
     /// # Panics
-    /// When there is none, or it does not answer.
+    /// If Alertmanager is not installed or does not respond.
     #[must_use]
     pub fn start(webhook: &Webhook) -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-alertmanager-").tempdir().expect("a directory");
@@ -30,35 +31,36 @@ impl Alertmanager {
         let addr = free.local_addr().expect("it is bound").to_string();
         drop(free);
         let file = dir.path().join("alertmanager.yml");
-        // What is JSON is YAML. `...` stands for all labels, and none of the times may be zero but the first.
+        // JSON is valid YAML. `...` groups by all labels. Only `group_wait` may be zero.
         let config = json!({
             "route": {"receiver": "test", "group_by": ["..."], "group_wait": "0s", "group_interval": "100ms", "repeat_interval": "1h"},
             "receivers": [{"name": "test", "webhook_configs": [{"url": webhook.url("/alertmanager"), "send_resolved": true}]}],
         });
-        std::fs::write(&file, config.to_string()).expect("ours");
+        std::fs::write(&file, config.to_string()).expect("write the configuration");
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "prometheus-alertmanager", "--log.level=warn"]);
         command.args(["--cluster.listen-address=", &format!("--web.listen-address={addr}")]);
         command.arg(format!("--config.file={}", file.display()));
         command.arg(format!("--storage.path={}", dir.path().join("data").display()));
         let manager = Self { _dir: dir, addr, daemon: Some(Daemon::spawn(command)) };
-        until(SOON, "Alertmanager answers", || {
-            let said = || manager.daemon.as_ref().map(Daemon::said).unwrap_or_default();
-            manager.get("/api/v2/alerts").map_err(|error| format!("{error}; {}", said()))
+        until(DEFAULT_TIMEOUT, "Alertmanager answers", || {
+            let logs = || manager.daemon.as_ref().map(Daemon::logs).unwrap_or_default();
+            manager.get("/api/v2/alerts").map_err(|error| format!("{error}; {}", logs()))
         });
         manager
     }
 
-    /// Returns where it listens, as `http://host:port`.
+    /// Returns the base URL, `http://host:port`.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.addr)
     }
 
-    /// Returns the alerts that it has, as `GET /api/v2/alerts` does. It keeps quiet about those that are over: the webhook is told of them.
+    /// Returns the active alerts from `GET /api/v2/alerts`. Resolved alerts are not listed; they are only
+    /// sent to the webhook.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// If Alertmanager does not respond.
     #[must_use]
     pub fn alerts(&self) -> Value {
         self.get("/api/v2/alerts").expect("it answers")
@@ -66,8 +68,8 @@ impl Alertmanager {
 
     fn get(&self, path: &str) -> Result<Value, String> {
         let stream = TcpStream::connect(&self.addr).map_err(|error| error.to_string())?;
-        let answer = http::call(stream, &format!("GET {path}"), &[], b"")?;
-        serde_json::from_slice(&answer).map_err(|error| error.to_string())
+        let response = http::call(stream, &format!("GET {path}"), &[], b"")?;
+        serde_json::from_slice(&response).map_err(|error| error.to_string())
     }
 }
 
@@ -90,20 +92,20 @@ mod tests {
         let manager = Alertmanager::start(&webhook);
         let post = |alert: Value| {
             let stream = TcpStream::connect(&manager.addr).expect("it listens");
-            let lines = ["Content-Type: application/json"];
-            http::call(stream, "POST /api/v2/alerts", &lines, json!([alert]).to_string().as_bytes())
-                .expect("taken");
+            let headers = ["Content-Type: application/json"];
+            http::call(stream, "POST /api/v2/alerts", &headers, json!([alert]).to_string().as_bytes())
+                .expect("the alert is accepted");
         };
         let labels = json!({"alertname": "down", "job": "web"});
         post(json!({"labels": labels}));
-        let told = |status: &str| {
+        let wait_for_status = |status: &str| {
             let status = format!("\"status\":\"{status}\"");
             webhook.wait_for(&status, |got| String::from_utf8_lossy(&got.body).contains(&status));
         };
-        told("firing");
+        wait_for_status("firing");
         assert_eq!(manager.alerts()[0]["labels"], labels);
         post(json!({"labels": labels, "startsAt": "2020-01-01T00:00:00Z", "endsAt": "2020-01-01T00:00:01Z"}));
-        told("resolved");
+        wait_for_status("resolved");
         assert_eq!(manager.alerts(), json!([]));
     }
 }

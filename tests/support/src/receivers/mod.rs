@@ -1,4 +1,5 @@
-//! Who is told of alerts: receivers that tests can ask what they got. And what a message to Telegram may say, as strict as Telegram reads it.
+//! Alert receivers that record notifications for tests to inspect. This module also validates Telegram
+//! messages as strictly as Telegram does.
 
 pub mod alertmanager;
 pub mod smtp;
@@ -13,37 +14,41 @@ use serde_json::Value;
 use self::webhook::Fields;
 use crate::wait::until;
 
-/// Until a receiver must have been told.
-const TOLD_WITHIN: Duration = Duration::from_secs(60);
+/// How long to wait for a notification.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until there is such a thing among all that came, and returns the first.
-fn wait_for<T: Clone + Debug>(what: &str, all: impl Fn() -> Vec<T>, found: impl Fn(&T) -> bool) -> T {
-    until(TOLD_WITHIN, what, || {
+/// Waits until a received item matches the predicate, and returns the first match.
+fn wait_for<T: Clone + Debug>(
+    description: &str,
+    all: impl Fn() -> Vec<T>,
+    predicate: impl Fn(&T) -> bool,
+) -> T {
+    until(NOTIFICATION_TIMEOUT, description, || {
         let all = all();
-        all.iter().find(|one| found(one)).cloned().ok_or_else(|| format!("{all:#?}"))
+        all.iter().find(|one| predicate(one)).cloned().ok_or_else(|| format!("{all:#?}"))
     })
 }
 
-/// What a message to Telegram says.
+/// The content of a Telegram message.
 #[derive(Clone, Default)]
 struct Content {
     raw: String,
-    shown: Shown,
+    rendered: RenderedText,
     keyboard: Value,
     buttons: Vec<(String, String)>,
 }
 
 impl Content {
-    /// Returns whether readers see no difference.
+    /// Returns whether both messages look the same to a reader.
     fn looks_like(&self, other: &Self) -> bool {
-        (&self.shown, &self.keyboard) == (&other.shown, &other.keyboard)
+        (&self.rendered, &self.keyboard) == (&other.rendered, &other.keyboard)
     }
 
-    fn read(fields: &Fields) -> Result<Self, String> {
+    fn parse(fields: &Fields) -> Result<Self, String> {
         let raw = fields.text("text");
-        let mut shown = Shown::read(&raw, &fields.text("parse_mode"))?;
-        shown.text = shown.text.trim().to_owned();
-        match shown.text.encode_utf16().count() {
+        let mut rendered = RenderedText::parse(&raw, &fields.text("parse_mode"))?;
+        rendered.text = rendered.text.trim().to_owned();
+        match rendered.text.encode_utf16().count() {
             0 => return Err("message text is empty".to_owned()),
             1..=4096 => {}
             _ => return Err("message is too long".to_owned()),
@@ -54,14 +59,14 @@ impl Content {
             .flat_map(|row| row.as_array().into_iter().flatten())
             .map(button)
             .collect::<Result<_, _>>()?;
-        Ok(Self { raw, shown, keyboard, buttons })
+        Ok(Self { raw, rendered, keyboard, buttons })
     }
 }
 
 fn button(button: &Value) -> Result<(String, String), String> {
     let text = |name: &str| button[name].as_str().unwrap_or_default().to_owned();
     let (label, address, data) = (text("text"), text("url"), text("callback_data"));
-    // So it is: no address without a dot, such as that of `localhost`.
+    // Telegram rejects URLs whose host has no dot, such as `localhost`.
     let host =
         address.split("://").last().and_then(|rest| rest.split(['/', '?', '#']).next()).unwrap_or_default();
     match (address.is_empty(), data.len()) {
@@ -79,33 +84,34 @@ fn button(button: &Value) -> Result<(String, String), String> {
     }
 }
 
-/// A text as readers see it, and how parts of it look.
+/// The visible text of a message and its formatting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Shown {
+struct RenderedText {
     text: String,
-    /// Where each begins and ends, and what it is.
-    looks: Vec<(usize, usize, String)>,
+    /// The start offset, end offset and kind of each formatted span.
+    entities: Vec<(usize, usize, String)>,
 }
 
-/// What has begun to look different and has not ended: what it is, where that begins in the text shown, and where it was written.
-type Open = (String, usize, usize);
+/// A formatted span that is not closed yet: its kind, its start in the rendered text, and its offset in the
+/// source.
+type OpenEntity = (String, usize, usize);
 
-impl Shown {
-    /// Reads a text in one of the modes of Telegram.
-    fn read(raw: &str, mode: &str) -> Result<Self, String> {
+impl RenderedText {
+    /// Parses text in one of Telegram's parse modes.
+    fn parse(raw: &str, mode: &str) -> Result<Self, String> {
         let read = match mode.to_ascii_lowercase().as_str() {
-            "" | "none" => return Ok(Self { text: raw.to_owned(), looks: Vec::new() }),
+            "" | "none" => return Ok(Self { text: raw.to_owned(), entities: Vec::new() }),
             "html" => html(raw),
-            "markdown" => old_markdown(raw),
-            "markdownv2" => markdown(raw),
+            "markdown" => legacy_markdown(raw),
+            "markdownv2" => markdown_v2(raw),
             _ => return Err("unsupported parse_mode".to_owned()),
         };
-        read.map_err(|fault| format!("can't parse entities: {fault}"))
+        read.map_err(|error| format!("can't parse entities: {error}"))
     }
 
-    fn end(&mut self, (what, from, _): Open) {
+    fn close_entity(&mut self, (kind, from, _): OpenEntity) {
         if from < self.text.len() {
-            self.looks.push((from, self.text.len(), what));
+            self.entities.push((from, self.text.len(), kind));
         }
     }
 }
@@ -129,18 +135,19 @@ const TAGS: &[&str] = &[
     "tg-emoji",
 ];
 
-fn html(raw: &str) -> Result<Shown, String> {
-    let (mut shown, mut open) = (Shown::default(), Vec::<Open>::new());
+fn html(raw: &str) -> Result<RenderedText, String> {
+    let (mut rendered, mut open) = (RenderedText::default(), Vec::<OpenEntity>::new());
     let mut rest = raw;
     while let Some(at) = rest.find(['<', '&']) {
-        shown.text.push_str(&rest[..at]);
+        rendered.text.push_str(&rest[..at]);
         rest = &rest[at..];
         let offset = raw.len() - rest.len();
         if rest.starts_with('&') {
-            // Telegram itself shows an `&` that begins nothing. Its documentation forbids it, and so it is a text that nobody escaped.
+            // Telegram displays a bare `&`, but its documentation forbids it. Reject it, because it indicates
+            // missing escaping.
             let (name, after) = rest[1..].split_once(';').unwrap_or_default();
             let character = entity(name).ok_or_else(|| format!("Unescaped \"&\" at byte offset {offset}"))?;
-            shown.text.push(character);
+            rendered.text.push(character);
             rest = after;
             continue;
         }
@@ -160,7 +167,7 @@ fn html(raw: &str) -> Result<Shown, String> {
                     "Unmatched end tag at byte offset {offset}, expected \"</{expected}>\", found \"</{name}>\""
                 ));
             }
-            shown.end(last);
+            rendered.close_entity(last);
         } else {
             let (name, attributes) = tag.split_once(char::is_whitespace).unwrap_or((tag, ""));
             let name = name.to_ascii_lowercase();
@@ -168,21 +175,22 @@ fn html(raw: &str) -> Result<Shown, String> {
                 return Err(format!("Unsupported start tag \"{name}\" at byte offset {offset}"));
             }
             check_attributes(&name, attributes)
-                .map_err(|fault| format!("{fault} at byte offset {offset}"))?;
-            open.push((format!("{name} {attributes}"), shown.text.len(), offset));
+                .map_err(|error| format!("{error} at byte offset {offset}"))?;
+            open.push((format!("{name} {attributes}"), rendered.text.len(), offset));
         }
     }
-    shown.text.push_str(rest);
+    rendered.text.push_str(rest);
     match open.pop() {
         Some((tag, ..)) => {
             let name = tag.split(' ').next().unwrap_or_default();
             Err(format!("Can't find end tag corresponding to start tag \"{name}\""))
         }
-        None => Ok(shown),
+        None => Ok(rendered),
     }
 }
 
-/// A quote that nobody escaped shows itself here: what follows it is no attribute.
+/// Validates a tag's attributes. This catches unescaped quotes, because the text after one is not a valid
+/// attribute.
 fn check_attributes(tag: &str, mut rest: &str) -> Result<(), String> {
     if tag == "span" && rest != "class=\"tg-spoiler\"" {
         return Err("Tag \"span\" must have class \"tg-spoiler\"".to_owned());
@@ -198,7 +206,7 @@ fn check_attributes(tag: &str, mut rest: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the character of `&name;`: there are four names, and numbers.
+/// Decodes `&name;`. Telegram supports four named entities and numeric references.
 fn entity(name: &str) -> Option<char> {
     let number = match name {
         "lt" => return Some('<'),
@@ -211,18 +219,18 @@ fn entity(name: &str) -> Option<char> {
     char::from_u32(code.ok()?)
 }
 
-/// The first Markdown of Telegram: nothing lies in anything else, and inside of what looks different nothing is escaped.
-fn old_markdown(raw: &str) -> Result<Shown, String> {
-    let mut shown = Shown::default();
+/// Parses Telegram's legacy Markdown, which supports neither nested entities nor escapes inside an entity.
+fn legacy_markdown(raw: &str) -> Result<RenderedText, String> {
+    let mut rendered = RenderedText::default();
     let mut rest = raw;
     while let Some(first) = rest.chars().next() {
         if let Some(escaped) = after_backslash(rest).filter(|next| "_*`[".contains(*next)) {
-            shown.text.push(escaped);
+            rendered.text.push(escaped);
             rest = &rest[2..];
             continue;
         }
         if !"_*`[".contains(first) {
-            shown.text.push(first);
+            rendered.text.push(first);
             rest = &rest[first.len_utf8()..];
             continue;
         }
@@ -230,93 +238,93 @@ fn old_markdown(raw: &str) -> Result<Shown, String> {
         let mark = if rest.starts_with("```") { "```" } else { &rest[..1] };
         rest = &rest[mark.len()..];
         if mark == "```" {
-            rest = &rest[language(rest)..];
+            rest = &rest[language_len(rest)..];
         }
         let inside = rest.split_once(if mark == "[" { "]" } else { mark });
         let (inside, after) =
             inside.ok_or_else(|| format!("Can't find end of the entity starting at byte offset {offset}"))?;
-        let from = shown.text.len();
-        shown.text.push_str(inside);
+        let from = rendered.text.len();
+        rendered.text.push_str(inside);
         rest = after;
-        let mut what = mark.to_owned();
+        let mut kind = mark.to_owned();
         if let (Some(link), "[") = (rest.strip_prefix('('), mark) {
             let (address, after) = link.split_once(')').unwrap_or((link, ""));
-            what.push_str(address);
+            kind.push_str(address);
             rest = after;
         }
-        shown.end((what, from, offset));
+        rendered.close_entity((kind, from, offset));
     }
-    Ok(shown)
+    Ok(rendered)
 }
 
 fn after_backslash(rest: &str) -> Option<char> {
     rest.strip_prefix('\\')?.chars().next()
 }
 
-/// Returns how much stands between three backticks and the text: the name of a language, and a new line.
-fn language(rest: &str) -> usize {
+/// Returns the length of the language name and the newline that may follow the opening of a code block.
+fn language_len(rest: &str) -> usize {
     let word = rest.find(|next: char| next.is_whitespace() || next == '`').unwrap_or(0);
     let word = if rest[word..].starts_with('`') { 0 } else { word };
     word + usize::from(rest[word..].starts_with('\n'))
 }
 
-/// MarkdownV2. The longest marks stand first.
-fn markdown(raw: &str) -> Result<Shown, String> {
-    let (mut shown, mut open) = (Shown::default(), Vec::<Open>::new());
+/// Parses MarkdownV2. Longer markers are matched before their prefixes.
+fn markdown_v2(raw: &str) -> Result<RenderedText, String> {
+    let (mut rendered, mut open) = (RenderedText::default(), Vec::<OpenEntity>::new());
     let mut at = 0;
     while let Some(first) = raw[at..].chars().next() {
         let rest = &raw[at..];
-        let inmost = open.last().map_or("", |(what, ..)| what.as_str());
+        let innermost = open.last().map_or("", |(kind, ..)| kind.as_str());
         if let Some(escaped @ '\u{1}'..='~') = after_backslash(rest) {
-            shown.text.push(escaped);
+            rendered.text.push(escaped);
             at += 2;
-        } else if ends(inmost, rest) {
+        } else if closes_entity(innermost, rest) {
             let mut last = open.pop().unwrap_or_default();
             at += if last.0.ends_with('[') { 1 } else { last.0.len() };
             if last.0.ends_with('[') && raw[at..].starts_with('(') {
-                let length = address(&raw[at..])
+                let length = link_url_len(&raw[at..])
                     .ok_or_else(|| format!("Can't find end of a URL at byte offset {}", at + 1))?;
                 last.0.push_str(&raw[at..at + length]);
                 at += length;
             }
-            shown.end(last);
-        } else if inmost.starts_with('`') && first != '`' {
-            shown.text.push(first);
+            rendered.close_entity(last);
+        } else if innermost.starts_with('`') && first != '`' {
+            rendered.text.push(first);
             at += first.len_utf8();
         } else if first == '>' && (at == 0 || raw[..at].ends_with('\n')) {
             at += 1;
         } else if let Some(mark) =
             ["```", "`", "__", "_", "*", "~", "||", "![", "["].iter().find(|mark| rest.starts_with(**mark))
         {
-            open.push(((*mark).to_owned(), shown.text.len(), at));
+            open.push(((*mark).to_owned(), rendered.text.len(), at));
             at += mark.len();
-            at += if *mark == "```" { language(&raw[at..]) } else { 0 };
+            at += if *mark == "```" { language_len(&raw[at..]) } else { 0 };
         } else if "_*[]()~`>#+-=|{}.!".contains(first) {
             return Err(format!(
                 "Character '{first}' is reserved and must be escaped with the preceding '\\'"
             ));
         } else {
-            shown.text.push(first);
+            rendered.text.push(first);
             at += first.len_utf8();
         }
     }
     let left =
-        open.pop().map(|(what, _, offset)| format!("Can't find end of {what} at byte offset {offset}"));
-    left.map_or(Ok(shown), Err)
+        open.pop().map(|(kind, _, offset)| format!("Can't find end of {kind} at byte offset {offset}"));
+    left.map_or(Ok(rendered), Err)
 }
 
-/// Returns whether what is open ends here. Two underscores are never the end of one.
-fn ends(inmost: &str, rest: &str) -> bool {
-    match inmost {
+/// Returns whether the innermost open entity ends at the start of `rest`. `__` never closes `_`.
+fn closes_entity(innermost: &str, rest: &str) -> bool {
+    match innermost {
         "" => false,
         "[" | "![" => rest.starts_with(']'),
         "_" => rest.starts_with('_') && !rest.starts_with("__"),
-        _ => rest.starts_with(inmost),
+        _ => rest.starts_with(innermost),
     }
 }
 
-/// Returns how long the address of a link is, with its parentheses.
-fn address(rest: &str) -> Option<usize> {
+/// Returns the length of a link's URL, including the parentheses.
+fn link_url_len(rest: &str) -> Option<usize> {
     let mut is_escaped = false;
     let end = rest.find(|character| {
         let is_end = character == ')' && !is_escaped;
@@ -331,28 +339,28 @@ mod tests {
     use super::*;
 
     fn text(mode: &str, raw: &str) -> Result<String, String> {
-        Shown::read(raw, mode).map(|shown| shown.text)
+        RenderedText::parse(raw, mode).map(|rendered| rendered.text)
     }
 
-    fn shows(mode: &str, all: &[(&str, &str)]) {
+    fn assert_renders(mode: &str, all: &[(&str, &str)]) {
         for (raw, expected) in all {
             assert_eq!(text(mode, raw).as_deref(), Ok(*expected), "{mode}: {raw}");
         }
     }
 
-    fn refuses(mode: &str, all: &[(&str, &str)]) {
+    fn assert_rejects(mode: &str, all: &[(&str, &str)]) {
         for (raw, expected) in all {
-            let fault = text(mode, raw).expect_err(raw);
+            let error = text(mode, raw).expect_err(raw);
             assert!(
-                fault.starts_with("can't parse entities: ") && fault.contains(expected),
-                "{raw}: {fault}"
+                error.starts_with("can't parse entities: ") && error.contains(expected),
+                "{raw}: {error}"
             );
         }
     }
 
     #[test]
-    fn html_is_read_as_telegram_does() {
-        shows(
+    fn html_is_parsed_like_telegram() {
+        assert_renders(
             "HTML",
             &[
                 ("a &lt;b&gt; &amp;amp; &quot;c&#34; &#x1F600; d > e", "a <b> &amp; \"c\" 😀 d > e"),
@@ -363,7 +371,7 @@ mod tests {
                 ("<blockquote expandable>q</blockquote><span class=\"tg-spoiler\">s</span>", "qs"),
             ],
         );
-        refuses(
+        assert_rejects(
             "html",
             &[
                 ("a < b", "Unclosed start tag at byte offset 2"),
@@ -383,7 +391,7 @@ mod tests {
 
     #[test]
     fn markdown_v2_has_reserved_characters() {
-        shows(
+        assert_renders(
             "MarkdownV2",
             &[
                 ("*bold _italic_ ~gone~* __under__ ||hidden||", "bold italic gone under hidden"),
@@ -395,7 +403,7 @@ mod tests {
             ],
         );
         let reserved = "Character '";
-        refuses(
+        assert_rejects(
             "MarkdownV2",
             &[
                 ("web-1", "Character '-' is reserved and must be escaped with the preceding '\\'"),
@@ -413,8 +421,8 @@ mod tests {
     }
 
     #[test]
-    fn old_markdown_wants_an_end_and_takes_brackets_away() {
-        shows(
+    fn legacy_markdown_requires_closing_markers_and_strips_brackets() {
+        assert_renders(
             "Markdown",
             &[
                 (r"*web-1* is down. a\_b \* (c) [d](https://e_f) `g_h`", "web-1 is down. a_b * (c) d g_h"),
@@ -424,7 +432,7 @@ mod tests {
                 ("é\\", "é\\"),
             ],
         );
-        refuses(
+        assert_rejects(
             "Markdown",
             &[
                 ("é my_job", "Can't find end of the entity starting at byte offset 5"),
@@ -435,10 +443,10 @@ mod tests {
     }
 
     #[test]
-    fn equal_texts_may_look_different() {
-        let look = |mode, raw| Shown::read(raw, mode).expect("it is right");
-        assert_eq!(look("MarkdownV2", r"a\-b"), look("", "a-b"));
-        assert_ne!(look("html", "<b>a</b>"), look("", "a"));
+    fn formatting_affects_equality() {
+        let render = |mode, raw| RenderedText::parse(raw, mode).expect("valid markup");
+        assert_eq!(render("MarkdownV2", r"a\-b"), render("", "a-b"));
+        assert_ne!(render("html", "<b>a</b>"), render("", "a"));
         assert!(text("bbcode", "a").is_err());
     }
 }

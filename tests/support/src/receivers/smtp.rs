@@ -1,4 +1,4 @@
-//! A real SMTP server: Debian's exim4 with a configuration of its own.
+//! A real SMTP server: Debian's exim4 with a dedicated configuration.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use super::wait_for;
 use crate::daemon::Daemon;
-use crate::wait::{SOON, until};
+use crate::wait::{DEFAULT_TIMEOUT, until};
 
 /// The user and group id of exim4 and of its mail.
 const ID: u32 = 64025;
@@ -27,40 +27,42 @@ mount --bind "$0/group" /etc/group
 exec setpriv --reuid "$1" --regid "$1" --clear-groups --no-new-privs --pdeathsig KILL "$0/exim4" -bdf -C "$0/exim.conf"
 "#;
 
-/// A server that takes mail to anybody and keeps it, from who has logged in, which TLS must cover. Dropped, it ends.
+/// An SMTP server that requires authentication over TLS, accepts mail for any recipient and stores it. It is
+/// killed on drop.
 pub struct Smtp {
     dir: tempfile::TempDir,
-    /// For STARTTLS, and for TLS from the first byte.
+    /// The STARTTLS port and the implicit TLS port.
     ports: [u16; 2],
     daemon: Option<Daemon>,
 }
 
 impl Smtp {
-    /// Starts one on free ports and waits until it answers.
+    /// Starts the server on free ports and waits until it responds.
     ///
     /// # Panics
-    /// When there is none, or it does not answer.
+    /// If exim4 is not installed or does not respond.
     #[must_use]
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-smtp-").tempdir().expect("a directory");
         chown(dir.path(), Some(ID), Some(ID)).expect("the test runs as root");
-        // A copy, because that user may be unable to reach the repository.
+        // Copy the binary, because the exim user may not have access to the repository.
         std::fs::copy(crate::paths::peer("exim4"), dir.path().join("exim4")).expect("writable");
         let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
         let ports = free.map(|listener| listener.local_addr().expect("it is bound").port());
         make_certificates(dir.path());
         let mut smtp = Self { dir, ports, daemon: None };
         let file = smtp.dir.path().join("exim.conf");
-        std::fs::write(&file, smtp.config()).expect("ours");
-        // It forks for each connection and each mail: all of them end with the first process of their own namespace. That one dies with
-        // this thread, however that ends, which only holds for who never changes its user afterwards.
+        std::fs::write(&file, smtp.config()).expect("write the configuration");
+        // exim forks for each connection and each mail, so it runs in a PID namespace, where all processes
+        // die with the first one. `--pdeathsig` kills the outer process when this thread exits. That setting
+        // is cleared by a change of user, so the outer process stays root.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child"]);
         command.args(["sh", "-ec", START]).arg(smtp.dir.path()).arg(ID.to_string());
         smtp.daemon = Some(Daemon::spawn(command));
-        until(SOON, "the SMTP server answers", || {
-            let said = || smtp.daemon.as_ref().map(Daemon::said).unwrap_or_default();
-            smtp.greeting().map_err(|error| format!("{error}; {}", said()))
+        until(DEFAULT_TIMEOUT, "the SMTP server answers", || {
+            let logs = || smtp.daemon.as_ref().map(Daemon::logs).unwrap_or_default();
+            smtp.greeting().map_err(|error| format!("{error}; {}", logs()))
         });
         smtp
     }
@@ -130,19 +132,20 @@ login:
         self.ports[0]
     }
 
-    /// Returns the port for TLS from the first byte.
+    /// Returns the port for implicit TLS.
     #[must_use]
     pub const fn tls(&self) -> u16 {
         self.ports[1]
     }
 
-    /// Returns the certificate of the CA that vouches for `localhost` and `127.0.0.1`.
+    /// Returns the path of the CA certificate that signed the server certificate for `localhost` and
+    /// `127.0.0.1`.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
 
-    /// Returns who may log in.
+    /// Returns the user name that the server accepts.
     #[must_use]
     pub const fn user(&self) -> &'static str {
         "minijob@example.org"
@@ -154,26 +157,29 @@ login:
         "correct horse"
     }
 
-    /// Returns the mails that were delivered, in order. Each is there once; its `Envelope-to` names all who get it.
+    /// Returns the delivered mails in order. Each mail appears once, and its `Envelope-to` header lists all
+    /// recipients.
     #[must_use]
     pub fn mails(&self) -> Vec<String> {
         let files = std::fs::read_dir(self.dir.path().join("mail/new")).into_iter().flatten().flatten();
         let mut files: Vec<PathBuf> = files.map(|file| file.path()).collect();
-        // Their names begin with the time: seconds and, without leading zeros, microseconds.
+        // File names start with the delivery time: seconds, then microseconds without leading zeros.
         files.sort_by_key(|file| {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             name.split(['.', 'M', 'P']).filter_map(|part| part.parse().ok()).collect::<Vec<u64>>()
         });
-        let read = |file: &PathBuf| String::from_utf8_lossy(&std::fs::read(file).expect("ours")).into_owned();
+        let read = |file: &PathBuf| {
+            String::from_utf8_lossy(&std::fs::read(file).expect("read the mail")).into_owned()
+        };
         files.iter().map(read).collect()
     }
 
-    /// Waits until such a mail is delivered, and returns the first.
+    /// Waits until a delivered mail matches the predicate, and returns the first match.
     ///
     /// # Panics
-    /// When none is in time: with all that were.
-    pub fn wait_for(&self, what: &str, found: impl Fn(&str) -> bool) -> String {
-        wait_for(what, || self.mails(), |mail| found(mail))
+    /// On timeout. The message lists all delivered mails.
+    pub fn wait_for(&self, description: &str, predicate: impl Fn(&str) -> bool) -> String {
+        wait_for(description, || self.mails(), |mail| predicate(mail))
     }
 }
 
@@ -185,7 +191,7 @@ impl Drop for Smtp {
     }
 }
 
-/// Writes those of a CA and of the server.
+/// Writes a CA certificate, and the server's certificate and key, to `dir`.
 fn make_certificates(dir: &Path) {
     let (ca_key, key) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
     let mut ca = CertificateParams::default();
@@ -193,10 +199,10 @@ fn make_certificates(dir: &Path) {
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_pem = ca.self_signed(&ca_key).expect("a certificate").pem();
     let names = ["localhost", "127.0.0.1"].map(str::to_owned);
-    let own = CertificateParams::new(names).expect("names of a server");
-    let own = own.signed_by(&key, &Issuer::new(ca, ca_key)).expect("a certificate");
-    for (name, text) in [("ca.pem", ca_pem), ("cert.pem", own.pem()), ("key.pem", key.serialize_pem())] {
-        std::fs::write(dir.join(name), text).expect("ours");
+    let cert = CertificateParams::new(names).expect("names of a server");
+    let cert = cert.signed_by(&key, &Issuer::new(ca, ca_key)).expect("a certificate");
+    for (name, text) in [("ca.pem", ca_pem), ("cert.pem", cert.pem()), ("key.pem", key.serialize_pem())] {
+        std::fs::write(dir.join(name), text).expect("write the PEM file");
     }
 }
 
@@ -204,10 +210,10 @@ fn make_certificates(dir: &Path) {
 mod tests {
     use super::*;
 
-    /// Sends a mail with curl, and returns whether it was taken.
+    /// Sends a mail with curl and returns whether the server accepted it.
     fn send(smtp: &Smtp, url: &str, login: &str, more: &[&str]) -> bool {
         let mail = smtp.dir.path().join("sent");
-        std::fs::write(&mail, "Subject: hello\r\n\r\nthere\r\n").expect("ours");
+        std::fs::write(&mail, "Subject: hello\r\n\r\nthere\r\n").expect("write the mail");
         let mut curl = Command::new("curl");
         curl.args(["-sS", "--mail-from", "a@x.org", "--mail-rcpt", "b@x.org", "--mail-rcpt", "c@y.org"]);
         curl.args([url, "--user", login]).args(more).arg("--cacert").arg(smtp.ca_file()).arg("-T").arg(mail);
@@ -228,6 +234,8 @@ mod tests {
         smtp.wait_for("a mail", |mail| {
             mail.contains("Envelope-to: b@x.org,\n c@y.org\n") && mail.ends_with("\n\nthere\n")
         });
-        until(SOON, "both are there", || if smtp.mails().len() == 2 { Ok(()) } else { Err(String::new()) });
+        until(DEFAULT_TIMEOUT, "both mails are delivered", || {
+            if smtp.mails().len() == 2 { Ok(()) } else { Err(String::new()) }
+        });
     }
 }

@@ -1,4 +1,5 @@
-//! A webhook that keeps what it is sent, and the HTTP under it: a thread for each connection, which stays open as clients like it.
+//! A webhook receiver that records requests, and the HTTP server behind it. The server supports keep-alive
+//! and uses one thread per connection.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,43 +13,44 @@ use serde_json::{Map, Value};
 
 use super::wait_for;
 
-/// A webhook that keeps what it is sent; also takes the place of Slack or Mattermost.
+/// A webhook receiver that records requests. It also stands in for Slack and Mattermost.
 pub struct Webhook {
     server: Server,
-    kept: Arc<Mutex<Kept>>,
+    state: Arc<Mutex<WebhookState>>,
 }
 
-struct Kept {
-    got: Vec<Got>,
+struct WebhookState {
+    requests: Vec<ReceivedRequest>,
     status: u16,
     hangs: bool,
 }
 
-/// A request that came.
+/// A received HTTP request.
 #[derive(Clone)]
-pub struct Got {
-    /// When all of it was there.
+pub struct ReceivedRequest {
+    /// The time at which the whole request had arrived.
     pub at: Instant,
     /// Such as `POST`.
     pub method: String,
-    /// With what follows a `?`.
+    /// The path, including the query string.
     pub path: String,
-    /// By their names in lower case.
+    /// The headers, keyed by lowercase name.
     pub headers: BTreeMap<String, String>,
-    /// Without the marks of its chunks, if it came in such.
+    /// The body, with any chunked encoding removed.
     pub body: Vec<u8>,
 }
 
-impl fmt::Debug for Got {
-    /// The body as text: who reads this has a test that failed.
+impl fmt::Debug for ReceivedRequest {
+    /// Shows the body as text, to keep test failures readable.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { method, path, headers, body, .. } = self;
         write!(out, "{method} {path} {headers:?} {}", String::from_utf8_lossy(body))
     }
 }
 
-impl Got {
-    /// Returns what it says by names, in its address and in a body that is a form or JSON; nothing where that is no JSON.
+impl ReceivedRequest {
+    /// Returns the parameters from the query string and from a form or JSON body. Returns `None` if a JSON
+    /// body is invalid.
     pub(super) fn fields(&self) -> Option<Fields> {
         let kind = self.headers.get("content-type").map_or("", String::as_str);
         let is_json = kind.starts_with("application/json");
@@ -57,30 +59,30 @@ impl Got {
         let form = if is_form { String::from_utf8_lossy(&self.body) } else { "".into() };
         let query = self.path.split_once('?').unwrap_or_default().1;
         for (name, value) in form.split('&').chain(query.split('&')).filter_map(|pair| pair.split_once('=')) {
-            fields.insert(plain(name), plain(value).into());
+            fields.insert(form_decode(name), form_decode(value).into());
         }
         Some(Fields(fields))
     }
 }
 
-/// Returns a part of a form without its escapes.
-fn plain(escaped: &str) -> String {
+/// Decodes a form-encoded name or value.
+fn form_decode(escaped: &str) -> String {
     let escaped = escaped.replace('+', " ");
     let mut parts = escaped.split('%');
-    let mut plain = parts.next().unwrap_or_default().as_bytes().to_vec();
+    let mut decoded = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
         let byte = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
-        plain.push(byte.unwrap_or(b'%'));
-        plain.extend(&part.as_bytes()[if byte.is_some() { 2 } else { 0 }..]);
+        decoded.push(byte.unwrap_or(b'%'));
+        decoded.extend(&part.as_bytes()[if byte.is_some() { 2 } else { 0 }..]);
     }
-    String::from_utf8_lossy(&plain).into_owned()
+    String::from_utf8_lossy(&decoded).into_owned()
 }
 
-/// What a request says by names. In a form all are texts, in JSON they may be too.
+/// The parameters of a request. Form values are always strings, and JSON values may be strings too.
 pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Returns a text, which is empty where there is none.
+    /// Returns a parameter as a string, or an empty string if it is missing.
     pub(super) fn text(&self, name: &str) -> String {
         match self.0.get(name) {
             None | Some(Value::Null) => String::new(),
@@ -89,106 +91,111 @@ impl Fields {
         }
     }
 
-    /// Returns a whole number.
+    /// Returns a parameter as an integer.
     pub(super) fn number(&self, name: &str) -> Option<i64> {
         self.text(name).parse().ok()
     }
 
-    /// Returns an object or a list.
+    /// Parses a parameter as JSON, such as an object or an array.
     pub(super) fn value(&self, name: &str) -> Value {
         serde_json::from_str(&self.text(name)).unwrap_or_default()
     }
 }
 
 impl Webhook {
-    /// Starts one on a free port, which answers 200.
+    /// Starts a receiver on a free port. It initially responds with status 200.
     #[must_use]
     pub fn start() -> Self {
-        let kept = Arc::new(Mutex::new(Kept { got: Vec::new(), status: 200, hangs: false }));
-        let theirs = kept.clone();
-        let server = Server::start(move |got| {
-            let mut kept = lock(&theirs);
-            kept.got.push(got);
-            // As Slack and Mattermost have it.
-            let text = if kept.status == 200 { "ok" } else { "" };
-            if kept.hangs { Answer::Never } else { Answer::Text(kept.status, "text/plain", text.to_owned()) }
+        let state = Arc::new(Mutex::new(WebhookState { requests: Vec::new(), status: 200, hangs: false }));
+        let shared = state.clone();
+        let server = Server::start(move |request| {
+            let mut state = lock(&shared);
+            state.requests.push(request);
+            // Slack and Mattermost respond with this body.
+            let text = if state.status == 200 { "ok" } else { "" };
+            if state.hangs { Reply::Never } else { Reply::Text(state.status, "text/plain", text.to_owned()) }
         });
-        Self { server, kept }
+        Self { server, state }
     }
 
-    /// Returns the address of one of its paths, such as `/services/T0/B0/x`; all of them work.
+    /// Returns the URL for a path, such as `/services/T0/B0/x`. The receiver accepts any path.
     #[must_use]
     pub fn url(&self, path: &str) -> String {
         format!("{}/{}", self.server.url(), path.trim_start_matches('/'))
     }
 
-    /// Returns what came, in order.
+    /// Returns the received requests in order.
     #[must_use]
-    pub fn got(&self) -> Vec<Got> {
-        lock(&self.kept).got.clone()
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
+        lock(&self.state).requests.clone()
     }
 
-    /// Waits until such a request has come, and returns the first.
+    /// Waits until a request matches the predicate, and returns the first match.
     ///
     /// # Panics
-    /// When none comes in time: with all that came.
-    pub fn wait_for(&self, what: &str, found: impl Fn(&Got) -> bool) -> Got {
-        wait_for(what, || self.got(), found)
+    /// On timeout. The message lists all received requests.
+    pub fn wait_for(
+        &self,
+        description: &str,
+        predicate: impl Fn(&ReceivedRequest) -> bool,
+    ) -> ReceivedRequest {
+        wait_for(description, || self.requests(), predicate)
     }
 
-    /// Answers with this status from now on.
-    pub fn answer(&self, status: u16) {
-        lock(&self.kept).status = status;
+    /// Sets the status of all future responses.
+    pub fn set_status(&self, status: u16) {
+        lock(&self.state).status = status;
     }
 
-    /// Keeps what comes from now on and never answers it, or answers again. Who is left without an answer stays so.
+    /// While `on`, records new requests but never responds to them. Turning it off does not release requests
+    /// that already hang.
     pub fn hang(&self, on: bool) {
-        lock(&self.kept).hangs = on;
+        lock(&self.state).hangs = on;
     }
 }
 
-/// Locks what no test leaves half done, even where one has failed.
+/// Locks a mutex and ignores poisoning. A failed test never leaves this state half updated.
 pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How a request ends.
-pub(super) enum Answer {
-    /// With a status, the type of a text, and the text.
+/// The server's reaction to a request.
+pub(super) enum Reply {
+    /// Respond with a status, a content type and a body.
     Text(u16, &'static str, String),
-    /// The connection closes instead.
+    /// Close the connection without a response.
     HangUp,
-    /// The connection stays open and silent.
+    /// Keep the connection open and never respond.
     Never,
 }
 
-/// A server of HTTP on a free port. Dropped, it ends its connections and its port is free again.
+/// An HTTP server on a free port. Dropping it closes its connections and releases the port.
 pub(super) struct Server {
     addr: SocketAddr,
-    /// Its connections by number; nothing once it has to end.
+    /// The open connections by sequence number, or `None` once the server is shutting down.
     open: Arc<Mutex<Option<BTreeMap<usize, TcpStream>>>>,
     listener: Option<JoinHandle<()>>,
 }
 
 impl Server {
-    /// Starts one that answers so.
-    pub(super) fn start(answer: impl Fn(Got) -> Answer + Send + Sync + 'static) -> Self {
+    /// Starts a server that passes each request to `handler`.
+    pub(super) fn start(handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("it is bound");
-        let (open, answer) = (Arc::new(Mutex::new(Some(BTreeMap::new()))), Arc::new(answer));
-        let theirs = open.clone();
+        let (open, handler) = (Arc::new(Mutex::new(Some(BTreeMap::new()))), Arc::new(handler));
+        let shared = open.clone();
         let listener = std::thread::spawn(move || {
             for (number, stream) in listener.incoming().enumerate() {
-                let mut all = lock(&theirs);
+                let mut all = lock(&shared);
                 let Some(all) = all.as_mut() else { return };
                 let Some((stream, other)) = stream.and_then(|one| Ok((one.try_clone()?, one))).ok() else {
                     continue;
                 };
                 all.insert(number, other);
-                let (answer, open) = (answer.clone(), theirs.clone());
+                let (handler, open) = (handler.clone(), shared.clone());
                 std::thread::spawn(move || {
-                    // Who talks nonsense or leaves is no fault of the server.
-                    converse(&stream, &*answer).ok();
+                    // Malformed requests and disconnects are client errors, so ignore them.
+                    serve_connection(&stream, &*handler).ok();
                     stream.shutdown(Shutdown::Both).ok();
                     lock(&open).as_mut().and_then(|all| all.remove(&number));
                 });
@@ -197,7 +204,7 @@ impl Server {
         Self { addr, open, listener: Some(listener) }
     }
 
-    /// Returns where it listens, as `http://host:port`.
+    /// Returns the base URL, `http://host:port`.
     pub(super) fn url(&self) -> String {
         format!("http://{}", self.addr)
     }
@@ -207,23 +214,23 @@ impl Drop for Server {
     fn drop(&mut self) {
         let open = lock(&self.open).take();
         open.iter().flat_map(BTreeMap::values).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
-        // It waits for a connection, and looks whether it has to end.
+        // Wake the listener thread from `accept`, so that it notices the shutdown.
         TcpStream::connect(self.addr).ok();
         self.listener.take().map(JoinHandle::join);
     }
 }
 
-fn converse(stream: &TcpStream, answer: &impl Fn(Got) -> Answer) -> io::Result<()> {
+fn serve_connection(stream: &TcpStream, handler: &impl Fn(ReceivedRequest) -> Reply) -> io::Result<()> {
     let (mut reader, mut writer) = (BufReader::new(stream), stream);
-    while let Some((got, is_last)) = read(&mut reader, writer)? {
-        match answer(got) {
-            Answer::Text(status, kind, text) => {
+    while let Some((request, is_last)) = read(&mut reader, writer)? {
+        match handler(request) {
+            Reply::Text(status, kind, text) => {
                 let length = text.len();
                 let head = format!("HTTP/1.1 {status} \r\nContent-Type: {kind}\r\nContent-Length: {length}");
                 writer.write_all(format!("{head}\r\n\r\n{text}").as_bytes())?;
             }
-            Answer::HangUp => break,
-            Answer::Never => return io::copy(&mut reader, &mut io::sink()).map(drop),
+            Reply::HangUp => break,
+            Reply::Never => return io::copy(&mut reader, &mut io::sink()).map(drop),
         }
         if is_last {
             break;
@@ -232,8 +239,9 @@ fn converse(stream: &TcpStream, answer: &impl Fn(Got) -> Answer) -> io::Result<(
     Ok(())
 }
 
-/// Reads a request, and whether the connection ends with its answer; nothing where the client is done.
-fn read(reader: &mut impl BufRead, mut writer: &TcpStream) -> io::Result<Option<(Got, bool)>> {
+/// Reads a request, and whether to close the connection after the response. Returns `None` if the client has
+/// no more requests.
+fn read(reader: &mut impl BufRead, mut writer: &TcpStream) -> io::Result<Option<(ReceivedRequest, bool)>> {
     let first = line(reader)?;
     let mut words = first.split(' ').map(str::to_owned);
     let (Some(method), Some(path), Some(version)) = (words.next(), words.next(), words.next()) else {
@@ -243,30 +251,31 @@ fn read(reader: &mut impl BufRead, mut writer: &TcpStream) -> io::Result<Option<
     while let Some((name, value)) = line(reader)?.split_once(':') {
         headers.insert(name.to_ascii_lowercase(), value.trim().to_owned());
     }
-    let says = |name: &str, value: &str| headers.get(name).is_some_and(|it| it.eq_ignore_ascii_case(value));
-    if says("expect", "100-continue") {
+    let has_header =
+        |name: &str, value: &str| headers.get(name).is_some_and(|it| it.eq_ignore_ascii_case(value));
+    if has_header("expect", "100-continue") {
         writer.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
     }
     let mut body = Vec::new();
-    let is_chunked = says("transfer-encoding", "chunked");
-    let mut left = headers.get("content-length").map_or(Ok(0), |length| size(length, 10))?;
+    let is_chunked = has_header("transfer-encoding", "chunked");
+    let mut remaining = headers.get("content-length").map_or(Ok(0), |length| size(length, 10))?;
     loop {
         if is_chunked {
-            left = size(line(reader)?.split(';').next().unwrap_or_default(), 16)?;
+            remaining = size(line(reader)?.split(';').next().unwrap_or_default(), 16)?;
         }
-        if reader.by_ref().take(left).read_to_end(&mut body)? as u64 != left {
+        if reader.by_ref().take(remaining).read_to_end(&mut body)? as u64 != remaining {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // An empty line follows each chunk, and all of them.
+        // A line break follows each chunk, including the final empty one.
         if is_chunked {
             line(reader)?;
         }
-        if !is_chunked || left == 0 {
+        if !is_chunked || remaining == 0 {
             break;
         }
     }
-    let is_last = says("connection", "close") || version == "HTTP/1.0";
-    Ok(Some((Got { at: Instant::now(), method, path, headers, body }, is_last)))
+    let is_last = has_header("connection", "close") || version == "HTTP/1.0";
+    Ok(Some((ReceivedRequest { at: Instant::now(), method, path, headers, body }, is_last)))
 }
 
 fn size(text: &str, radix: u32) -> io::Result<u64> {
@@ -287,8 +296,8 @@ mod tests {
         TcpStream::connect(webhook.server.addr).expect("it listens")
     }
 
-    /// Says something, and returns what comes back until a text.
-    fn ask(mut stream: &TcpStream, request: &str, until: &str) -> String {
+    /// Sends a request and reads the response up to and including `until`.
+    fn exchange(mut stream: &TcpStream, request: &str, until: &str) -> String {
         stream.write_all(request.as_bytes()).expect("it reads");
         let mut answer = Vec::new();
         while !answer.ends_with(until.as_bytes()) {
@@ -300,34 +309,36 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_carries_several_requests_of_any_length() {
+    fn connection_carries_chunked_and_sized_requests() {
         let webhook = Webhook::start();
         let stream = connect(&webhook);
         let chunked =
             "POST /a?b HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n3;x=y\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
-        assert!(ask(&stream, chunked, "ok").starts_with("HTTP/1.1 200 "));
-        webhook.answer(503);
+        assert!(exchange(&stream, chunked, "ok").starts_with("HTTP/1.1 200 "));
+        webhook.set_status(503);
         let sized = "PUT /c HTTP/1.1\r\nX-It: Is\r\ncontent-length: 2\r\n\r\nfg";
-        assert!(ask(&stream, sized, "\r\n\r\n").starts_with("HTTP/1.1 503 "));
-        let got = webhook.got();
-        let seen = |got: &Got| (got.path.clone(), String::from_utf8_lossy(&got.body).into_owned());
+        assert!(exchange(&stream, sized, "\r\n\r\n").starts_with("HTTP/1.1 503 "));
+        let request = webhook.requests();
+        let seen = |request: &ReceivedRequest| {
+            (request.path.clone(), String::from_utf8_lossy(&request.body).into_owned())
+        };
         assert_eq!(
-            got.iter().map(seen).collect::<Vec<_>>(),
+            request.iter().map(seen).collect::<Vec<_>>(),
             [("/a?b".to_owned(), "abcde".to_owned()), ("/c".to_owned(), "fg".to_owned())]
         );
-        assert_eq!(got[1].headers["x-it"], "Is");
+        assert_eq!(request[1].headers["x-it"], "Is");
     }
 
     #[test]
-    fn one_that_hangs_keeps_what_came_and_ends_when_dropped() {
+    fn hanging_webhook_records_requests_and_closes_on_drop() {
         let webhook = Webhook::start();
         webhook.hang(true);
         let mut stream = connect(&webhook);
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it reads");
-        webhook.wait_for("a request", |got| got.method == "GET");
+        webhook.wait_for("a request", |request| request.method == "GET");
         let addr = webhook.server.addr;
         drop(webhook);
         assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0, "its connections are closed");
-        assert!(TcpStream::connect(addr).is_err(), "nobody listens");
+        assert!(TcpStream::connect(addr).is_err(), "the port is closed");
     }
 }

@@ -11,115 +11,128 @@ use client::store::file;
 use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc::Sender;
 
-use super::ignored::Ignored;
+use super::dockerignore::DockerIgnore;
 use crate::image_build::{Build, Dockerfile};
 
 /// Size of one chunk of the build context.
-const BUILD_PART_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Maximum size of a Dockerfile or `.dockerignore`.
 const DOCKERFILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A folder with its Dockerfile.
+/// A build context directory and its Dockerfile.
 pub(super) struct Context {
-    folder: PathBuf,
-    ignored: Ignored,
-    /// What the Dockerfile is called in the archive.
+    dir: PathBuf,
+    ignored: DockerIgnore,
+    /// The name of the Dockerfile in the archive.
     pub(super) name: String,
-    /// What is in it.
+    /// The contents of the Dockerfile.
     pub(super) dockerfile: String,
-    /// Files that are not as they are in the folder, with their texts.
-    others: BTreeMap<&'static str, String>,
+    /// Generated files that are added to the archive, replacing any file of the same name.
+    generated: BTreeMap<&'static str, String>,
 }
 
-/// A Dockerfile that is not in the folder; no file of a person has that name.
-const ADDED: &str = ".dockerfile.minijob";
+/// The archive name of a Dockerfile that is outside the context. It is chosen not to collide with user files.
+const GENERATED_DOCKERFILE: &str = ".dockerfile.minijob";
 
-/// The builder removes what this file names before the first step: also itself, and the Dockerfile.
-const IGNORE: &str = ".dockerignore";
+/// Before the first step, the builder removes the files listed in this file, which may include the file
+/// itself and the Dockerfile.
+const DOCKERIGNORE: &str = ".dockerignore";
 
 impl Context {
-    /// Reads what says how an image is built. Blocks on the disk for a moment.
+    /// Reads the Dockerfile and `.dockerignore`. Performs blocking I/O.
     ///
     /// # Errors
-    /// What cannot be read.
+    /// Returns a message if the context, the Dockerfile or `.dockerignore` is unreadable or invalid.
     pub(super) fn open(build: &Build) -> Result<Self, String> {
-        let unreadable = |path: &Path, why: String| format!("{}: {why}", path.display());
-        let folder =
-            build.context.canonicalize().map_err(|error| unreadable(&build.context, plain(&error)))?;
+        let unreadable = |path: &Path, reason: String| format!("{}: {reason}", path.display());
+        let dir =
+            build.context.canonicalize().map_err(|error| unreadable(&build.context, io_message(&error)))?;
         let text = |path: &Path| match file::read(path, DOCKERFILE_BYTES_MAX) {
             Ok(Some(bytes)) => {
-                String::from_utf8(bytes).map(Some).map_err(|_| unreadable(path, "it is no text".into()))
+                String::from_utf8(bytes).map(Some).map_err(|_| unreadable(path, "not valid UTF-8".into()))
             }
             Ok(None) => Ok(None),
-            Err(error) => Err(error.line()),
+            Err(error) => Err(error.with_cause()),
         };
-        let ignore = folder.join(IGNORE);
+        let ignore = dir.join(DOCKERIGNORE);
         let patterns = text(&ignore)?.unwrap_or_default();
-        let ignored = Ignored::read(&patterns).map_err(|why| unreadable(&ignore, why))?;
+        let ignored = DockerIgnore::parse(&patterns).map_err(|reason| unreadable(&ignore, reason))?;
         let (name, dockerfile) = match &build.dockerfile {
             Dockerfile::Text(text) => (None, text.clone()),
             Dockerfile::File(path) => {
-                let there = text(path)?.ok_or_else(|| unreadable(path, "there is no such file".into()))?;
-                let whole = path.canonicalize().map_err(|error| unreadable(path, plain(&error)))?;
-                (whole.strip_prefix(&folder).ok().map(|name| name.display().to_string()), there)
+                let contents = text(path)?.ok_or_else(|| unreadable(path, "no such file".into()))?;
+                let canonical = path.canonicalize().map_err(|error| unreadable(path, io_message(&error)))?;
+                (canonical.strip_prefix(&dir).ok().map(|name| name.display().to_string()), contents)
             }
         };
-        let others = match &name {
+        let generated = match &name {
             Some(_) => BTreeMap::new(),
-            None => [(ADDED, dockerfile.clone()), (IGNORE, format!("{patterns}\n{ADDED}\n"))].into(),
+            None => [
+                (GENERATED_DOCKERFILE, dockerfile.clone()),
+                (DOCKERIGNORE, format!("{patterns}\n{GENERATED_DOCKERFILE}\n")),
+            ]
+            .into(),
         };
-        Ok(Self { folder, ignored, name: name.unwrap_or_else(|| ADDED.to_owned()), dockerfile, others })
+        Ok(Self {
+            dir,
+            ignored,
+            name: name.unwrap_or_else(|| GENERATED_DOCKERFILE.to_owned()),
+            dockerfile,
+            generated,
+        })
     }
 
-    /// Writes the archive in parts, to whoever takes them. Who goes has had enough of it.
+    /// Sends the tar archive in chunks. Stops without an error if the receiver is dropped.
     ///
     /// # Errors
-    /// What cannot be read.
-    pub(super) fn write(self, parts: Sender<io::Result<Bytes>>) -> Result<(), String> {
-        let mut archive = Builder::new(BufWriter::with_capacity(BUILD_PART_BYTES, Parts(parts.clone())));
-        let outcome = self.fill(&mut archive).and_then(|()| archive.into_inner()?.flush());
+    /// Returns a message if a file cannot be read.
+    pub(super) fn write(self, chunks: Sender<io::Result<Bytes>>) -> Result<(), String> {
+        let mut archive = Builder::new(BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks.clone())));
+        let outcome = self.append_all(&mut archive).and_then(|()| archive.into_inner()?.flush());
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                let why = plain(&error);
-                // So that the engine does not take half of it for the whole.
-                let _ = parts.blocking_send(Err(error));
-                Err(why)
+                let reason = io_message(&error);
+                // Abort the upload, so that Docker does not build from a truncated archive.
+                let _ = chunks.blocking_send(Err(error));
+                Err(reason)
             }
             _ => Ok(()),
         }
     }
 
-    fn fill(&self, archive: &mut Builder<impl Write>) -> io::Result<()> {
-        for (name, text) in &self.others {
+    fn append_all(&self, archive: &mut Builder<impl Write>) -> io::Result<()> {
+        for (name, text) in &self.generated {
             let mut header = Header::new_gnu();
             header.set_size(text.len() as u64);
             header.set_mode(0o644);
             archive.append_data(&mut header, name, text.as_bytes())?;
         }
-        let mut open = vec![self.folder.clone()];
-        while let Some(folder) = open.pop() {
-            let named = |error: io::Error| of(&folder, &error);
-            let entries: io::Result<Vec<_>> = fs::read_dir(&folder).map_err(named)?.collect();
-            let mut paths: Vec<PathBuf> = entries.map_err(named)?.iter().map(fs::DirEntry::path).collect();
-            // The same files are the same archive.
+        let mut open = vec![self.dir.clone()];
+        while let Some(dir) = open.pop() {
+            let with_dir = |error: io::Error| with_path(&dir, &error);
+            let entries: io::Result<Vec<_>> = fs::read_dir(&dir).map_err(with_dir)?.collect();
+            let mut paths: Vec<PathBuf> = entries.map_err(with_dir)?.iter().map(fs::DirEntry::path).collect();
+            // Sort the entries to make the archive reproducible.
             paths.sort();
             for path in paths {
-                let name = path.strip_prefix(&self.folder).unwrap_or(&path);
-                let facts = path.symlink_metadata().map_err(|error| of(&path, &error))?;
-                if self.others.keys().any(|other| name == Path::new(other)) {
+                let name = path.strip_prefix(&self.dir).unwrap_or(&path);
+                let metadata = path.symlink_metadata().map_err(|error| with_path(&path, &error))?;
+                if self.generated.keys().any(|other| name == Path::new(other)) {
                     continue;
                 }
-                // The builder reads both, whatever the patterns say.
-                let is_read = name == Path::new(&self.name) || name == Path::new(IGNORE);
-                let is_in = is_read || !self.ignored.has(name);
-                if facts.is_dir()
-                    && (is_in || self.ignored.takes_back() || Path::new(&self.name).starts_with(name))
+                // The builder needs the Dockerfile and `.dockerignore` even if they match an ignore pattern.
+                let is_required = name == Path::new(&self.name) || name == Path::new(DOCKERIGNORE);
+                let is_included = is_required || !self.ignored.is_ignored(name);
+                if metadata.is_dir()
+                    && (is_included
+                        || self.ignored.has_exceptions()
+                        || Path::new(&self.name).starts_with(name))
                 {
                     open.push(path.clone());
                 }
-                if is_in {
-                    append(archive, &path, name, &facts)?;
+                if is_included {
+                    append(archive, &path, name, &metadata)?;
                 }
             }
         }
@@ -127,49 +140,49 @@ impl Context {
     }
 }
 
-/// Appends a file, a folder or a link. Sockets, pipes and devices are nothing to build with.
+/// Appends a file, directory or symbolic link. Sockets, pipes and devices are skipped.
 fn append(
     archive: &mut Builder<impl Write>,
     path: &Path,
     name: &Path,
-    facts: &fs::Metadata,
+    metadata: &fs::Metadata,
 ) -> io::Result<()> {
     let mut header = Header::new_gnu();
-    header.set_mode(facts.mode() & 0o7777);
-    header.set_mtime(u64::try_from(facts.mtime()).unwrap_or(0));
-    if facts.is_dir() {
+    header.set_mode(metadata.mode() & 0o7777);
+    header.set_mtime(u64::try_from(metadata.mtime()).unwrap_or(0));
+    if metadata.is_dir() {
         header.set_entry_type(EntryType::Directory);
         header.set_size(0);
         archive.append_data(&mut header, name, io::empty())
-    } else if facts.is_symlink() {
+    } else if metadata.is_symlink() {
         header.set_entry_type(EntryType::Symlink);
         header.set_size(0);
-        let target = fs::read_link(path).map_err(|error| of(path, &error))?;
+        let target = fs::read_link(path).map_err(|error| with_path(path, &error))?;
         archive.append_link(&mut header, name, target)
-    } else if facts.is_file() {
-        let file = File::open(path).map_err(|error| of(path, &error))?;
-        header.set_size(facts.len());
-        // As long as it was when it was looked at, whatever somebody writes meanwhile.
-        archive.append_data(&mut header, name, file.chain(io::repeat(0)).take(facts.len()))
+    } else if metadata.is_file() {
+        let file = File::open(path).map_err(|error| with_path(path, &error))?;
+        header.set_size(metadata.len());
+        // Pad or truncate to the size in the header, in case the file changes while it is read.
+        archive.append_data(&mut header, name, file.chain(io::repeat(0)).take(metadata.len()))
     } else {
         Ok(())
     }
 }
 
-fn of(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {}", path.display(), plain(error)))
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {}", path.display(), io_message(error)))
 }
 
-/// The system's words without its number.
-fn plain(error: &io::Error) -> String {
+/// Returns the message of an I/O error without the `(os error N)` suffix.
+fn io_message(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or(&text).to_owned()
 }
 
-/// Where the archive goes.
-struct Parts(Sender<io::Result<Bytes>>);
+/// A writer that sends each chunk to a channel.
+struct ChunkWriter(Sender<io::Result<Bytes>>);
 
-impl Write for Parts {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -205,11 +218,11 @@ mod tests {
         }
     }
 
-    /// Returns the names in the archive, and the mode of each.
+    /// Returns the name and mode of each entry in the archive.
     fn archived(build: &Build) -> Vec<(String, u32)> {
         let context = Context::open(build).expect("readable");
-        let (parts, mut queue) = tokio::sync::mpsc::channel(1000);
-        context.write(parts).expect("readable");
+        let (chunks, mut queue) = tokio::sync::mpsc::channel(1000);
+        context.write(chunks).expect("readable");
         let mut bytes = Vec::new();
         while let Ok(part) = queue.try_recv() {
             bytes.extend_from_slice(&part.expect("a part"));
@@ -223,28 +236,28 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_has_what_is_not_left_out_and_the_dockerfile() {
+    fn archive_respects_dockerignore_and_includes_the_dockerfile() {
         let dir = tempfile::tempdir().expect("a directory");
-        let folder = dir.path().join("web");
-        fs::create_dir_all(folder.join("src/deep")).expect("writable");
+        let context_dir = dir.path().join("web");
+        fs::create_dir_all(context_dir.join("src/deep")).expect("writable");
         for (name, text) in [
             ("src/deep/a", "a"),
             ("src/b.log", "b"),
             ("make.df", "FROM x"),
             (".dockerignore", "*.df\nsrc\n!src/deep\n"),
         ] {
-            fs::write(folder.join(name), text).expect("writable");
+            fs::write(context_dir.join(name), text).expect("writable");
         }
-        fs::set_permissions(folder.join("src/deep/a"), fs::Permissions::from_mode(0o750)).expect("ours");
-        symlink("src/deep/a", folder.join("link")).expect("writable");
-        let own = archived(&build(&folder, Dockerfile::File(folder.join("make.df"))));
-        let names: Vec<&str> = own.iter().map(|(name, _)| name.trim_end_matches('/')).collect();
+        fs::set_permissions(context_dir.join("src/deep/a"), fs::Permissions::from_mode(0o750)).expect("ours");
+        symlink("src/deep/a", context_dir.join("link")).expect("writable");
+        let inline = archived(&build(&context_dir, Dockerfile::File(context_dir.join("make.df"))));
+        let names: Vec<&str> = inline.iter().map(|(name, _)| name.trim_end_matches('/')).collect();
         assert_eq!(names, [".dockerignore", "link", "make.df", "src/deep", "src/deep/a"]);
-        assert_eq!(own[4].1, 0o750);
+        assert_eq!(inline[4].1, 0o750);
         fs::write(dir.path().join("other.df"), "FROM y").expect("writable");
-        let other = archived(&build(&folder, Dockerfile::File(folder.join("../other.df"))));
-        assert_eq!((other[0].0.as_str(), other.len()), (ADDED, 5), "{other:?}");
-        let missing = Context::open(&build(&folder, Dockerfile::File(folder.join("none"))));
-        assert!(missing.err().expect("it is missing").contains("web/none: there is no such file"));
+        let other = archived(&build(&context_dir, Dockerfile::File(context_dir.join("../other.df"))));
+        assert_eq!((other[0].0.as_str(), other.len()), (GENERATED_DOCKERFILE, 5), "{other:?}");
+        let missing = Context::open(&build(&context_dir, Dockerfile::File(context_dir.join("none"))));
+        assert!(missing.err().expect("it is missing").contains("web/none: no such file"));
     }
 }

@@ -1,7 +1,7 @@
 //! Builds images with the Docker daemon's builder.
 
 mod context;
-mod ignored;
+mod dockerignore;
 
 use std::collections::{HashMap, VecDeque};
 
@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::image_build::Build;
 
 /// Number of queued build context chunks at which reading pauses.
-const BUILD_PARTS: usize = 8;
+const QUEUED_CHUNKS: usize = 8;
 
 /// Lines of output shown for a failed build.
 const BUILD_LAST_LINES: usize = 20;
@@ -31,19 +31,19 @@ pub(super) async fn build(
     build: &Build,
     mut on_progress: impl FnMut(&str),
 ) -> Result<String, Error> {
-    let context = Context::open(build).map_err(|why| of(build, why))?;
+    let context = Context::open(build).map_err(|reason| build_error(build, reason))?;
     let credentials = credentials(&context.dockerfile).await;
     let options = options(build, &context.name);
-    let (parts, queue) = mpsc::channel(BUILD_PARTS);
-    let writing = tokio::task::spawn_blocking(move || context.write(parts));
+    let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS);
+    let writing = tokio::task::spawn_blocking(move || context.write(chunks));
     let body = body_try_stream(ReceiverStream::new(queue));
     let mut steps = std::pin::pin!(client.build_image(options, Some(credentials), Some(body)));
     let (mut id, mut last, mut failed) = (None, VecDeque::new(), None);
     while let Some(step) = steps.next().await {
-        let step = match step.map_err(ImageError::from).and_then(said) {
+        let step = match step.map_err(ImageError::from).and_then(check_step) {
             Ok(step) => step,
-            Err(refusal) => {
-                failed = Some(refusal.to_string());
+            Err(error) => {
+                failed = Some(error.to_string());
                 break;
             }
         };
@@ -57,36 +57,36 @@ pub(super) async fn build(
             }
         }
     }
-    // What cannot be read is the cause, and the engine knows nothing of it.
-    if let Ok(Err(why)) = writing.await {
-        return Err(of(build, why));
+    // A read error is the root cause of a failed build, and Docker does not know about it.
+    if let Ok(Err(reason)) = writing.await {
+        return Err(build_error(build, reason));
     }
     match (failed, id) {
-        (Some(why), _) => Err(of(build, why).details(last.into())),
+        (Some(reason), _) => Err(build_error(build, reason).details(last.into())),
         (None, Some(id)) => Ok(id),
-        (None, None) => Err(of(build, "the engine made none, and does not say why".to_owned())),
+        (None, None) => Err(build_error(build, "Docker returned neither an image nor an error".to_owned())),
     }
 }
 
-/// Says for which service there is no image.
-fn of(build: &Build, why: String) -> Error {
-    let is_buildkit = why.to_lowercase().contains("buildkit");
+/// Creates the error for a failed build, naming the image and the service.
+fn build_error(build: &Build, reason: String) -> Error {
+    let is_buildkit = reason.to_lowercase().contains("buildkit");
     let error =
-        Error::new(Kind::Refused, format!("cannot build {} for `{}`: {why}", build.image, build.service));
+        Error::new(Kind::Refused, format!("cannot build {} for `{}`: {reason}", build.image, build.service));
     if !is_buildkit {
         return error;
     }
     error.hint(format!(
-        "the engine's own builder does not know this: `docker buildx build --push -t REGISTRY/{} {}` does; then name that with `image` and run without `--build`",
+        "this Dockerfile requires BuildKit: build it with `docker buildx build --push -t REGISTRY/{} {}`, set `image` to the result, and run without `--build`",
         build.image,
         build.context.display()
     ))
 }
 
-/// A step that failed is an error, in the words of whoever failed.
-fn said(step: BuildInfo) -> Result<BuildInfo, ImageError> {
+/// Converts a failed build step into an error with Docker's message.
+fn check_step(step: BuildInfo) -> Result<BuildInfo, ImageError> {
     match step.error_detail.as_ref().and_then(|detail| detail.message.clone()) {
-        Some(message) => Err(ImageError::Final(message)),
+        Some(message) => Err(ImageError::Permanent(message)),
         None => Ok(step),
     }
 }
@@ -107,25 +107,26 @@ fn options(build: &Build, dockerfile: &str) -> BuildImageOptions {
         platform: build.platform.clone().unwrap_or_default(),
         pull: build.pull.then(|| "1".to_owned()),
         nocache: build.no_cache,
-        // Also after a step that failed nothing is left of it.
+        // Remove intermediate containers even if a step fails.
         forcerm: true,
         ..BuildImageOptions::default()
     }
 }
 
-/// Returns what the registries of the images want that a Dockerfile begins with.
+/// Returns the credentials for the registries of a Dockerfile's base images.
 async fn credentials(dockerfile: &str) -> HashMap<String, DockerCredentials> {
     let mut found = HashMap::new();
     for registry in registries(dockerfile) {
-        // Without credentials the registry says itself whether it wants some.
-        if let (Some(who), _) = find_credentials(&registry, None).await {
-            found.insert(who.serveraddress.clone().unwrap_or(registry), who);
+        // If no credentials are found, try anonymously and let the registry report an error.
+        if let (Some(auth), _) = find_credentials(&registry, None).await {
+            found.insert(auth.serveraddress.clone().unwrap_or(registry), auth);
         }
     }
     found
 }
 
-/// Reads the registries out of the `FROM` lines. One that is only known by its `ARG` is asked without credentials.
+/// Returns the registries named in `FROM` lines. Images that depend on an `ARG` are skipped, so they are
+/// pulled without credentials.
 fn registries(dockerfile: &str) -> std::collections::BTreeSet<String> {
     let from = dockerfile.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_are_those_that_images_begin_with() {
+    fn registries_are_extracted_from_from_lines() {
         let text = "ARG X\nFROM --platform=linux/amd64 r.local:5000/base:1 AS a\nfrom alpine\nFROM $X\nRUN echo from b.local/c\n";
         assert_eq!(registries(text).into_iter().collect::<Vec<_>>(), ["docker.io", "r.local:5000"]);
     }

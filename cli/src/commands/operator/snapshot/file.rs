@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use proto::error::{Error, Kind};
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 use serde::Serialize;
 use server::backup::ReadError;
@@ -11,11 +11,11 @@ use server_core::state::backup::{self, Backup, Meta};
 
 use crate::output::count;
 
-/// What a file holds, as a document.
+/// A summary of a snapshot file. Also the `--json` output.
 #[derive(Debug, Serialize)]
-pub(super) struct View {
+pub(super) struct SnapshotSummary {
     pub(super) file: String,
-    pub(super) cluster: Incarnation,
+    pub(super) cluster: ClusterEpoch,
     pub(super) revision: Revision,
     pub(super) taken_at: Timestamp,
     pub(super) version: String,
@@ -26,13 +26,13 @@ pub(super) struct View {
     pub(super) bytes: u64,
 }
 
-impl View {
-    pub(super) fn of(path: &Path, meta: &Meta) -> Self {
+impl SnapshotSummary {
+    pub(super) fn new(path: &Path, meta: &Meta) -> Self {
         Self {
             file: path.display().to_string(),
             cluster: meta.incarnation,
             revision: meta.revision,
-            taken_at: meta.taken,
+            taken_at: meta.taken_at,
             version: meta.version.clone(),
             state_version: meta.state_version,
             jobs: meta.jobs,
@@ -42,35 +42,36 @@ impl View {
         }
     }
 
-    /// What is in it, in a few words.
+    /// Formats the numbers of jobs, nodes and allocations.
     pub(super) fn content(&self) -> String {
-        let count = |number: u64, what| count(usize::try_from(number).unwrap_or(usize::MAX), what);
+        let count = |number: u64, noun| count(usize::try_from(number).unwrap_or(usize::MAX), noun);
         let (jobs, nodes) = (count(self.jobs, "job"), count(self.nodes, "node"));
         format!("{jobs}, {nodes}, {}", count(self.allocations, "allocation"))
     }
 }
 
-/// Reads a file and checks every byte of it.
+/// Reads a snapshot file and verifies its integrity.
 ///
 /// # Errors
-/// [`Kind::Invalid`] with what is wrong with it; [`Kind::NotFound`] when there is none.
+/// [`Kind::NotFound`] if the file does not exist, [`Kind::Refused`] if it cannot be read, and
+/// [`Kind::Invalid`] if it is corrupt or unsupported.
 pub(super) fn read(path: &Path) -> Result<Backup, Error> {
-    server::backup::read(path).map_err(|ReadError { source, .. }| refusal(path, &source))
+    server::backup::read(path).map_err(|ReadError { source, .. }| read_error(path, &source))
 }
 
-pub(super) fn refusal(path: &Path, why: &backup::Error) -> Error {
+pub(super) fn read_error(path: &Path, error: &backup::Error) -> Error {
     let file = path.display();
-    match why {
+    match error {
         backup::Error::Io(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
-            Error::new(Kind::NotFound, format!("there is no file {file}"))
+            Error::new(Kind::NotFound, format!("file {file} not found"))
         }
         backup::Error::Io(cause) => Error::new(Kind::Refused, format!("cannot read {file}: {cause}")),
-        backup::Error::Damaged(_) | backup::Error::Content(_) => {
-            Error::new(Kind::Invalid, format!("{file} cannot be used: {why}"))
-                .hint("copy it again from where it was written, or take an older one")
+        backup::Error::Corrupt(_) | backup::Error::Content(_) => {
+            Error::new(Kind::Invalid, format!("{file} cannot be used: {error}"))
+                .hint("copy the file again from its source, or use an older snapshot")
         }
-        backup::Error::Foreign | backup::Error::Newer { .. } => {
-            Error::new(Kind::Invalid, format!("{file} cannot be used: {why}"))
+        backup::Error::NotABackup | backup::Error::Newer { .. } => {
+            Error::new(Kind::Invalid, format!("{file} cannot be used: {error}"))
         }
     }
 }

@@ -1,10 +1,10 @@
-//! `minijob operator snapshot`: the whole state, as a file.
+//! `minijob operator snapshot`: backs up and restores the cluster state.
 
 mod file;
-mod inspect; // what a file holds
-mod progress; // how far it is
-mod restore; // a file becomes the state
-mod save; // the state becomes a file
+mod inspect;
+mod progress;
+mod restore;
+mod save;
 
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -15,37 +15,32 @@ Examples:
   minijob operator snapshot inspect before-upgrade.snapshot
   minijob operator snapshot restore before-upgrade.snapshot
 
-A snapshot holds jobs with their variables and history, nodes, allocations and settings: keep it where nobody else reads it. The
-cluster's key and its tokens are not in it. `snapshots:` in server.yml lets the servers take one from time to time.";
+A snapshot contains jobs with their variables and history, nodes, allocations
+and settings, so store it securely. It does not contain the cluster key or
+tokens. To take snapshots periodically, set `snapshots:` in server.yml.";
 
-/// What `operator snapshot` is asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// What to do
     #[command(subcommand)]
-    pub what: What,
+    pub command: SnapshotCommand,
 }
 
-/// What can be done.
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
-    /// Writes the state of this moment into a file
+pub enum SnapshotCommand {
+    /// Save the current cluster state to a file
     Save(save::Args),
-    /// Shows what a file holds, and checks every byte of it; asks no server
+    /// Verify and summarize a snapshot file without a server
     Inspect(inspect::Args),
-    /// Makes what a file holds the state of the cluster
+    /// Restore the cluster state from a snapshot file
     Restore(restore::Args),
 }
 
 /// Runs the command.
-///
-/// # Errors
-/// The server's refusal, and what is wrong with the file.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match &args.what {
-        What::Save(args) => save::main(args, global),
-        What::Inspect(args) => inspect::main(args, global),
-        What::Restore(args) => restore::main(args, global),
+    match &args.command {
+        SnapshotCommand::Save(args) => save::main(args, global),
+        SnapshotCommand::Inspect(args) => inspect::main(args, global),
+        SnapshotCommand::Restore(args) => restore::main(args, global),
     }
 }

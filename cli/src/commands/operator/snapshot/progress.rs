@@ -1,4 +1,4 @@
-//! How far a transfer is, for a person who waits for it.
+//! Progress display for snapshot transfers.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -7,38 +7,38 @@ use proto::time::{BootTime, boottime};
 use crate::global::Global;
 use crate::output::{REDRAW_INTERVAL, size};
 
-/// A line on the terminal that is written over and over; nothing elsewhere.
+/// A progress line on standard error, redrawn in place. Prints nothing unless standard error is a terminal.
 pub(super) struct Progress {
-    shown: bool,
+    enabled: bool,
     verb: &'static str,
     done: u64,
-    all: Option<u64>,
-    last: BootTime,
+    total: Option<u64>,
+    last_drawn: BootTime,
 }
 
 impl Progress {
-    /// Begins; `all` is how many bytes there will be, if that is known.
-    pub fn new(global: &Global, verb: &'static str, all: Option<u64>) -> Self {
-        let shown = std::io::stderr().is_terminal() && !global.json;
-        Self { shown, verb, done: 0, all, last: boottime() }
+    /// Starts the display. `total` is the size in bytes, if known.
+    pub fn new(global: &Global, verb: &'static str, total: Option<u64>) -> Self {
+        let enabled = std::io::stderr().is_terminal() && !global.json;
+        Self { enabled, verb, done: 0, total, last_drawn: boottime() }
     }
 
-    /// Counts bytes that are through.
+    /// Records transferred bytes and redraws the line if it is due.
     pub fn add(&mut self, bytes: usize) {
         self.done += bytes as u64;
         let now = boottime();
-        if self.shown && now.since(self.last) >= REDRAW_INTERVAL {
-            self.last = now;
-            let all = self.all.map(|all| format!(" of {}", size(all))).unwrap_or_default();
-            // The line is erased behind the text; a terminal that has gone is no reason to stop.
-            let _ = write!(std::io::stderr(), "\r{} {}{all}\x1b[K", self.verb, size(self.done));
+        if self.enabled && now.since(self.last_drawn) >= REDRAW_INTERVAL {
+            self.last_drawn = now;
+            let total = self.total.map(|total| format!(" of {}", size(total))).unwrap_or_default();
+            // `ESC [K` erases the rest of the line. A write error must not abort the transfer.
+            let _ = write!(std::io::stderr(), "\r{} {}{total}\x1b[K", self.verb, size(self.done));
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.shown {
+        if self.enabled {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }

@@ -1,4 +1,4 @@
-//! `minijob operator snapshot restore`: a file becomes the state.
+//! `minijob operator snapshot restore`: replaces the cluster state with a snapshot.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -12,10 +12,10 @@ use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::file::{View, read};
+use super::file::{SnapshotSummary, read};
 use super::progress::Progress;
 use crate::api_client::{Client, Servers};
-use crate::commands::written;
+use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, ago};
@@ -33,21 +33,22 @@ Examples:
   minijob operator snapshot restore before-upgrade.snapshot
   minijob operator snapshot restore --yes /mnt/backup/minijob.snapshot
 
-Everything is as it was when the snapshot was taken: jobs, history, allocations, settings; the servers stay those that are there. Agents of
-the cluster come back by themselves: what they run and the snapshot knows goes on without a restart. What they run and it does not
-know goes on too, and is told as `alloc_unknown`.";
+Jobs, history, allocations and settings return to their state in the snapshot.
+The set of servers does not change, and agents reconnect automatically.
 
-/// What `operator snapshot restore` is asked.
+Running allocations are not restarted. Those missing from the snapshot also keep
+running, and are reported by `alloc_unknown` events.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The file
+    /// Snapshot file
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Does not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Also over the jobs of another cluster
+    /// Restore a snapshot of another cluster even if this one has jobs
     #[arg(long)]
     pub force: bool,
 }
@@ -55,37 +56,40 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// What is wrong with the file; [`Kind::Refused`] without a yes; the server's refusal.
+/// Fails if the file is invalid or the server rejects it, and with [`Kind::Refused`] if the restore is not
+/// confirmed.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let archive = read(&args.file)?;
-    let view = View::of(&args.file, &archive.meta);
-    drop(archive);
+    let backup = read(&args.file)?;
+    let view = SnapshotSummary::new(&args.file, &backup.meta);
+    drop(backup);
     confirm(args, &view)?;
-    let id = written::request_id();
-    let reply = runtime::small(async {
+    let id = write_result::request_id();
+    let reply = runtime::single_threaded(async {
         let call = |client: Client| send(client, args, &view, id.clone(), global);
-        Ok(Servers::new(global)?.ask_waiting(RESTORE_TIMEOUT, call).await?)
+        Ok(Servers::new(global)?.call_with_wait(RESTORE_TIMEOUT, call).await?)
     })?;
-    let answer = written::understood(&reply)?;
-    let said = format!("restored {}: {}", view.file, view.content());
-    written::show(&mut Out::new(global), &answer, None, &said)
+    let result = write_result::parse_reply(&reply)?;
+    let summary = format!("restored {}: {}", view.file, view.content());
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
-/// Asks before the state is replaced, unless that was said already.
-fn confirm(args: &Args, view: &View) -> Result<(), Error> {
+/// Asks for confirmation before replacing the state, unless `--yes` was given.
+fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
     if args.yes {
         return Ok(());
     }
     let taken = ago(now(), view.taken_at);
     if !io::stdin().is_terminal() {
-        let message =
-            format!("all that the cluster holds would become what it was {taken}: {}", view.content());
-        return Err(Error::new(Kind::Refused, message).hint("say `--yes` to do that"));
+        let message = format!(
+            "this would replace the entire cluster state with a snapshot taken {taken}: {}",
+            view.content()
+        );
+        return Err(Error::new(Kind::Refused, message).hint("pass `--yes` to confirm"));
     }
     let mut stderr = io::stderr();
     let _ = write!(
         stderr,
-        "{}: {}, taken {taken}\nall that the cluster holds becomes what it was then; type `restore` to do that: ",
+        "{}: {}, taken {taken}\nthis replaces the entire cluster state; type `restore` to confirm: ",
         view.file,
         view.content()
     );
@@ -97,19 +101,19 @@ fn confirm(args: &Args, view: &View) -> Result<(), Error> {
     Err(Error::new(Kind::Refused, "nothing was restored"))
 }
 
-/// Sends the file. The same name of the write every time, so that it is restored once.
+/// Uploads the file. Retries reuse `request_id`, so the snapshot is restored only once.
 async fn send(
     mut client: Client,
     args: &Args,
-    view: &View,
+    view: &SnapshotSummary,
     request_id: Bytes,
     global: &Global,
 ) -> Result<tonic::Response<v1::WriteReply>, tonic::Status> {
-    let unread = |cause: io::Error| {
+    let to_status = |cause: io::Error| {
         let message = format!("cannot read {}: {cause}", args.file.display());
         tonic::Status::from(Error::new(Kind::Refused, message))
     };
-    let mut file = File::open(&args.file).map_err(unread)?;
+    let mut file = File::open(&args.file).map_err(to_status)?;
     let (parts, queue) = mpsc::channel(QUEUE_MESSAGES);
     let force = args.force;
     let mut progress = Progress::new(global, "sent", Some(view.bytes));
@@ -117,7 +121,7 @@ async fn send(
         let mut first = Some(request_id);
         loop {
             let mut data = vec![0; CHUNK_BYTES];
-            let length = file.read(&mut data).map_err(unread)?;
+            let length = file.read(&mut data).map_err(to_status)?;
             data.truncate(length);
             if length == 0 {
                 return Ok(());
@@ -125,7 +129,7 @@ async fn send(
             let request_id = first.take().unwrap_or_default();
             let part = v1::RestoreSnapshotRequest { request_id, force, data: data.into() };
             if parts.send(part).await.is_err() {
-                // The answer says why nobody takes more.
+                // The server stopped reading. Its response contains the reason.
                 return Ok(());
             }
             progress.add(length);

@@ -1,4 +1,4 @@
-//! `minijob operator snapshot save`: the state becomes a file.
+//! `minijob operator snapshot save`: saves the cluster state to a file.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use proto::error::{Error, Kind};
 use proto::wire::v1;
 use server::backup::BackupWriter;
 
-use super::file::{View, refusal};
+use super::file::{SnapshotSummary, read_error};
 use super::progress::Progress;
 use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
@@ -20,18 +20,20 @@ const EXAMPLES: &str = "\
 Examples:
   minijob operator snapshot save before-upgrade.snapshot
   minijob operator snapshot save --force /mnt/backup/minijob.snapshot
-  minijob --stale operator snapshot save last-words.snapshot      from any server, also when none leads
 
-The file is there when it is whole and checked, and only you can read it: jobs' variables are in it.";
+To save from any server when there is no leader:
+  minijob --stale operator snapshot save emergency.snapshot
 
-/// What `operator snapshot save` is asked.
+The file appears only once it is complete and verified. It contains job
+variables, so only its owner can read it.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The new file
+    /// File to create
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Also over a file that is there
+    /// Overwrite the file if it exists
     #[arg(long)]
     pub force: bool,
 }
@@ -39,43 +41,44 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// The server's refusal; [`Kind::Refused`] for a file that is there or cannot be written.
+/// Fails if the server rejects the request, and with [`Kind::Refused`] if the file exists or cannot be
+/// written.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let unwritten = |cause: io::Error| unwritten(&args.file, &cause);
-    let mut file = BackupWriter::create(&args.file, args.force).map_err(unwritten)?;
-    runtime::small(async { fetch(&mut file, &args.file, global).await })?;
-    // What came over the network and the disk is read back before anybody relies on it.
-    let archive = file.check().map_err(|error| refusal(&args.file, &error))?;
-    file.keep().map_err(unwritten)?;
-    let view = View::of(&args.file, &archive.meta);
+    let to_error = |cause: io::Error| write_error(&args.file, &cause);
+    let mut file = BackupWriter::create(&args.file, args.force).map_err(to_error)?;
+    runtime::single_threaded(async { fetch(&mut file, &args.file, global).await })?;
+    // Read the file back to detect corruption from the network or the disk.
+    let backup = file.verify().map_err(|error| read_error(&args.file, &error))?;
+    file.commit().map_err(to_error)?;
+    let view = SnapshotSummary::new(&args.file, &backup.meta);
     let mut out = Out::new(global);
     if out.json {
-        out.document(&view)?;
+        out.write_json(&view)?;
     } else {
         let (revision, bytes) = (view.revision.0, size(view.bytes));
         out.line(&format!("{}: {}, revision {revision}, {bytes}", view.file, view.content()))?;
     }
-    Ok(Exit::DONE)
+    Ok(Exit::SUCCESS)
 }
 
 async fn fetch(file: &mut BackupWriter, path: &Path, global: &Global) -> Result<(), Failure> {
     let call =
         |mut client: Client| async move { client.get_snapshot(v1::GetSnapshotRequest::default()).await };
-    let mut parts = Servers::new(global)?.ask(call).await?;
+    let mut parts = Servers::new(global)?.call(call).await?;
     let mut progress = Progress::new(global, "saved", None);
     while let Some(part) = parts.next().await {
-        let data = part.map_err(|status| api_client::refusal(&status))?.data;
-        file.write_all(&data).map_err(|cause| unwritten(path, &cause))?;
+        let data = part.map_err(|status| api_client::stream_error(&status))?.data;
+        file.write_all(&data).map_err(|cause| write_error(path, &cause))?;
         progress.add(data.len());
     }
     Ok(())
 }
 
-fn unwritten(path: &Path, cause: &io::Error) -> Error {
+fn write_error(path: &Path, cause: &io::Error) -> Error {
     let file = path.display();
     if cause.kind() == io::ErrorKind::AlreadyExists {
-        return Error::new(Kind::Refused, format!("{file} is there already"))
-            .hint("give another name, or say `--force` to replace it");
+        return Error::new(Kind::Refused, format!("{file} already exists"))
+            .hint("choose another name, or pass `--force` to overwrite it");
     }
     Error::new(Kind::Refused, format!("cannot write {file}: {cause}"))
 }

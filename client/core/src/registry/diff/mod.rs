@@ -5,74 +5,76 @@ use std::sync::Arc;
 
 use proto::time::BootTime;
 
-use super::{Entry, Facts, Says};
+use super::{CheckHealth, Entry, ServiceInfo};
 
-/// An entry as a registry has it.
+/// An entry that currently exists in a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
-    /// What it is.
-    pub facts: Facts,
-    /// Whether each of its checks passes; none: that is not known, and is to be said.
+pub struct Registered {
+    pub service: ServiceInfo,
+    /// Whether each check passes. `None` means that the registry's status is unknown and must be sent.
     pub passes: Vec<Option<bool>>,
-    /// Whether it goes when nobody wants it any more.
+    /// Whether this agent owns the entry and removes it once it is no longer desired.
     pub is_ours: bool,
 }
 
-/// One thing to do.
+/// One write to a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Take an entry out.
+    /// Deregister the entry with this ID.
     Remove(String),
-    /// Put an entry in, or in the place of what is there under its id; whether each check passes. A registry keeps what it knows of checks that
-    /// it has.
+    /// Register or replace an entry, with the initial status of each check. A registry keeps the status of
+    /// checks that already exist.
     Put(Arc<Entry>, Vec<bool>),
-    /// Say whether a check passes.
-    Say {
-        /// The entry.
+    /// Update the status of one check.
+    UpdateCheck {
+        /// The ID of the entry.
         id: String,
-        /// Its check.
+        /// The index of the check.
         check: usize,
-        /// Whether it passes.
         passes: bool,
-        /// Why not.
-        why: String,
+        /// The failure output.
+        message: String,
     },
 }
 
-/// What is to be done.
+/// The writes needed to bring a registry up to date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// In this order: first nobody is sent any more where nothing answers, last to what is well.
+    /// The writes in order: removals, failing checks, registrations, passing checks. This takes traffic away
+    /// from broken services first.
     pub steps: Vec<Step>,
-    /// When there is more to do by itself.
+    /// When a service without checks becomes passing, which needs another comparison.
     pub wake_at: Option<BootTime>,
 }
 
-/// Compares what a registry should show with what it shows of this node, both by id.
+/// Compares the desired entries with the registry's entries for this node. Both maps are keyed by service ID.
 #[must_use]
 pub fn difference(
-    wanted: &BTreeMap<String, Arc<Entry>>,
-    shown: &BTreeMap<String, Shown>,
+    desired: &BTreeMap<String, Arc<Entry>>,
+    registered: &BTreeMap<String, Registered>,
     now: BootTime,
 ) -> Plan {
-    let gone = shown.iter().filter(|(id, there)| there.is_ours && !wanted.contains_key(*id));
-    let removals = gone.map(|(id, _)| Step::Remove(id.clone())).collect();
+    let obsolete = registered.iter().filter(|(id, existing)| existing.is_ours && !desired.contains_key(*id));
+    let removals = obsolete.map(|(id, _)| Step::Remove(id.clone())).collect();
     let (mut bad, mut new, mut good, mut wake_at) = (Vec::new(), Vec::new(), Vec::new(), None);
-    for (id, entry) in wanted {
-        let waits = entry.says.iter().filter_map(|says| match says {
-            Says::PassingFrom(at) if *at > now => Some(*at),
+    for (id, entry) in desired {
+        let waits = entry.health.iter().filter_map(|health| match health {
+            CheckHealth::PassingFrom(at) if *at > now => Some(*at),
             _ => None,
         });
         wake_at = waits.chain(wake_at).min();
-        let Some(there) = shown.get(id).filter(|there| there.facts == entry.facts) else {
-            let passes = entry.says.iter().map(|says| says.passes(now) == Some(true)).collect();
+        let Some(existing) = registered.get(id).filter(|existing| existing.service == entry.service) else {
+            let passes = entry.health.iter().map(|health| health.passes(now) == Some(true)).collect();
             new.push(Step::Put(entry.clone(), passes));
             continue;
         };
-        for (check, (says, known)) in entry.says.iter().zip(&there.passes).enumerate() {
-            let Some(passes) = says.passes(now).filter(|passes| Some(*passes) != *known) else { continue };
-            let why = if let Says::Critical(why) = says { why.clone() } else { String::new() };
-            let step = Step::Say { id: id.clone(), check, passes, why };
+        for (check, (health, current)) in entry.health.iter().zip(&existing.passes).enumerate() {
+            let Some(passes) = health.passes(now).filter(|passes| Some(*passes) != *current) else {
+                continue;
+            };
+            let message =
+                if let CheckHealth::Critical(message) = health { message.clone() } else { String::new() };
+            let step = Step::UpdateCheck { id: id.clone(), check, passes, message };
             if passes { good.push(step) } else { bad.push(step) }
         }
     }
@@ -80,7 +82,7 @@ pub fn difference(
     Plan { steps, wake_at }
 }
 
-impl Says {
+impl CheckHealth {
     fn passes(&self, now: BootTime) -> Option<bool> {
         match self {
             Self::Unknown => None,
@@ -92,29 +94,32 @@ impl Says {
 }
 
 impl Step {
-    /// Returns the id of the entry that it is about.
+    /// Returns the ID of the affected entry.
     #[must_use]
     pub fn id(&self) -> &str {
         match self {
-            Self::Remove(id) | Self::Say { id, .. } => id,
+            Self::Remove(id) | Self::UpdateCheck { id, .. } => id,
             Self::Put(entry, _) => &entry.id,
         }
     }
 
-    /// Notes what a registry shows once this is done.
-    pub fn note(self, shown: &mut BTreeMap<String, Shown>) {
+    /// Applies this step to the local copy of the registry's contents.
+    pub fn apply(self, registered: &mut BTreeMap<String, Registered>) {
         match self {
             Self::Remove(id) => {
-                shown.remove(&id);
+                registered.remove(&id);
             }
             Self::Put(entry, passes) => {
-                let is_new = !shown.contains_key(&entry.id);
+                let is_new = !registered.contains_key(&entry.id);
                 let passes = passes.into_iter().map(|passes| is_new.then_some(passes)).collect();
-                shown.insert(entry.id.clone(), Shown { facts: entry.facts.clone(), passes, is_ours: true });
+                registered.insert(
+                    entry.id.clone(),
+                    Registered { service: entry.service.clone(), passes, is_ours: true },
+                );
             }
-            Self::Say { id, check, passes, .. } => {
-                let known = shown.get_mut(&id).and_then(|there| there.passes.get_mut(check));
-                known.into_iter().for_each(|known| *known = Some(passes));
+            Self::UpdateCheck { id, check, passes, .. } => {
+                let current = registered.get_mut(&id).and_then(|existing| existing.passes.get_mut(check));
+                current.into_iter().for_each(|current| *current = Some(passes));
             }
         }
     }

@@ -4,124 +4,141 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
-use crate::registry::Asks;
+use crate::registry::Checker;
 
 const NOW: BootTime = BootTime(1000);
 
-fn entry(id: &str, name: &str, says: &[Says]) -> Arc<Entry> {
-    let checks = (0..says.len()).map(|number| number.to_string()).collect();
-    let facts = Facts { name: name.into(), checks, ..Facts::default() };
-    Arc::new(Entry { id: id.into(), facts, says: says.to_vec(), asks: Asks::Agent, only_in: Vec::new() })
+fn entry(id: &str, name: &str, health: &[CheckHealth]) -> Arc<Entry> {
+    let checks = (0..health.len()).map(|number| number.to_string()).collect();
+    let info = ServiceInfo { name: name.into(), checks, ..ServiceInfo::default() };
+    Arc::new(Entry {
+        id: id.into(),
+        service: info,
+        health: health.to_vec(),
+        checker: Checker::Agent,
+        only_in: Vec::new(),
+    })
 }
 
 fn all(entries: &[Arc<Entry>]) -> BTreeMap<String, Arc<Entry>> {
     entries.iter().map(|entry| (entry.id.clone(), entry.clone())).collect()
 }
 
-/// Does all that is planned, and returns it.
+/// Applies steps until none remain, and returns them.
 fn settle(
-    wanted: &BTreeMap<String, Arc<Entry>>,
-    shown: &mut BTreeMap<String, Shown>,
+    desired: &BTreeMap<String, Arc<Entry>>,
+    registered: &mut BTreeMap<String, Registered>,
     now: BootTime,
 ) -> Vec<Step> {
     let mut done = Vec::new();
     loop {
-        let steps = difference(wanted, shown, now).steps;
+        let steps = difference(desired, registered, now).steps;
         if steps.is_empty() {
             return done;
         }
-        assert!(done.len() < 1000, "it never ends: {steps:?}");
+        assert!(done.len() < 1000, "does not converge: {steps:?}");
         done.extend(steps.clone());
-        steps.into_iter().for_each(|step| step.note(shown));
+        steps.into_iter().for_each(|step| step.apply(registered));
     }
 }
 
 #[test]
-fn a_new_service_comes_with_its_checks_and_then_only_what_turns_is_said() {
-    let critical = Says::Critical("refused".into());
-    let mut shown = BTreeMap::new();
-    let starting = entry("a", "web", &[critical.clone(), Says::Passing]);
+fn only_status_changes_are_sent_after_registration() {
+    let critical = CheckHealth::Critical("refused".into());
+    let mut registered = BTreeMap::new();
+    let starting = entry("a", "web", &[critical.clone(), CheckHealth::Passing]);
     let put = Step::Put(starting.clone(), vec![false, true]);
-    assert_eq!(settle(&all(&[starting]), &mut shown, NOW), [put]);
-    let well = all(&[entry("a", "web", &[Says::Passing, Says::Passing])]);
-    let say = |passes, why: &str| Step::Say { id: "a".into(), check: 0, passes, why: why.into() };
-    assert_eq!(settle(&well, &mut shown, NOW), [say(true, "")]);
-    assert_eq!(settle(&well, &mut shown, NOW), [], "what is steady costs nothing");
-    let unwell = all(&[entry("a", "web", &[critical, Says::Passing])]);
-    assert_eq!(settle(&unwell, &mut shown, NOW), [say(false, "refused")]);
+    assert_eq!(settle(&all(&[starting]), &mut registered, NOW), [put]);
+    let healthy = all(&[entry("a", "web", &[CheckHealth::Passing, CheckHealth::Passing])]);
+    let update = |passes, message: &str| Step::UpdateCheck {
+        id: "a".into(),
+        check: 0,
+        passes,
+        message: message.into(),
+    };
+    assert_eq!(settle(&healthy, &mut registered, NOW), [update(true, "")]);
+    assert_eq!(settle(&healthy, &mut registered, NOW), [], "a steady state needs no writes");
+    let unhealthy = all(&[entry("a", "web", &[critical, CheckHealth::Passing])]);
+    assert_eq!(settle(&unhealthy, &mut registered, NOW), [update(false, "refused")]);
 }
 
 #[test]
-fn an_agent_that_has_just_come_back_leaves_what_is_shown() {
-    let mut shown = BTreeMap::new();
-    settle(&all(&[entry("a", "web", &[Says::Passing])]), &mut shown, NOW);
-    assert_eq!(settle(&all(&[entry("a", "web", &[Says::Unknown])]), &mut shown, NOW), []);
+fn unknown_health_keeps_registered_status() {
+    let mut registered = BTreeMap::new();
+    settle(&all(&[entry("a", "web", &[CheckHealth::Passing])]), &mut registered, NOW);
+    assert_eq!(settle(&all(&[entry("a", "web", &[CheckHealth::Unknown])]), &mut registered, NOW), []);
 }
 
 #[test]
-fn a_changed_service_is_put_again_and_its_verdicts_are_said_again() {
-    let mut shown = BTreeMap::new();
-    settle(&all(&[entry("a", "web", &[Says::Passing])]), &mut shown, NOW);
-    let other = entry("a", "shop", &[Says::Passing]);
-    let said = Step::Say { id: "a".into(), check: 0, passes: true, why: String::new() };
+fn changed_service_is_reregistered_and_its_checks_resent() {
+    let mut registered = BTreeMap::new();
+    settle(&all(&[entry("a", "web", &[CheckHealth::Passing])]), &mut registered, NOW);
+    let other = entry("a", "shop", &[CheckHealth::Passing]);
+    let update = Step::UpdateCheck { id: "a".into(), check: 0, passes: true, message: String::new() };
     assert_eq!(
-        settle(&all(std::slice::from_ref(&other)), &mut shown, NOW),
-        [Step::Put(other, vec![true]), said]
+        settle(&all(std::slice::from_ref(&other)), &mut registered, NOW),
+        [Step::Put(other, vec![true]), update]
     );
 }
 
 #[test]
-fn what_is_gone_goes_first_and_what_is_well_comes_last() {
-    let mut shown = BTreeMap::new();
-    let critical = || Says::Critical(String::new());
-    let before =
-        [entry("a", "a", &[critical()]), entry("b", "b", &[Says::Passing]), entry("c", "c", &[critical()])];
-    settle(&all(&before), &mut shown, NOW);
-    let after =
-        [entry("a", "a", &[Says::Passing]), entry("b", "b", &[critical()]), entry("d", "d", &[critical()])];
-    let steps = difference(&all(&after), &shown, NOW).steps;
+fn removals_come_first_and_passing_checks_last() {
+    let mut registered = BTreeMap::new();
+    let critical = || CheckHealth::Critical(String::new());
+    let before = [
+        entry("a", "a", &[critical()]),
+        entry("b", "b", &[CheckHealth::Passing]),
+        entry("c", "c", &[critical()]),
+    ];
+    settle(&all(&before), &mut registered, NOW);
+    let after = [
+        entry("a", "a", &[CheckHealth::Passing]),
+        entry("b", "b", &[critical()]),
+        entry("d", "d", &[critical()]),
+    ];
+    let steps = difference(&all(&after), &registered, NOW).steps;
     let ids: Vec<&str> = steps.iter().map(Step::id).collect();
     assert_eq!(ids, ["c", "b", "d", "a"]);
 }
 
 #[test]
-fn what_nobody_asks_passes_when_its_time_has_come() {
+fn service_without_checks_passes_at_its_deadline() {
     let at = NOW.plus(Duration::from_secs(1));
-    let wanted = all(&[entry("a", "web", &[Says::PassingFrom(at)])]);
-    let mut shown = BTreeMap::new();
-    settle(&wanted, &mut shown, NOW);
-    assert_eq!(difference(&wanted, &shown, NOW), Plan { steps: Vec::new(), wake_at: Some(at) });
-    assert_eq!(settle(&wanted, &mut shown, at).len(), 1);
-    assert_eq!(difference(&wanted, &shown, at), Plan::default());
+    let desired = all(&[entry("a", "web", &[CheckHealth::PassingFrom(at)])]);
+    let mut registered = BTreeMap::new();
+    settle(&desired, &mut registered, NOW);
+    assert_eq!(difference(&desired, &registered, NOW), Plan { steps: Vec::new(), wake_at: Some(at) });
+    assert_eq!(settle(&desired, &mut registered, at).len(), 1);
+    assert_eq!(difference(&desired, &registered, at), Plan::default());
 }
 
-fn says() -> impl Strategy<Value = Says> {
+fn any_health() -> impl Strategy<Value = CheckHealth> {
     prop_oneof![
-        Just(Says::Unknown),
-        Just(Says::Passing),
-        Just(Says::Critical("bad".into())),
-        (0u64..2000).prop_map(|at| Says::PassingFrom(BootTime(at))),
+        Just(CheckHealth::Unknown),
+        Just(CheckHealth::Passing),
+        Just(CheckHealth::Critical("bad".into())),
+        (0u64..2000).prop_map(|at| CheckHealth::PassingFrom(BootTime(at))),
     ]
 }
 
 fn entries() -> impl Strategy<Value = BTreeMap<String, Arc<Entry>>> {
-    let one = ("[xy]", vec(says(), 1..3));
-    btree_map("[a-d]", one, 0..5).prop_map(|all| {
-        all.into_iter().map(|(id, (name, says))| (id.clone(), entry(&id, &name, &says))).collect()
+    let item = ("[xy]", vec(any_health(), 1..3));
+    btree_map("[a-d]", item, 0..5).prop_map(|all| {
+        all.into_iter().map(|(id, (name, health))| (id.clone(), entry(&id, &name, &health))).collect()
     })
 }
 
 proptest! {
     #[test]
-    fn whatever_was_shown_in_the_end_it_is_what_is_wanted(before in entries(), after in entries()) {
-        let mut shown = BTreeMap::new();
-        settle(&before, &mut shown, NOW);
-        settle(&after, &mut shown, NOW);
-        prop_assert!(shown.keys().eq(after.keys()));
-        for (there, entry) in shown.values().zip(after.values()) {
-            prop_assert_eq!(&there.facts, &entry.facts);
-            for (known, says) in there.passes.iter().zip(&entry.says) {
-                prop_assert!(says.passes(NOW).is_none_or(|passes| *known == Some(passes)));
+    fn registry_converges_to_desired_entries(before in entries(), after in entries()) {
+        let mut registered = BTreeMap::new();
+        settle(&before, &mut registered, NOW);
+        settle(&after, &mut registered, NOW);
+        prop_assert!(registered.keys().eq(after.keys()));
+        for (existing, entry) in registered.values().zip(after.values()) {
+            prop_assert_eq!(&existing.service, &entry.service);
+            for (current, health) in existing.passes.iter().zip(&entry.health) {
+                prop_assert!(health.passes(NOW).is_none_or(|passes| *current == Some(passes)));
             }
         }
     }

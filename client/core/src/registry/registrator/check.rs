@@ -2,93 +2,92 @@
 
 use std::collections::BTreeMap;
 
-/// What Consul asks by itself.
+/// A health check that Consul runs itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What is asked.
     pub probe: Probe,
-    /// How often; none: it is told, and does not ask.
+    /// The time between checks. `None` for a TTL check.
     pub interval: Option<String>,
-    /// How long an answer may take; none: as long as Consul thinks right.
+    /// The check timeout. `None` uses Consul's default.
     pub timeout: Option<String>,
-    /// What holds until the first answer; none: critical.
+    /// The status before the first result. `None` means critical.
     pub status: Option<String>,
-    /// After how long without a good answer the service goes; none: never.
-    pub gone_after: Option<String>,
+    /// Deregisters the service after it has been critical for this long. `None` means never.
+    pub deregister_after: Option<String>,
 }
 
-/// What is asked of a service. Consul is the one that understands it.
+/// The type of a Consul check. The values are passed to Consul unvalidated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// An address of HTTP, or HTTPS.
+    /// An HTTP or HTTPS request.
     Http {
-        /// With its path.
+        /// The full URL, including the path.
         url: String,
-        /// `GET` unless it says something.
+        /// The HTTP method. Defaults to `GET`.
         method: Option<String>,
     },
-    /// Whether somebody listens there.
+    /// A TCP connection to this address.
     Tcp(String),
-    /// The health service of gRPC.
+    /// A request to the standard gRPC health service.
     Grpc {
-        /// `host:port`.
+        /// The target as `host:port`.
         address: String,
-        /// Whether it speaks TLS.
         tls: bool,
-        /// Whether anybody's certificate will do.
-        unverified: bool,
+        /// Skips verification of the server certificate.
+        skip_verify: bool,
     },
-    /// A command where Consul runs.
+    /// A command that runs on the Consul agent's host.
     Command(Vec<String>),
-    /// Somebody tells Consul, at least so often.
+    /// A TTL check, which an external process must update at least this often.
     Ttl(String),
 }
 
-/// What a check is about.
+/// The service that a check probes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject<'a> {
-    /// Where the service is.
+pub(super) struct Target<'a> {
     pub address: &'a str,
-    /// At which port.
     pub port: u16,
-    /// The engine's id of its container.
+    /// The Docker container ID.
     pub container: &'a str,
-    /// Its port there.
-    pub inside: u16,
+    pub container_port: u16,
 }
 
-/// Reads what names that begin with `SERVICE_CHECK_` ask for; none: nothing.
-pub(super) fn check(attributes: &BTreeMap<String, String>, of: Subject<'_>) -> Option<Check> {
-    let said = |key: &str| attributes.get(key).filter(|text| !text.is_empty()).cloned();
-    let host = if of.address.contains(':') { format!("[{}]", of.address) } else { of.address.to_owned() };
-    let place = format!("{host}:{}", of.port);
-    let probe = if let Some(path) = said("check_http") {
-        Probe::Http { url: format!("http://{place}{path}"), method: said("check_http_method") }
-    } else if let Some(path) = said("check_https") {
-        Probe::Http { url: format!("https://{place}{path}"), method: said("check_https_method") }
-    } else if let Some(command) = said("check_cmd") {
-        let container = of.container.get(..12).unwrap_or(of.container);
-        Probe::Command(vec!["check-cmd".into(), container.into(), of.inside.to_string(), command])
-    } else if let Some(script) = said("check_script") {
-        let script = script.replace("$SERVICE_IP", of.address);
-        Probe::Command(vec![script.replace("$SERVICE_PORT", &of.port.to_string())])
-    } else if let Some(ttl) = said("check_ttl") {
-        Probe::Ttl(ttl)
-    } else if said("check_tcp").is_some() {
-        Probe::Tcp(place)
+/// Builds a check from the `SERVICE_CHECK_*` settings. Returns `None` if they define no check.
+pub(super) fn check(attributes: &BTreeMap<String, String>, target: Target<'_>) -> Option<Check> {
+    let get = |key: &str| attributes.get(key).filter(|text| !text.is_empty()).cloned();
+    let host = if target.address.contains(':') {
+        format!("[{}]", target.address)
     } else {
-        said("check_grpc")?;
-        let tls = said("check_grpc_use_tls").is_some();
-        Probe::Grpc { address: place, tls, unverified: tls && said("check_tls_skip_verify").is_some() }
+        target.address.to_owned()
     };
-    let is_told = matches!(probe, Probe::Ttl(_));
-    let is_local = matches!(probe, Probe::Command(_));
+    let endpoint = format!("{host}:{}", target.port);
+    let probe = if let Some(path) = get("check_http") {
+        Probe::Http { url: format!("http://{endpoint}{path}"), method: get("check_http_method") }
+    } else if let Some(path) = get("check_https") {
+        Probe::Http { url: format!("https://{endpoint}{path}"), method: get("check_https_method") }
+    } else if let Some(command) = get("check_cmd") {
+        let container = target.container.get(..12).unwrap_or(target.container);
+        Probe::Command(vec!["check-cmd".into(), container.into(), target.container_port.to_string(), command])
+    } else if let Some(script) = get("check_script") {
+        let script = script.replace("$SERVICE_IP", target.address);
+        Probe::Command(vec![script.replace("$SERVICE_PORT", &target.port.to_string())])
+    } else if let Some(ttl) = get("check_ttl") {
+        Probe::Ttl(ttl)
+    } else if get("check_tcp").is_some() {
+        Probe::Tcp(endpoint)
+    } else {
+        get("check_grpc")?;
+        let tls = get("check_grpc_use_tls").is_some();
+        Probe::Grpc { address: endpoint, tls, skip_verify: tls && get("check_tls_skip_verify").is_some() }
+    };
+    let is_ttl = matches!(probe, Probe::Ttl(_));
+    let is_command = matches!(probe, Probe::Command(_));
     Some(Check {
         probe,
-        interval: (!is_told).then(|| said("check_interval").unwrap_or_else(|| "10s".into())),
-        timeout: said("check_timeout").filter(|_| !is_told && !is_local),
-        status: said("check_initial_status"),
-        gone_after: said("check_deregister_after"),
+        interval: (!is_ttl).then(|| get("check_interval").unwrap_or_else(|| "10s".into())),
+        timeout: get("check_timeout").filter(|_| !is_ttl && !is_command),
+        status: get("check_initial_status"),
+        deregister_after: get("check_deregister_after"),
     })
 }
 
@@ -98,12 +97,13 @@ mod tests {
 
     fn read(attributes: &[(&str, &str)]) -> Option<Check> {
         let attributes = attributes.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned()));
-        let of = Subject { address: "10.0.0.7", port: 8000, container: "9124853ff0d1a2b3", inside: 80 };
-        check(&attributes.collect(), of)
+        let target =
+            Target { address: "10.0.0.7", port: 8000, container: "9124853ff0d1a2b3", container_port: 80 };
+        check(&attributes.collect(), target)
     }
 
     #[test]
-    fn the_first_kind_that_is_named_is_asked() {
+    fn first_configured_check_type_wins() {
         assert_eq!(read(&[("check_interval", "15s"), ("region", "us2")]), None);
         let url = "http://10.0.0.7:8000/health".to_owned();
         let expected = Check {
@@ -111,9 +111,9 @@ mod tests {
             interval: Some("15s".into()),
             timeout: Some("1s".into()),
             status: Some("passing".into()),
-            gone_after: Some("10m".into()),
+            deregister_after: Some("10m".into()),
         };
-        let said = [
+        let attributes = [
             ("check_http", "/health"),
             ("check_tcp", "true"),
             ("check_interval", "15s"),
@@ -121,12 +121,12 @@ mod tests {
             ("check_initial_status", "passing"),
             ("check_deregister_after", "10m"),
         ];
-        assert_eq!(read(&said), Some(expected));
+        assert_eq!(read(&attributes), Some(expected));
     }
 
     #[test]
-    fn each_kind_is_asked_as_it_was() {
-        let probe = |said: &[(&str, &str)]| read(said).map(|check| (check.probe, check.interval));
+    fn every_check_type_matches_registrator() {
+        let probe = |attributes: &[(&str, &str)]| read(attributes).map(|check| (check.probe, check.interval));
         let command = |words: &[&str]| Probe::Command(words.iter().map(|word| (*word).to_owned()).collect());
         let usual = || Some("10s".to_owned());
         assert_eq!(probe(&[("check_tcp", "true")]), Some((Probe::Tcp("10.0.0.7:8000".into()), usual())));
@@ -139,6 +139,6 @@ mod tests {
         assert_eq!(probe(&script), Some((command(&["nc 10.0.0.7 8000"]), usual())));
         let grpc = [("check_grpc", "true"), ("check_grpc_use_tls", "true"), ("check_tls_skip_verify", "1")];
         let address = "10.0.0.7:8000".to_owned();
-        assert_eq!(probe(&grpc), Some((Probe::Grpc { address, tls: true, unverified: true }, usual())));
+        assert_eq!(probe(&grpc), Some((Probe::Grpc { address, tls: true, skip_verify: true }, usual())));
     }
 }

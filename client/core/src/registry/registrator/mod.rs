@@ -11,118 +11,125 @@ use std::sync::Arc;
 
 pub use check::{Check, Probe};
 use jobspec::interpolate::render;
-use jobspec::registrator::{ServiceLabels, name_of, tags};
-use proto::model::{Neighbour, NeighbourKind, NeighbourState};
+use jobspec::registrator::{ServiceLabels, default_name, parse_tags};
+use proto::model::{MonitoredKind, MonitoredResource, MonitoredState};
 use proto::time::Timestamp;
 
-use super::{Asks, Entry, Facts};
+use super::{Checker, Entry, ServiceInfo};
 
-/// A container that runs.
+/// An unmanaged Docker container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Container {
-    /// The engine's id of it.
+    /// The Docker container ID.
     pub id: String,
-    /// Its name, without the slash that the engine puts before it.
+    /// The container name, without Docker's leading slash.
     pub name: String,
-    /// The image as it was asked for.
+    /// The image reference with which the container was created.
     pub image: String,
-    /// `NAME=text`, those of its image first.
+    /// Environment variables as `NAME=value`. The image's variables come first.
     pub env: Vec<String>,
-    /// Its labels, those of its image included.
+    /// Labels, including those inherited from the image.
     pub labels: BTreeMap<String, String>,
-    /// What it offers: published, or exposed alone.
+    /// The exposed ports, each with its host binding if it is published.
     pub ports: BTreeMap<Port, Option<Published>>,
-    /// Its own address; empty: it has none.
+    /// The container's IP address, or empty if it has none.
     pub address: String,
-    /// The address of the container whose network it shares.
-    pub shares_address: Option<String>,
-    /// Its address in a network of its own choice, which counts as the one at which it is published.
-    pub own_network_address: Option<String>,
-    /// Since when it is as it is.
+    /// The address of the container whose network namespace this container shares.
+    pub shared_address: Option<String>,
+    /// The container's address in a user-defined network. It overrides the address of a published port.
+    pub network_address: Option<String>,
+    /// The time of the last state change.
     pub since: Timestamp,
-    /// What its health check says where that fails; empty: nothing.
-    pub unwell: String,
-    /// The code with which it has ended; none: it runs.
-    pub ended: Option<i64>,
+    /// The output of the failing health check, or empty if the check is not failing.
+    pub health_failure: String,
+    /// The exit code, or `None` while the container is running.
+    pub exit_code: Option<i64>,
 }
 
 impl Container {
-    /// Shows it as what it is to servers.
+    /// Converts the container to the external service that is reported to the servers.
     #[must_use]
-    pub fn neighbour(&self) -> Neighbour {
-        let why = match self.ended {
-            Some(code) => format!("exited with {code}"),
-            None => self.unwell.clone(),
+    pub fn to_monitored(&self) -> MonitoredResource {
+        let message = match self.exit_code {
+            Some(code) => format!("exited with code {code}"),
+            None => self.health_failure.clone(),
         };
-        let state = if why.is_empty() { NeighbourState::Running } else { NeighbourState::Down };
-        Neighbour { kind: NeighbourKind::Container, name: self.name.clone(), state, why, since: self.since }
+        let state = if message.is_empty() { MonitoredState::Running } else { MonitoredState::Down };
+        MonitoredResource {
+            kind: MonitoredKind::Container,
+            name: self.name.clone(),
+            state,
+            message,
+            since: self.since,
+        }
     }
 }
 
-/// A port as the container has it.
+/// A port inside a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Port {
-    /// Its number.
     pub number: u16,
-    /// Whether it takes datagrams.
     pub udp: bool,
 }
 
-/// Where a port is reached from outside.
+/// The host binding of a published port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// An address of the machine; `0.0.0.0`: all of them.
+    /// The host address. `0.0.0.0` means all addresses.
     pub address: String,
-    /// The port there.
     pub port: u16,
 }
 
-/// How containers are adopted.
+/// Settings of registrator mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The name of this machine, part of every id.
+    /// The host name, which is part of every service ID.
     pub hostname: String,
-    /// The address of this machine, for ports that are published at all of them.
+    /// The host address, used for ports that are published on all addresses.
     pub address: String,
-    /// Announces this address whatever else is known.
+    /// Overrides the address of published ports.
     pub ip: Option<String>,
-    /// The label of a container that says its address.
+    /// The name of a container label that holds the address to register.
     pub ip_from_label: Option<String>,
-    /// Announces containers at their own addresses and ports.
+    /// Registers container addresses and ports instead of the published ones.
     pub internal: bool,
-    /// Leaves out whose `SERVICE_NAME` is not set.
+    /// Skips containers that do not set `SERVICE_NAME`.
     pub explicit: bool,
-    /// Tags that all services get; `${container.name}` and the like stand for what is true of each.
+    /// Tags added to every service. Variables such as `${container.name}` are expanded per container.
     pub tags: Vec<String>,
 }
 
-/// What registries should show of containers.
+/// The registry entries derived from a set of containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Adopted {
-    /// Their services.
+pub struct ContainerServices {
     pub entries: Vec<Arc<Entry>>,
-    /// What is left out because another container has the same id: the id, and the container that does without.
-    pub twice: Vec<(String, String)>,
+    /// Services that were skipped because their ID was taken, as pairs of service ID and container name.
+    pub duplicates: Vec<(String, String)>,
 }
 
-/// Returns what registries should show of containers. Of two services with one id the first container's is shown.
+/// Returns the registry entries for the containers. If two services have the same ID, the first container
+/// wins.
 #[must_use]
-pub fn adopted<'a>(containers: impl IntoIterator<Item = &'a Container>, policy: &Policy) -> Adopted {
-    let (mut ids, mut adopted) = (BTreeSet::new(), Adopted::default());
+pub fn container_services<'a>(
+    containers: impl IntoIterator<Item = &'a Container>,
+    policy: &Policy,
+) -> ContainerServices {
+    let (mut ids, mut result) = (BTreeSet::new(), ContainerServices::default());
     for container in containers {
         for entry in services(container, policy) {
             match ids.insert(entry.id.clone()) {
-                true => adopted.entries.push(Arc::new(entry)),
-                false => adopted.twice.push((entry.id, container.name.clone())),
+                true => result.entries.push(Arc::new(entry)),
+                false => result.duplicates.push((entry.id, container.name.clone())),
             }
         }
     }
-    adopted
+    result
 }
 
-/// Returns whether an id is one that Registrator gives on a machine: `HOST:CONTAINER:PORT`, with `:udp` for datagrams.
+/// Returns whether `id` has the form that Registrator generates on this host: `HOST:CONTAINER:PORT`,
+/// optionally followed by `:udp`.
 #[must_use]
-pub fn is_of(host: &str, id: &str) -> bool {
+pub fn is_generated_id(host: &str, id: &str) -> bool {
     let rest = id.strip_prefix(host).and_then(|rest| rest.strip_prefix(':'));
     let rest = rest.map(|rest| rest.strip_suffix(":udp").unwrap_or(rest));
     let Some((container, port)) = rest.and_then(|rest| rest.rsplit_once(':')) else { return false };
@@ -135,18 +142,18 @@ pub fn is_of(host: &str, id: &str) -> bool {
     is_name(container) && !port.is_empty() && port.bytes().all(|digit| digit.is_ascii_digit())
 }
 
-/// Returns whether a container that has ended with a code is announced until it is removed. `on_success`: those that failed are, as long as they were
-/// not ended by a signal.
+/// Returns whether an exited container stays registered until it is removed. With `on_success`, a container
+/// that failed stays registered unless a signal killed it.
 #[must_use]
-pub const fn stays(on_success: bool, code: i64) -> bool {
+pub const fn stays_registered(on_success: bool, code: i64) -> bool {
     on_success && code != 0 && code & 128 == 0
 }
 
 /// Returns the services of a container.
 fn services(container: &Container, policy: &Policy) -> Vec<Entry> {
-    let offered = container.ports.iter().filter(|(_, published)| policy.internal || published.is_some());
-    let is_group = offered.clone().count() > 1;
-    offered.filter_map(|(port, at)| service(container, policy, *port, at.as_ref(), is_group)).collect()
+    let ports = container.ports.iter().filter(|(_, published)| policy.internal || published.is_some());
+    let has_many_ports = ports.clone().count() > 1;
+    ports.filter_map(|(port, at)| service(container, policy, *port, at.as_ref(), has_many_ports)).collect()
 }
 
 fn service(
@@ -154,83 +161,87 @@ fn service(
     policy: &Policy,
     port: Port,
     published: Option<&Published>,
-    is_group: bool,
+    has_many_ports: bool,
 ) -> Option<Entry> {
-    let mut said = said(container, port);
-    if said.take("ignore").is_some() {
+    let mut labels = service_labels(container, port);
+    if labels.take("ignore").is_some() {
         return None;
     }
-    let name = match said.take("name") {
+    let name = match labels.take("name") {
         Some(name) => name,
         None if policy.explicit => return None,
-        None => name_of(&container.image).to_owned(),
+        None => default_name(&container.image).to_owned(),
     };
-    let name =
-        if is_group && !said.of_port.contains("name") { format!("{name}-{}", port.number) } else { name };
+    let name = if has_many_ports && !labels.port_specific.contains("name") {
+        format!("{name}-{}", port.number)
+    } else {
+        name
+    };
     let udp = if port.udp { ":udp" } else { "" };
     let id = format!("{}:{}:{}{udp}", policy.hostname, container.name, port.number);
-    let mut tags = said.take("tags").map(|text| tags(&text)).unwrap_or_default();
-    tags.extend(policy.tags.iter().map(|tag| filled(tag, container)));
+    let mut tags = labels.take("tags").map(|text| parse_tags(&text)).unwrap_or_default();
+    tags.extend(policy.tags.iter().map(|tag| expand_tag(tag, container)));
     tags.extend(port.udp.then(|| "udp".to_owned()));
-    let (id, address) = (said.take("id").unwrap_or(id), address(container, policy, published));
-    let inside = port.number;
-    let port = if policy.internal { inside } else { published.map_or(0, |at| at.port) };
-    let of = check::Subject { address: &address, port, container: &container.id, inside };
-    let asks = Asks::Registry(check::check(&said.texts, of).map(Box::new));
-    let facts = Facts { name, tags, meta: said.texts, address, port, checks: Vec::new() };
-    Some(Entry { id, facts, says: Vec::new(), asks, only_in: Vec::new() })
+    let (id, address) = (labels.take("id").unwrap_or(id), address(container, policy, published));
+    let container_port = port.number;
+    let port = if policy.internal { container_port } else { published.map_or(0, |at| at.port) };
+    let target = check::Target { address: &address, port, container: &container.id, container_port };
+    let checker = Checker::Registry(check::check(&labels.values, target).map(Box::new));
+    let info = ServiceInfo { name, tags, meta: labels.values, address, port, checks: Vec::new() };
+    Some(Entry { id, service: info, health: Vec::new(), checker, only_in: Vec::new() })
 }
 
-/// What is said of a port: variables first, labels after them.
-fn said(container: &Container, port: Port) -> ServiceLabels {
+/// Collects the `SERVICE_*` settings for a port. Labels override environment variables.
+fn service_labels(container: &Container, port: Port) -> ServiceLabels {
     let env = container.env.iter().filter_map(|line| line.split_once('='));
     let labels = container.labels.iter().map(|(key, text)| (key.as_str(), text.as_str()));
-    ServiceLabels::of(env.chain(labels), port.number)
+    ServiceLabels::for_port(env.chain(labels), port.number)
 }
 
-/// Returns whether a tag names only what is known of containers.
+/// Checks that a tag uses only supported variables.
 ///
 /// # Errors
-/// The first name that is not.
-pub fn is_known_name(tag: &str) -> Result<(), String> {
-    let known = |name: &str| fact(name, &Container::default());
-    render(tag, &known).map(drop).map_err(|unknown| unknown.name)
+/// Returns the name of the first unknown variable.
+pub fn validate_tag(tag: &str) -> Result<(), String> {
+    let lookup = |name: &str| tag_variable(name, &Container::default());
+    render(tag, &lookup).map(drop).map_err(|unknown| unknown.name)
 }
 
-fn filled(tag: &str, container: &Container) -> String {
-    render(tag, &|name| fact(name, container)).unwrap_or_else(|_| tag.to_owned())
+fn expand_tag(tag: &str, container: &Container) -> String {
+    render(tag, &|name| tag_variable(name, container)).unwrap_or_else(|_| tag.to_owned())
 }
 
-/// Returns what a name stands for. What a container does not say is empty.
-fn fact(name: &str, of: &Container) -> Option<String> {
+/// Returns the value of a tag variable, or `None` if the name is not supported. A missing label or
+/// environment variable is empty.
+fn tag_variable(name: &str, container: &Container) -> Option<String> {
     match name.split_once('.')? {
-        ("container", "name") => Some(of.name.clone()),
-        ("container", "id") => Some(of.id.clone()),
-        ("container", "image") => Some(of.image.clone()),
-        ("label", label) => Some(of.labels.get(label).cloned().unwrap_or_default()),
+        ("container", "name") => Some(container.name.clone()),
+        ("container", "id") => Some(container.id.clone()),
+        ("container", "image") => Some(container.image.clone()),
+        ("label", label) => Some(container.labels.get(label).cloned().unwrap_or_default()),
         ("env", variable) => {
-            let all = of.env.iter().filter_map(|line| line.split_once('='));
-            let mut said = all.filter(|(name, _)| *name == variable).map(|(_, text)| text.to_owned());
-            Some(said.next_back().unwrap_or_default())
+            let all = container.env.iter().filter_map(|line| line.split_once('='));
+            let mut values = all.filter(|(name, _)| *name == variable).map(|(_, text)| text.to_owned());
+            Some(values.next_back().unwrap_or_default())
         }
         _ => None,
     }
 }
 
-/// Returns where a service is found.
+/// Returns the address at which to register a service.
 fn address(container: &Container, policy: &Policy, published: Option<&Published>) -> String {
-    if let Some(shared) = &container.shares_address {
+    if let Some(shared) = &container.shared_address {
         return shared.clone();
     }
     let label = policy.ip_from_label.as_ref().and_then(|label| container.labels.get(label));
-    if let Some(told) = label.filter(|told| !told.is_empty()) {
-        // With the length of its network, as some write it.
-        return told.rsplit_once('/').map_or(told.as_str(), |(address, _)| address).to_owned();
+    if let Some(value) = label.filter(|value| !value.is_empty()) {
+        // Strip a CIDR prefix length, if there is one.
+        return value.rsplit_once('/').map_or(value.as_str(), |(address, _)| address).to_owned();
     }
     if policy.internal {
         return container.address.clone();
     }
-    let own = container.own_network_address.as_ref().or(published.map(|at| &at.address));
+    let own = container.network_address.as_ref().or(published.map(|at| &at.address));
     let own = own.filter(|address| !address.is_empty() && *address != "0.0.0.0");
     policy.ip.as_ref().or(own).unwrap_or(&policy.address).clone()
 }

@@ -1,4 +1,4 @@
-//! The examples of Registrator's documentation, and what its code does beyond them.
+//! Tests the examples from Registrator's documentation, and behavior that only its source code shows.
 
 use super::*;
 
@@ -21,11 +21,11 @@ fn container(image: &str, name: &str, ports: &[(u16, u16)], env: &[&str]) -> Con
     }
 }
 
-/// `id name address:port tags attributes`, one for each service.
-fn told(container: &Container, policy: &Policy) -> Vec<String> {
+/// Formats each service as `id name address:port tags attributes`.
+fn summaries(container: &Container, policy: &Policy) -> Vec<String> {
     let services = services(container, policy).into_iter();
     let line = |it: Entry| {
-        let (id, it) = (it.id, it.facts);
+        let (id, it) = (it.id, it.service);
         let attributes = it.meta.iter().map(|(key, text)| format!("{key}={text}")).collect::<Vec<_>>();
         let (tags, attributes) = (it.tags.join("|"), attributes.join("|"));
         format!("{id} {} {}:{} [{tags}] [{attributes}]", it.name, it.address, it.port)
@@ -34,30 +34,30 @@ fn told(container: &Container, policy: &Policy) -> Vec<String> {
 }
 
 #[test]
-fn one_service_has_the_name_of_its_image() {
+fn single_service_is_named_after_its_image() {
     let redis = container("progrium/redis", "redis.0", &[(6379, 10000)], &[]);
-    assert_eq!(told(&redis, &policy()), ["hostname:redis.0:6379 redis 192.168.1.102:10000 [] []"]);
+    assert_eq!(summaries(&redis, &policy()), ["hostname:redis.0:6379 redis 192.168.1.102:10000 [] []"]);
     let tagged = container("registry:5000/gliderlabs/foobar:7", "a", &[(1, 2)], &[]);
-    assert_eq!(services(&tagged, &policy())[0].facts.name, "foobar");
+    assert_eq!(services(&tagged, &policy())[0].service.name, "foobar");
 }
 
 #[test]
-fn the_environment_says_more() {
+fn environment_sets_name_tags_and_metadata() {
     let env = ["SERVICE_NAME=db", "SERVICE_TAGS=master,backups", "SERVICE_REGION=us2"];
     let redis = container("progrium/redis", "redis.0", &[(6379, 10000)], &env);
     let expected = "hostname:redis.0:6379 db 192.168.1.102:10000 [backups|master] [region=us2]";
-    assert_eq!(told(&redis, &policy()), [expected]);
+    assert_eq!(summaries(&redis, &policy()), [expected]);
 }
 
 #[test]
-fn several_services_have_their_ports_in_their_names_unless_they_are_named_one_by_one() {
+fn multiple_services_get_port_suffix_unless_named_per_port() {
     let ports = [(443, 4443), (80, 8000)];
     let nginx = container("progrium/nginx", "nginx.0", &ports, &[]);
     let plain = [
         "hostname:nginx.0:80 nginx-80 192.168.1.102:8000 [] []",
         "hostname:nginx.0:443 nginx-443 192.168.1.102:4443 [] []",
     ];
-    assert_eq!(told(&nginx, &policy()), plain);
+    assert_eq!(summaries(&nginx, &policy()), plain);
     let env = [
         "SERVICE_443_NAME=https",
         "SERVICE_443_ID=https.12345",
@@ -69,24 +69,24 @@ fn several_services_have_their_ports_in_their_names_unless_they_are_named_one_by
         "hostname:nginx.0:80 http 192.168.1.102:8000 [www] []",
         "https.12345 https 192.168.1.102:4443 [www] [sni=enabled]",
     ];
-    assert_eq!(told(&container("progrium/nginx", "nginx.0", &ports, &env), &policy()), named);
+    assert_eq!(summaries(&container("progrium/nginx", "nginx.0", &ports, &env), &policy()), named);
 }
 
 #[test]
-fn labels_win_over_the_environment_and_a_port_over_all() {
+fn labels_override_environment_and_port_settings_override_both() {
     let mut web = container("web", "web", &[(80, 8000)], &["SERVICE_80_NAME=env-port", "SERVICE_NAME=env"]);
-    assert_eq!(services(&web, &policy())[0].facts.name, "env-port");
+    assert_eq!(services(&web, &policy())[0].service.name, "env-port");
     web.labels = [("SERVICE_NAME".to_owned(), "label".to_owned())].into();
-    assert_eq!(services(&web, &policy())[0].facts.name, "env-port", "whatever comes later");
+    assert_eq!(services(&web, &policy())[0].service.name, "env-port", "a port-specific setting wins");
     web.labels.insert("SERVICE_80_NAME".into(), "label-port".into());
-    assert_eq!(services(&web, &policy())[0].facts.name, "label-port");
+    assert_eq!(services(&web, &policy())[0].service.name, "label-port");
     web.env.clear();
     web.labels.remove("SERVICE_80_NAME");
-    assert_eq!(services(&web, &policy())[0].facts.name, "label");
+    assert_eq!(services(&web, &policy())[0].service.name, "label");
 }
 
 #[test]
-fn any_text_of_ignore_ignores() {
+fn any_non_empty_ignore_value_skips_the_service() {
     let ports = [(80, 8000), (443, 8443)];
     let ids = |env: &[&str]| {
         services(&container("web", "web", &ports, env), &policy())
@@ -100,57 +100,57 @@ fn any_text_of_ignore_ignores() {
 }
 
 #[test]
-fn datagrams_are_said_in_id_and_tags() {
+fn udp_appears_in_id_and_tags() {
     let mut dns = container("dns", "dns", &[], &["SERVICE_TAGS=a"]);
     let at = Published { address: "10.0.0.1".into(), port: 53 };
     dns.ports = [(Port { number: 53, udp: true }, Some(at))].into();
     let policy = Policy { tags: vec!["all".into()], ..policy() };
-    assert_eq!(told(&dns, &policy), ["hostname:dns:53:udp dns 10.0.0.1:53 [a|all|udp] []"]);
+    assert_eq!(summaries(&dns, &policy), ["hostname:dns:53:udp dns 10.0.0.1:53 [a|all|udp] []"]);
 }
 
 #[test]
-fn where_it_is_says_the_first_who_knows() {
+fn address_sources_have_fixed_precedence() {
     let mut web = container("web", "web", &[(80, 8000)], &[]);
     web.ports.insert(Port { number: 81, udp: false }, None);
     let at = |web: &Container, policy: &Policy| {
         services(web, policy)
             .into_iter()
-            .map(|it| format!("{}:{}", it.facts.address, it.facts.port))
+            .map(|it| format!("{}:{}", it.service.address, it.service.port))
             .collect::<Vec<_>>()
     };
-    assert_eq!(at(&web, &policy()), ["192.168.1.102:8000"], "what is not published is left out");
+    assert_eq!(at(&web, &policy()), ["192.168.1.102:8000"], "unpublished ports are skipped");
     let internal = Policy { internal: true, ..policy() };
     assert_eq!(at(&web, &internal), ["172.17.0.2:80", "172.17.0.2:81"]);
     let forced = Policy { ip: Some("10.0.0.7".into()), ..policy() };
     assert_eq!(at(&web, &forced), ["10.0.0.7:8000"]);
-    let labelled = Policy { ip_from_label: Some("ip".into()), ..forced };
-    assert_eq!(at(&web, &labelled), ["10.0.0.7:8000"]);
+    let labeled = Policy { ip_from_label: Some("ip".into()), ..forced };
+    assert_eq!(at(&web, &labeled), ["10.0.0.7:8000"]);
     web.labels.insert("ip".into(), "10.1.0.9/24".into());
-    assert_eq!(at(&web, &labelled), ["10.1.0.9:8000"]);
-    web.shares_address = Some("172.17.0.9".into());
-    assert_eq!(at(&web, &labelled), ["172.17.0.9:8000"]);
+    assert_eq!(at(&web, &labeled), ["10.1.0.9:8000"]);
+    web.shared_address = Some("172.17.0.9".into());
+    assert_eq!(at(&web, &labeled), ["172.17.0.9:8000"]);
 }
 
 #[test]
-fn who_wants_names_leaves_out_who_has_none() {
+fn explicit_mode_skips_unnamed_services() {
     let explicit = Policy { explicit: true, ..policy() };
     assert_eq!(services(&container("web", "web", &[(80, 8000)], &[]), &explicit), []);
     assert_eq!(services(&container("web", "web", &[(80, 8000)], &["SERVICE_NAME=a"]), &explicit).len(), 1);
 }
 
 #[test]
-fn of_two_with_one_id_the_first_is_shown_and_the_other_named() {
-    let one = container("web", "web-1", &[(80, 8000)], &["SERVICE_ID=web"]);
-    let other = Container { name: "web-2".into(), ..one.clone() };
-    let adopted = adopted([&one, &other], &policy());
-    assert_eq!(adopted.entries.len(), 1);
-    assert_eq!(adopted.twice, [("web".to_owned(), "web-2".to_owned())]);
+fn first_container_wins_a_duplicate_id() {
+    let item = container("web", "web-1", &[(80, 8000)], &["SERVICE_ID=web"]);
+    let other = Container { name: "web-2".into(), ..item.clone() };
+    let result = container_services([&item, &other], &policy());
+    assert_eq!(result.entries.len(), 1);
+    assert_eq!(result.duplicates, [("web".to_owned(), "web-2".to_owned())]);
 }
 
 #[test]
-fn ids_of_this_machine_are_told_from_all_others() {
+fn recognizes_ids_generated_on_this_host() {
     for id in ["vm7:web:80", "vm7:web_1.a-b:80", "vm7:dns:53:udp"] {
-        assert!(is_of("vm7", id), "{id}");
+        assert!(is_generated_id("vm7", id), "{id}");
     }
     for id in [
         "vm8:web:80",
@@ -162,23 +162,26 @@ fn ids_of_this_machine_are_told_from_all_others() {
         "vm77:web:80",
         "_minijob-7-a",
     ] {
-        assert!(!is_of("vm7", id), "{id}");
+        assert!(!is_generated_id("vm7", id), "{id}");
     }
 }
 
 #[test]
-fn only_who_failed_by_itself_may_stay() {
-    assert_eq!([0, 1, 127, 137, 143].map(|code| stays(true, code)), [false, true, true, false, false]);
-    assert!(!stays(false, 1));
+fn only_failures_without_a_signal_stay_registered() {
+    assert_eq!(
+        [0, 1, 127, 137, 143].map(|code| stays_registered(true, code)),
+        [false, true, true, false, false]
+    );
+    assert!(!stays_registered(false, 1));
 }
 
 #[test]
-fn a_tag_of_all_says_what_is_true_of_each() {
+fn global_tags_are_expanded_per_container() {
     let tags = ["${container.name}-${label.zone}", "${env.A}", "${label.none}"].map(str::to_owned);
     let policy = Policy { tags: tags.into(), ..policy() };
     let mut web = container("web", "web.1", &[(80, 8000)], &["A=1", "A=2=3"]);
     web.labels.insert("zone".into(), "dmz".into());
-    assert_eq!(services(&web, &policy)[0].facts.tags, ["web.1-dmz", "2=3", ""]);
-    assert_eq!(is_known_name("${container.name} $x"), Ok(()));
-    assert_eq!(is_known_name("${container.age}"), Err("container.age".into()));
+    assert_eq!(services(&web, &policy)[0].service.tags, ["web.1-dmz", "2=3", ""]);
+    assert_eq!(validate_tag("${container.name} $x"), Ok(()));
+    assert_eq!(validate_tag("${container.age}"), Err("container.age".into()));
 }

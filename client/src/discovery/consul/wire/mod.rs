@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use client_core::registry::diff::Shown;
+use client_core::registry::diff::Registered;
 use client_core::registry::registrator::{self, Probe};
-use client_core::registry::{Entry, Facts, NODE, prefix};
+use client_core::registry::{Entry, NODE, ServiceInfo, prefix};
 use proto::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::RegistryError;
 use crate::discovery::LIVENESS_TTL;
 
-/// Checks that were there keep what they say; those that are not named any more go.
+/// Existing checks keep their status. Checks that are missing from the request are removed.
 pub(super) const REGISTER: &str = "/v1/agent/service/register?replace-existing-checks=true";
 pub(super) const SERVICES: &str = "/v1/agent/services";
 pub(super) const DEREGISTER: &str = "/v1/agent/service/deregister/";
 pub(super) const UPDATE: &str = "/v1/agent/check/update/";
 
-/// Ten years: a check says what was said last.
-const FOR_EVER: &str = "87600h";
-/// Consul's least. It looks every 30 s.
-const GONE_AFTER: &str = "1m";
-/// Later than all that hangs on it.
-const OWN_GONE_AFTER: &str = "2m";
+/// A TTL of ten years, so that a check keeps its last reported status.
+const INFINITE_TTL: &str = "87600h";
+/// The minimum that Consul allows. Consul looks for expired services every 30 s.
+const DEREGISTER_AFTER: &str = "1m";
+/// The liveness service must outlast the services that alias it.
+const LIVENESS_DEREGISTER_AFTER: &str = "2m";
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -52,10 +52,10 @@ struct Check<'a> {
     deregister_critical_service_after: &'static str,
 }
 
-/// A check that Consul makes by itself.
+/// A check that Consul runs itself.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Asked<'a> {
+struct NativeCheck<'a> {
     #[serde(rename = "HTTP", skip_serializing_if = "Option::is_none")]
     http: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,7 @@ struct Asked<'a> {
     #[serde(rename = "GRPCUseTLS")]
     grpc_tls: bool,
     #[serde(rename = "TLSSkipVerify")]
-    unverified: bool,
+    tls_skip_verify: bool,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     args: &'a [String],
     #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
@@ -84,15 +84,15 @@ struct Asked<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Verdict<'a> {
+struct CheckUpdate<'a> {
     status: &'static str,
     output: &'a str,
 }
 
-/// A service as Consul lists it. What is empty may be null.
+/// A service as Consul lists it. Empty fields may be null.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Listed {
+pub(super) struct ListedService {
     service: String,
     #[serde(default)]
     tags: Option<Vec<String>>,
@@ -111,17 +111,16 @@ struct ListedCheck {
     status: String,
 }
 
-/// Returns the id of the service that says whether the agent of a node lives.
-pub(super) fn own_id(node: NodeId) -> String {
+/// Returns the ID of a node's liveness service.
+pub(super) fn liveness_id(node: NodeId) -> String {
     format!("{}agent", prefix(node))
 }
 
-/// Returns the id of its check.
-pub(super) fn own_check(node: NodeId) -> String {
-    check_id(&own_id(node), 0)
+/// Returns the ID of a node's liveness check.
+pub(super) fn liveness_check_id(node: NodeId) -> String {
+    check_id(&liveness_id(node), 0)
 }
 
-/// Returns the id of a check of a service.
 pub(super) fn check_id(service: &str, check: usize) -> String {
     format!("{service}:{check}")
 }
@@ -130,38 +129,38 @@ fn alias_id(service: &str) -> String {
     format!("{service}:agent")
 }
 
-/// Returns what asks for all services of a node.
+/// Returns the request path that lists all services of a node.
 pub(super) fn services_path(node: NodeId) -> String {
     format!("{SERVICES}?filter=Meta.{NODE}%20==%20%22{node}%22")
 }
 
-/// Returns what asks for all checks of services of a node.
+/// Returns the request path that lists the checks of all services of a node.
 pub(super) fn checks_path(node: NodeId) -> String {
     format!("/v1/agent/checks?filter=ServiceID%20matches%20%22%5E{}%22", prefix(node))
 }
 
-const fn word(passes: bool) -> &'static str {
+const fn check_status(passes: bool) -> &'static str {
     if passes { "passing" } else { "critical" }
 }
 
-pub(super) fn verdict(passes: bool, why: &str) -> String {
-    json(&Verdict { status: word(passes), output: why })
+pub(super) fn check_update(passes: bool, output: &str) -> String {
+    json(&CheckUpdate { status: check_status(passes), output })
 }
 
-/// Writes the service that all others hang on.
-pub(super) fn own_service(node: NodeId) -> String {
+/// Serializes the liveness service, which all other services of the node alias.
+pub(super) fn liveness_service(node: NodeId) -> String {
     let check = Check {
-        id: own_check(node),
-        name: "its agent lives",
-        status: word(true),
+        id: liveness_check_id(node),
+        name: "minijob agent alive",
+        status: check_status(true),
         ttl: format!("{}s", LIVENESS_TTL.as_secs()),
-        deregister_critical_service_after: OWN_GONE_AFTER,
+        deregister_critical_service_after: LIVENESS_DEREGISTER_AFTER,
         ..Check::default()
     };
     json(&Service {
-        id: &own_id(node),
+        id: &liveness_id(node),
         name: "minijob-agent",
-        // It listens on nothing: a proxy that takes all services would complain.
+        // The service has no port, so a proxy that routes to all services would log errors.
         tags: &["traefik.enable=false".to_owned()],
         meta: &BTreeMap::from([(NODE.to_owned(), node.to_string())]),
         address: "",
@@ -170,88 +169,89 @@ pub(super) fn own_service(node: NodeId) -> String {
     })
 }
 
-/// Writes a service with all of its checks.
+/// Serializes a service with all of its checks.
 pub(super) fn service(node: NodeId, entry: &Entry, passes: &[bool]) -> String {
-    let Facts { name, tags, meta, address, port, checks } = &entry.facts;
-    let asked = checks.iter().zip(passes).enumerate().map(|(number, (name, passes))| Check {
+    let ServiceInfo { name, tags, meta, address, port, checks } = &entry.service;
+    let ttl_checks = checks.iter().zip(passes).enumerate().map(|(number, (name, passes))| Check {
         id: check_id(&entry.id, number),
         name,
-        status: word(*passes),
-        ttl: FOR_EVER.into(),
+        status: check_status(*passes),
+        ttl: INFINITE_TTL.into(),
         ..Check::default()
     });
     let alias = Check {
         id: alias_id(&entry.id),
-        name: "its agent lives",
-        status: word(true),
-        alias_service: own_id(node),
-        deregister_critical_service_after: GONE_AFTER,
+        name: "minijob agent alive",
+        status: check_status(true),
+        alias_service: liveness_id(node),
+        deregister_critical_service_after: DEREGISTER_AFTER,
         ..Check::default()
     };
-    let checks = asked.chain([alias]).collect();
+    let checks = ttl_checks.chain([alias]).collect();
     json(&Service { id: &entry.id, name, tags, meta, address, port: *port, checks })
 }
 
-/// Writes a service as Registrator does, with the check that it would have Consul make.
-pub(super) fn adopted(entry: &Entry, check: Option<&registrator::Check>) -> String {
-    let Facts { name, tags, meta, address, port, .. } = &entry.facts;
-    let checks = check.map(asked).into_iter().collect();
+/// Serializes a service as Registrator would, including the check that Consul runs for it.
+pub(super) fn unmanaged_service(entry: &Entry, check: Option<&registrator::Check>) -> String {
+    let ServiceInfo { name, tags, meta, address, port, .. } = &entry.service;
+    let checks = check.map(native_check).into_iter().collect();
     json(&Service { id: &entry.id, name, tags, meta, address, port: *port, checks })
 }
 
-fn asked(check: &registrator::Check) -> Asked<'_> {
-    let rest = Asked {
+fn native_check(check: &registrator::Check) -> NativeCheck<'_> {
+    let rest = NativeCheck {
         interval: check.interval.as_deref(),
         timeout: check.timeout.as_deref(),
         status: check.status.as_deref(),
-        deregister_critical_service_after: check.gone_after.as_deref(),
-        ..Asked::default()
+        deregister_critical_service_after: check.deregister_after.as_deref(),
+        ..NativeCheck::default()
     };
     match &check.probe {
-        Probe::Http { url, method } => Asked { http: Some(url), method: method.as_deref(), ..rest },
-        Probe::Tcp(address) => Asked { tcp: Some(address), ..rest },
-        Probe::Grpc { address, tls, unverified } => {
-            Asked { grpc: Some(address), grpc_tls: *tls, unverified: *unverified, ..rest }
+        Probe::Http { url, method } => NativeCheck { http: Some(url), method: method.as_deref(), ..rest },
+        Probe::Tcp(address) => NativeCheck { tcp: Some(address), ..rest },
+        Probe::Grpc { address, tls, skip_verify } => {
+            NativeCheck { grpc: Some(address), grpc_tls: *tls, tls_skip_verify: *skip_verify, ..rest }
         }
-        Probe::Command(args) => Asked { args, ..rest },
-        Probe::Ttl(ttl) => Asked { ttl: Some(ttl), ..rest },
+        Probe::Command(args) => NativeCheck { args, ..rest },
+        Probe::Ttl(ttl) => NativeCheck { ttl: Some(ttl), ..rest },
     }
 }
 
 fn json(value: &impl Serialize) -> String {
-    // Texts and numbers under fixed keys: there is nothing that could fail.
+    // Strings and numbers under fixed keys always serialize.
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// Reads the services of a node.
-pub(super) fn services(answer: &[u8]) -> Result<BTreeMap<String, Listed>, RegistryError> {
-    serde_json::from_slice(answer).map_err(|error| RegistryError::Away(format!("this is no Consul: {error}")))
+/// Parses a service listing.
+pub(super) fn parse_services(response: &[u8]) -> Result<BTreeMap<String, ListedService>, RegistryError> {
+    serde_json::from_slice(response)
+        .map_err(|error| RegistryError::Unavailable(format!("invalid response from Consul: {error}")))
 }
 
-/// Puts services and checks together. One that lacks what ours have is shown without checks, so that it is registered anew. With `host` what others have
-/// put in is shown too.
-pub(super) fn shown(
+/// Joins services with their checks. A service that lacks the liveness alias is returned without checks, so
+/// that it gets registered again. If `host` is set, services registered by others are included.
+pub(super) fn join_checks(
     node: NodeId,
     host: Option<&str>,
-    services: BTreeMap<String, Listed>,
+    services: BTreeMap<String, ListedService>,
     checks: &[u8],
-) -> Result<BTreeMap<String, Shown>, RegistryError> {
+) -> Result<BTreeMap<String, Registered>, RegistryError> {
     let mut checks: BTreeMap<String, ListedCheck> = serde_json::from_slice(checks)
-        .map_err(|error| RegistryError::Away(format!("this is no Consul: {error}")))?;
-    let (prefix, own, node) = (prefix(node), own_id(node), node.to_string());
-    // A Consul that knows no filters lists everybody's.
-    let is_ours = |id: &str, listed: &Listed| {
+        .map_err(|error| RegistryError::Unavailable(format!("invalid response from Consul: {error}")))?;
+    let (prefix, own, node) = (prefix(node), liveness_id(node), node.to_string());
+    // Consul versions without filter support list the services of all nodes.
+    let is_ours = |id: &str, listed: &ListedService| {
         let of_node = listed.meta.as_ref().and_then(|meta| meta.get(NODE)) == Some(&node);
         of_node && id.starts_with(&prefix) && id != own
     };
-    let shown = services.into_iter().filter_map(|(id, listed)| {
+    let registered = services.into_iter().filter_map(|(id, listed)| {
         let is_own = is_ours(&id, &listed);
         if !is_own && (host.is_none() || id == own) {
             return None;
         }
         let has_alias = checks.remove(&alias_id(&id)).is_some();
-        let asked = (0..).map_while(|number| checks.remove(&check_id(&id, number)));
-        let asked = asked.filter(|_| has_alias).map(|check| {
+        let own_checks = (0..).map_while(|number| checks.remove(&check_id(&id, number)));
+        let own_checks = own_checks.filter(|_| has_alias).map(|check| {
             let passes = match check.status.as_str() {
                 "passing" => Some(true),
                 "critical" => Some(false),
@@ -259,8 +259,8 @@ pub(super) fn shown(
             };
             (check.name, passes)
         });
-        let (names, passes) = asked.unzip();
-        let facts = Facts {
+        let (names, passes) = own_checks.unzip();
+        let service = ServiceInfo {
             name: listed.service,
             tags: listed.tags.unwrap_or_default(),
             meta: listed.meta.unwrap_or_default(),
@@ -268,10 +268,10 @@ pub(super) fn shown(
             port: listed.port,
             checks: names,
         };
-        let is_ours = is_own || host.is_some_and(|host| registrator::is_of(host, &id));
-        Some((id, Shown { facts, passes, is_ours }))
+        let is_ours = is_own || host.is_some_and(|host| registrator::is_generated_id(host, &id));
+        Some((id, Registered { service, passes, is_ours }))
     });
-    Ok(shown.collect())
+    Ok(registered.collect())
 }
 
 #[cfg(test)]

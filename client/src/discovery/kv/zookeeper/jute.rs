@@ -2,7 +2,7 @@
 
 use crate::discovery::RegistryError;
 
-/// A message that is being written.
+/// Serializes a message.
 #[derive(Debug, Default)]
 pub(super) struct Writer(Vec<u8>);
 
@@ -17,8 +17,8 @@ impl Writer {
         self
     }
 
-    pub(super) fn bool(&mut self, is: bool) -> &mut Self {
-        self.0.push(u8::from(is));
+    pub(super) fn bool(&mut self, value: bool) -> &mut Self {
+        self.0.push(u8::from(value));
         self
     }
 
@@ -27,8 +27,8 @@ impl Writer {
         self
     }
 
-    pub(super) fn text(&mut self, text: &str) -> &mut Self {
-        self.bytes(text.as_bytes())
+    pub(super) fn string(&mut self, string: &str) -> &mut Self {
+        self.bytes(string.as_bytes())
     }
 
     pub(super) fn raw(&mut self, other: &Self) -> &mut Self {
@@ -36,7 +36,7 @@ impl Writer {
         self
     }
 
-    /// Returns it behind its length.
+    /// Returns the message with its length prefix.
     pub(super) fn framed(self) -> Vec<u8> {
         let mut framed = Self::default();
         framed.bytes(&self.0);
@@ -44,17 +44,17 @@ impl Writer {
     }
 }
 
-/// What is left of a message that is being read.
+/// Deserializes a message. Holds the unread bytes.
 #[derive(Debug)]
 pub(super) struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(super) const fn of(message: &'a [u8]) -> Self {
+    pub(super) const fn new(message: &'a [u8]) -> Self {
         Self(message)
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], RegistryError> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or_else(cut)?;
+        let (taken, rest) = self.0.split_first_chunk().ok_or_else(truncated)?;
         self.0 = rest;
         Ok(*taken)
     }
@@ -67,22 +67,22 @@ impl<'a> Reader<'a> {
         self.take().map(i64::from_be_bytes)
     }
 
-    /// What is not there has the length -1.
+    /// Reads a byte string. A null value, encoded as length -1, is returned as empty.
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], RegistryError> {
-        let length = usize::try_from(self.int()?.max(0)).map_err(|_| cut())?;
-        let (taken, rest) = self.0.split_at_checked(length).ok_or_else(cut)?;
+        let length = usize::try_from(self.int()?.max(0)).map_err(|_| truncated())?;
+        let (taken, rest) = self.0.split_at_checked(length).ok_or_else(truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub(super) fn texts(&mut self) -> Result<Vec<String>, RegistryError> {
+    pub(super) fn strings(&mut self) -> Result<Vec<String>, RegistryError> {
         let count = self.int()?.max(0);
         (0..count).map(|_| Ok(String::from_utf8_lossy(self.bytes()?).into_owned())).collect()
     }
 }
 
-fn cut() -> RegistryError {
-    RegistryError::Away("an answer is cut off: this is no ZooKeeper".into())
+fn truncated() -> RegistryError {
+    RegistryError::Unavailable("invalid response from ZooKeeper: truncated message".into())
 }
 
 #[cfg(test)]
@@ -90,18 +90,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back_and_what_is_cut_off_does_not() {
+    fn round_trips_and_rejects_truncated_input() {
         let mut message = Writer::default();
-        message.int(-2).long(1 << 40).int(2).text("a").text("ö");
+        message.int(-2).long(1 << 40).int(2).string("a").string("ö");
         let framed = message.framed();
-        let mut all = Reader::of(&framed);
-        let body = all.bytes().expect("whole");
-        let mut reader = Reader::of(body);
+        let mut all = Reader::new(&framed);
+        let body = all.bytes().expect("frame is complete");
+        let mut reader = Reader::new(body);
         assert_eq!((reader.int().ok(), reader.long().ok()), (Some(-2), Some(1 << 40)));
-        assert_eq!(reader.texts().ok(), Some(vec!["a".to_owned(), "ö".to_owned()]));
+        assert_eq!(reader.strings().ok(), Some(vec!["a".to_owned(), "ö".to_owned()]));
         for length in 0..body.len() {
-            let mut reader = Reader::of(&body[..length]);
-            let read = reader.int().and_then(|_| reader.long()).and_then(|_| reader.texts());
+            let mut reader = Reader::new(&body[..length]);
+            let read = reader.int().and_then(|_| reader.long()).and_then(|_| reader.strings());
             assert!(read.is_err(), "{length}");
         }
     }

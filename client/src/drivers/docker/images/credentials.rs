@@ -13,17 +13,17 @@ use super::helper;
 use super::helper::CREDENTIALS_BYTES_MAX;
 use crate::store::file;
 
-/// What Docker calls its own registry where it keeps credentials.
+/// The key under which Docker stores credentials for Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
-/// A file of credentials. What else is in it is not ours to judge.
+/// A credentials file. Unknown fields are ignored.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct File {
+struct CredentialsFile {
     auths: BTreeMap<String, Entry>,
-    /// The helper for all registries.
+    /// The default credential helper.
     creds_store: Option<String>,
-    /// Helpers for some.
+    /// Credential helpers by registry.
     cred_helpers: BTreeMap<String, String>,
 }
 
@@ -38,26 +38,26 @@ struct Entry {
     registrytoken: Option<String>,
 }
 
-/// Returns the credentials for a registry, if there are any, and what went wrong on the way to them, in words for people. A file is read each
-/// time: who logs in anew restarts nothing.
+/// Returns the credentials for a registry, if any, and the first error encountered while looking for them.
+/// The files are read on every call, so a new login needs no restart.
 pub async fn find(registry: &str, auth_file: Option<&Path>) -> (Option<DockerCredentials>, Option<String>) {
-    let mut trouble = None;
+    let mut first_error = None;
     let own = auth_file.map(|path| (path.to_owned(), true));
-    for (path, is_named) in own.into_iter().chain(of_docker().map(|path| (path, false))) {
-        match read(&path, is_named).await {
+    for (path, required) in own.into_iter().chain(docker_config_path().map(|path| (path, false))) {
+        match read(&path, required).await {
             Ok(file) => match file.find(registry).await {
                 Ok(None) => {}
-                Ok(found) => return (found, trouble),
-                Err(why) => trouble = trouble.or(Some(why)),
+                Ok(found) => return (found, first_error),
+                Err(message) => first_error = first_error.or(Some(message)),
             },
-            Err(why) => trouble = trouble.or(Some(why)),
+            Err(message) => first_error = first_error.or(Some(message)),
         }
     }
-    (None, trouble)
+    (None, first_error)
 }
 
-/// Returns the credentials that a job has for a registry.
-pub(super) fn of_job(auth: &Auth, registry: &str) -> DockerCredentials {
+/// Converts the credentials from a job.
+pub(super) fn from_job(auth: &Auth, registry: &str) -> DockerCredentials {
     DockerCredentials {
         username: Some(auth.username.clone()),
         password: Some(auth.password.clone()),
@@ -66,55 +66,58 @@ pub(super) fn of_job(auth: &Auth, registry: &str) -> DockerCredentials {
     }
 }
 
-/// Where Docker's command keeps the credentials of whoever runs the agent.
-fn of_docker() -> Option<PathBuf> {
-    let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-    let home = || std::env::var_os("HOME").map(PathBuf::from).or_else(of_user);
-    folder.or_else(|| Some(home()?.join(".docker"))).map(|folder| folder.join("config.json"))
+/// Returns the path of the Docker CLI's `config.json` for the agent's user.
+fn docker_config_path() -> Option<PathBuf> {
+    let dir = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let home = || std::env::var_os("HOME").map(PathBuf::from).or_else(home_dir);
+    dir.or_else(|| Some(home()?.join(".docker"))).map(|dir| dir.join("config.json"))
 }
 
-/// A system service has no `HOME`.
-fn of_user() -> Option<PathBuf> {
+/// Returns the home directory from the user database, because a system service has no `HOME`.
+fn home_dir() -> Option<PathBuf> {
     nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.dir)
 }
 
-/// Reads a file; one that nobody named need not be there.
-async fn read(path: &Path, must_be: bool) -> Result<File, String> {
-    let at = path.to_owned();
-    let bytes = tokio::task::spawn_blocking(move || file::read(&at, CREDENTIALS_BYTES_MAX)).await;
+/// Reads a credentials file. A missing file is an error only if it is `required`.
+async fn read(path: &Path, required: bool) -> Result<CredentialsFile, String> {
+    let owned_path = path.to_owned();
+    let bytes = tokio::task::spawn_blocking(move || file::read(&owned_path, CREDENTIALS_BYTES_MAX)).await;
     match bytes.map_err(|error| error.to_string())? {
         Ok(Some(bytes)) => {
             serde_json::from_slice(&bytes).map_err(|error| format!("{}: {error}", path.display()))
         }
-        Ok(None) if must_be => Err(format!("there is no {}", path.display())),
-        Ok(None) => Ok(File::default()),
-        Err(error) => Err(error.line()),
+        Ok(None) if required => Err(format!("{} not found", path.display())),
+        Ok(None) => Ok(CredentialsFile::default()),
+        Err(error) => Err(error.with_cause()),
     }
 }
 
-impl File {
+impl CredentialsFile {
     async fn find(&self, registry: &str) -> Result<Option<DockerCredentials>, String> {
         let server = if registry == DEFAULT_REGISTRY { DOCKER_HUB } else { registry };
         if let Some(name) = self.helper(registry) {
-            match helper::ask(name, server).await {
-                Ok(Some((user, secret))) => return Ok(Some(of_helper(user, secret, server))),
-                // What it does not know may be in the file itself.
+            match helper::get(name, server).await {
+                Ok(Some((user, secret))) => return Ok(Some(from_helper(user, secret, server))),
+                // The file itself may have credentials that the helper lacks.
                 Ok(None) => {}
-                Err(why) => return self.entry(registry, server).transpose().unwrap_or(Err(why)).map(Some),
+                Err(message) => {
+                    return self.entry(registry, server).transpose().unwrap_or(Err(message)).map(Some);
+                }
             }
         }
         self.entry(registry, server)
     }
 
-    /// Returns the name of the helper that is asked for a registry.
+    /// Returns the name of the credential helper for a registry.
     fn helper(&self, registry: &str) -> Option<&str> {
-        let named = self.cred_helpers.iter().find(|(key, _)| is_for(key, registry)).map(|(_, name)| name);
+        let named =
+            self.cred_helpers.iter().find(|(key, _)| key_matches(key, registry)).map(|(_, name)| name);
         named.or(self.creds_store.as_ref()).map(String::as_str).filter(|name| !name.is_empty())
     }
 
-    /// Returns what the file itself says.
+    /// Returns the credentials that are stored in the file itself.
     fn entry(&self, registry: &str, server: &str) -> Result<Option<DockerCredentials>, String> {
-        let Some((key, entry)) = self.auths.iter().find(|(key, _)| is_for(key, registry)) else {
+        let Some((key, entry)) = self.auths.iter().find(|(key, _)| key_matches(key, registry)) else {
             return Ok(None);
         };
         let mut entry = entry.clone();
@@ -122,11 +125,11 @@ impl File {
             let bytes = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
             let pair = bytes.as_deref().and_then(|text| text.trim_end_matches('\0').split_once(':'));
             let Some((user, password)) = pair else {
-                return Err(format!("`auth` of `{key}` is no `USER:PASSWORD` in base64"));
+                return Err(format!("`auth` of `{key}` must be `USER:PASSWORD` in base64"));
             };
             (entry.username, entry.password) = (Some(user.to_owned()), Some(password.to_owned()));
         }
-        // Docker leaves an empty one where a helper knows more.
+        // Docker leaves an empty entry if a helper stores the credentials.
         let is_empty =
             entry.username.is_none() && entry.identitytoken.is_none() && entry.registrytoken.is_none();
         Ok((!is_empty).then(|| DockerCredentials {
@@ -140,10 +143,10 @@ impl File {
     }
 }
 
-fn of_helper(user: String, secret: String, server: &str) -> DockerCredentials {
+fn from_helper(user: String, secret: String, server: &str) -> DockerCredentials {
     let mut found =
         DockerCredentials { serveraddress: Some(server.to_owned()), ..DockerCredentials::default() };
-    // So helpers say that it is no password.
+    // Helpers use this user name to mark an identity token.
     if user == "<token>" {
         found.identitytoken = Some(secret);
     } else {
@@ -152,8 +155,9 @@ fn of_helper(user: String, secret: String, server: &str) -> DockerCredentials {
     found
 }
 
-/// Whether a key, `registry.local:5000` or `https://registry.local:5000/v1/`, stands for a registry.
-fn is_for(key: &str, registry: &str) -> bool {
+/// Returns whether a key, such as `registry.local:5000` or `https://registry.local:5000/v1/`, refers to
+/// `registry`.
+fn key_matches(key: &str, registry: &str) -> bool {
     let rest = key.split_once("://").map_or(key, |(_, rest)| rest);
     let host = rest.split('/').next().unwrap_or(rest);
     let is_hub = ["index.docker.io", "registry-1.docker.io"].contains(&host);
@@ -176,30 +180,30 @@ mod tests {
     }"#;
 
     #[test]
-    fn a_registry_is_found_however_it_is_written() {
-        let file: File = serde_json::from_str(FILE).expect("as Docker writes it");
+    fn registry_key_matches_in_any_spelling() {
+        let file: CredentialsFile = serde_json::from_str(FILE).expect("valid config.json");
         let found = |registry: &str| file.entry(registry, registry).map(|found| found.unwrap_or_default());
-        let hub = found("docker.io").expect("well written");
+        let hub = found("docker.io").expect("valid entry");
         assert_eq!((hub.username.as_deref(), hub.password.as_deref()), (Some("ann"), Some("open:sesame")));
-        assert_eq!(found("registry.local:5000").expect("well written").identitytoken.as_deref(), Some("t"));
+        assert_eq!(found("registry.local:5000").expect("valid entry").identitytoken.as_deref(), Some("t"));
         for registry in ["kept.elsewhere", "registry.local", "unknown"] {
             assert_eq!(file.entry(registry, registry).map(|found| found.is_some()), Ok(false), "{registry}");
         }
-        assert!(found("broken.local").is_err_and(|why| why.contains("`broken.local`")));
+        assert!(found("broken.local").is_err_and(|message| message.contains("`broken.local`")));
     }
 
     #[test]
-    fn a_helper_is_asked_for_its_registries_or_for_all() {
-        let mut file: File = serde_json::from_str(FILE).expect("as Docker writes it");
+    fn registry_helper_overrides_default_helper() {
+        let mut file: CredentialsFile = serde_json::from_str(FILE).expect("valid config.json");
         assert_eq!((file.helper("aws.local"), file.helper("docker.io")), (Some("ecr-login"), None));
         file.creds_store = Some("pass".into());
         assert_eq!((file.helper("aws.local"), file.helper("docker.io")), (Some("ecr-login"), Some("pass")));
     }
 
     #[tokio::test]
-    async fn what_the_agent_was_told_must_be_there() {
-        let missing = read(Path::new("/nonexistent/auth.json"), true).await.expect_err("it is not");
-        assert_eq!(missing, "there is no /nonexistent/auth.json");
+    async fn configured_auth_file_must_exist() {
+        let missing = read(Path::new("/nonexistent/auth.json"), true).await.expect_err("the file is missing");
+        assert_eq!(missing, "/nonexistent/auth.json not found");
         assert!(
             read(Path::new("/nonexistent/auth.json"), false).await.is_ok_and(|file| file.auths.is_empty())
         );

@@ -5,40 +5,50 @@ use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use proto::model::ImageName;
 
-use super::{ImageError, Images, Wanted, credentials};
+use super::{ImageError, Images, PullRequest, credentials};
 
-/// Returns what its registry calls an image that an engine has; none: it was made here or loaded, or has another name there.
-pub fn of_registry(found: &ImageInspect, name: &ImageName) -> Option<String> {
+/// Returns the registry digest of a local image. Returns `None` if the image was built or loaded locally, or
+/// pulled under another name.
+pub fn registry_digest(found: &ImageInspect, name: &ImageName) -> Option<String> {
     let mut digests = found.repo_digests.iter().flatten().filter_map(|digest| digest.split_once('@'));
     digests.find(|(repository, _)| *repository == name.familiar()).map(|(_, digest)| digest.to_owned())
 }
 
 impl Images {
-    /// Asks the registry of an image what it calls exactly this one now, `sha256:...`.
+    /// Queries the registry for the current `sha256:...` digest of an image.
     ///
     /// # Errors
-    /// Why nobody can say. Of an image that was made here or loaded no registry is asked: what it has by that name is another one.
-    pub async fn digest(&self, client: &Docker, wanted: &Wanted) -> Result<String, ImageError> {
-        let name = &wanted.name;
+    /// If the registry cannot be queried, or if the image was built or loaded locally. A registry image with
+    /// the same name would be a different image.
+    pub async fn digest(&self, client: &Docker, request: &PullRequest) -> Result<String, ImageError> {
+        let name = &request.name;
         if let Ok(found) = client.inspect_image(&name.to_string()).await
-            && of_registry(&found, name).is_none()
+            && registry_digest(&found, name).is_none()
         {
-            return Err(ImageError::Final("it was made here, not pulled".into()));
+            return Err(ImageError::Permanent("the image was built locally, not pulled".into()));
         }
-        let (who, trouble) = self.who(wanted).await;
-        let answer = client.inspect_registry_image(&name.to_string(), who).await;
-        let answer = answer.map_err(|error| match (ImageError::from(error), trouble) {
-            (ImageError::Final(words), Some(trouble)) => ImageError::Final(format!("{words} ({trouble})")),
-            (refusal, _) => refusal,
+        let (auth, auth_error) = self.credentials_for(request).await;
+        let response = client.inspect_registry_image(&name.to_string(), auth).await;
+        let response = response.map_err(|error| match (ImageError::from(error), auth_error) {
+            (ImageError::Permanent(text), Some(auth_error)) => {
+                ImageError::Permanent(format!("{text} ({auth_error})"))
+            }
+            (rejection, _) => rejection,
         })?;
-        answer.descriptor.digest.ok_or_else(|| ImageError::Final("its registry has no digest of it".into()))
+        response
+            .descriptor
+            .digest
+            .ok_or_else(|| ImageError::Permanent("the registry returned no digest".into()))
     }
 
-    /// Returns who asks the registry of an image, and what went wrong on the way to that.
-    pub(super) async fn who(&self, wanted: &Wanted) -> (Option<DockerCredentials>, Option<String>) {
-        let registry = &wanted.name.registry;
-        match &wanted.auth {
-            Some(auth) => (Some(credentials::of_job(auth, registry)), None),
+    /// Returns the credentials for an image's registry, and any error encountered while looking for them.
+    pub(super) async fn credentials_for(
+        &self,
+        request: &PullRequest,
+    ) -> (Option<DockerCredentials>, Option<String>) {
+        let registry = &request.name.registry;
+        match &request.auth {
+            Some(auth) => (Some(credentials::from_job(auth, registry)), None),
             None => credentials::find(registry, self.0.config.auth_file.as_deref()).await,
         }
     }

@@ -5,22 +5,22 @@ use std::time::Duration;
 use bollard::errors::Error;
 use proto::model::ImageName;
 
-/// Why a pull came to nothing, in the words of whoever refused.
+/// A failed image pull, with the message from Docker or the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
-    /// The same pull must fail again: there is no such image, or not for us.
+    /// A retry would fail the same way: the image does not exist or access is denied.
     #[error("{0}")]
-    Final(String),
-    /// The network, or a registry in trouble.
+    Permanent(String),
+    /// A network or registry problem that may go away.
     #[error("{0}")]
-    Passing(String),
-    /// The engine does not answer.
+    Transient(String),
+    /// The Docker daemon did not respond.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
 }
 
-/// What passes, whatever else is said with it.
-const PASSING: [&str; 10] = [
+/// Message fragments that mark an error as transient. They take precedence.
+const TRANSIENT_PATTERNS: [&str; 10] = [
     "toomanyrequests",
     "no such host",
     "connection refused",
@@ -33,8 +33,8 @@ const PASSING: [&str; 10] = [
     "no space left",
 ];
 
-/// What registries, and engines about them, say when asking again does not help.
-const FINAL: [&str; 10] = [
+/// Message fragments from registries or Docker that mark an error as permanent.
+const PERMANENT_PATTERNS: [&str; 10] = [
     "not found",
     "manifest unknown",
     "name unknown",
@@ -48,30 +48,31 @@ const FINAL: [&str; 10] = [
 ];
 
 impl ImageError {
-    /// What an engine answered; `status` is that of HTTP, where the answer was one.
-    pub(super) fn said(status: Option<u16>, words: &str) -> Self {
-        let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
-        let is_final = !has(&PASSING) && (matches!(status, Some(400..=499)) || has(&FINAL));
-        if is_final { Self::Final(words.to_owned()) } else { Self::Passing(words.to_owned()) }
+    /// Classifies an error from Docker by its message and, if there is one, its HTTP status.
+    pub(super) fn classify(status: Option<u16>, text: &str) -> Self {
+        let has = |patterns: &[&str]| patterns.iter().any(|pattern| text.contains(pattern));
+        let is_permanent =
+            !has(&TRANSIENT_PATTERNS) && (matches!(status, Some(400..=499)) || has(&PERMANENT_PATTERNS));
+        if is_permanent { Self::Permanent(text.to_owned()) } else { Self::Transient(text.to_owned()) }
     }
 
-    /// Nothing has moved for so long.
+    /// Returns the error for a pull that made no progress for `after`.
     pub fn stalled(after: Duration) -> Self {
-        Self::Passing(format!("nothing has come for {}", proto::units::show_duration(after)))
+        Self::Transient(format!("no progress for {}", proto::units::show_duration(after)))
     }
 
-    /// Names the image, and why there were no credentials if that was so.
-    pub(super) fn of(self, name: &ImageName, trouble: Option<&str>) -> Self {
-        let whole = |words: String| {
-            let trouble = trouble.map(|trouble| format!(" ({trouble})")).unwrap_or_default();
+    /// Adds the image name and any credentials error to the message.
+    pub(super) fn with_context(self, name: &ImageName, auth_error: Option<&str>) -> Self {
+        let add_context = |text: String| {
+            let auth_error = auth_error.map(|auth_error| format!(" ({auth_error})")).unwrap_or_default();
             let tag = name.tag.as_ref().map(|tag| format!(":{tag}")).unwrap_or_default();
             let digest = name.digest.as_ref().map(|digest| format!("@{digest}")).unwrap_or_default();
-            format!("cannot pull {}{tag}{digest}: {words}{trouble}", name.familiar())
+            format!("cannot pull {}{tag}{digest}: {text}{auth_error}", name.familiar())
         };
         match self {
-            Self::Final(words) => Self::Final(whole(words)),
-            Self::Passing(words) => Self::Passing(whole(words)),
-            Self::Away(words) => Self::Away(words),
+            Self::Permanent(text) => Self::Permanent(add_context(text)),
+            Self::Transient(text) => Self::Transient(add_context(text)),
+            Self::Unavailable(text) => Self::Unavailable(text),
         }
     }
 }
@@ -80,15 +81,15 @@ impl From<Error> for ImageError {
     fn from(error: Error) -> Self {
         match error {
             Error::DockerResponseServerError { status_code, message } => {
-                Self::said(Some(status_code), &message)
+                Self::classify(Some(status_code), &message)
             }
-            Error::DockerStreamError { error } => Self::said(None, &error),
+            Error::DockerStreamError { error } => Self::classify(None, &error),
             error => {
                 let mut cause: &dyn std::error::Error = &error;
-                while let Some(deeper) = cause.source() {
-                    cause = deeper;
+                while let Some(source) = cause.source() {
+                    cause = source;
                 }
-                Self::Away(cause.to_string())
+                Self::Unavailable(cause.to_string())
             }
         }
     }
@@ -99,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_registry_refuses_is_final_and_what_the_network_does_is_not() {
-        for (status, words) in [
+    fn registry_rejections_are_permanent_and_network_errors_transient() {
+        for (status, text) in [
             (404, "manifest for nginx:0 not found: manifest unknown: manifest unknown"),
             (
                 404,
@@ -111,23 +112,24 @@ mod tests {
             (500, "no matching manifest for linux/arm64/v8 in the manifest list entries"),
             (500, "Get \"https://r.local/v2/\": x509: certificate signed by unknown authority"),
         ] {
-            assert!(matches!(ImageError::said(Some(status), words), ImageError::Final(_)), "{words}");
+            assert!(matches!(ImageError::classify(Some(status), text), ImageError::Permanent(_)), "{text}");
         }
-        for (status, words) in [
+        for (status, text) in [
             (500, "Get \"http://127.0.0.1:1/v2/\": dial tcp 127.0.0.1:1: connect: connection refused"),
             (500, "Get \"https://r.local/v2/\": dial tcp: lookup r.local: no such host"),
             (429, "toomanyrequests: You have reached your pull rate limit."),
             (500, "received unexpected HTTP status: 503 Service Unavailable"),
             (500, "write /var/lib/docker/tmp/GetImageBlob1: no space left on device"),
         ] {
-            assert!(matches!(ImageError::said(Some(status), words), ImageError::Passing(_)), "{words}");
+            assert!(matches!(ImageError::classify(Some(status), text), ImageError::Transient(_)), "{text}");
         }
     }
 
     #[test]
-    fn a_refusal_names_the_image_and_what_was_wrong_with_the_credentials() {
-        let name = ImageName::parse("nginx:1").expect("a name");
-        let refusal = ImageError::Final("denied".into()).of(&name, Some("docker-credential-x: not there"));
-        assert_eq!(refusal.to_string(), "cannot pull nginx:1: denied (docker-credential-x: not there)");
+    fn error_includes_image_and_credentials_problem() {
+        let name = ImageName::parse("nginx:1").expect("valid image name");
+        let rejection = ImageError::Permanent("denied".into())
+            .with_context(&name, Some("docker-credential-x: not there"));
+        assert_eq!(rejection.to_string(), "cannot pull nginx:1: denied (docker-credential-x: not there)");
     }
 }

@@ -15,72 +15,72 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use credentials::find as find_credentials;
-pub use digest::of_registry;
+pub use digest::registry_digest;
 pub use error::ImageError;
 pub use progress::Progress;
-use pull::UnderWay;
-pub use pull::{Pull, Pulled, Wanted};
+use pull::ActivePull;
+pub use pull::{Pull, PullRequest, Pulled};
 use record::Record;
 
 use crate::node::disk_usage::DiskUsage;
 
 /// A pull fails after this long without progress. Docker reports nothing while a slow disk writes the end of
 /// a layer.
-pub const PULL_STALL: Duration = Duration::from_secs(120);
+pub const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Default retention of unused images. A weekly job still finds its image.
-pub(crate) const KEEP_IMAGES: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const IMAGE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// What an agent's images go by.
+/// Settings for pulling and removing images.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where it is written down which images are ours.
+    /// Path of the file that lists the images that the agent pulled.
     pub record: PathBuf,
-    /// Credentials of registries in the format of Docker's `config.json`, which is asked after it.
+    /// Registry credentials in the format of Docker's `config.json`. Takes precedence over that file.
     pub auth_file: Option<PathBuf>,
-    /// How long an image is kept that no container uses.
-    pub keep: Duration,
-    /// How long a pull may say nothing.
-    pub stall: Duration,
-    /// What tells how full the disk of the engine is.
-    pub gauge: DiskUsage,
+    /// How long an unused image is kept.
+    pub retention: Duration,
+    /// How long a pull may go without progress.
+    pub stall_timeout: Duration,
+    /// Reads the free space of Docker's disk.
+    pub disk_usage: DiskUsage,
 }
 
 impl Config {
-    /// The defaults, for an agent with this data directory.
+    /// Returns the defaults for an agent with the given data directory.
     #[must_use]
     pub fn new(data_dir: &Path) -> Self {
         Self {
             record: data_dir.join("images.json"),
             auth_file: None,
-            keep: KEEP_IMAGES,
-            stall: PULL_STALL,
-            gauge: DiskUsage::Machine,
+            retention: IMAGE_RETENTION,
+            stall_timeout: PULL_STALL_TIMEOUT,
+            disk_usage: DiskUsage::Host,
         }
     }
 }
 
-/// The images of one engine. Clones are the same.
+/// The image manager for one Docker daemon. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Images(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     config: Config,
-    ours: Record,
-    pulls: Mutex<Vec<UnderWay>>,
+    own_tags: Record,
+    pulls: Mutex<Vec<ActivePull>>,
 }
 
 impl Images {
-    /// Reads which images are ours. Blocks on the disk.
+    /// Loads the list of pulled images. Performs blocking I/O.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        let ours = Record::load(&config.record);
-        Self(Arc::new(Inner { config, ours, pulls: Mutex::default() }))
+        let record = Record::load(&config.record);
+        Self(Arc::new(Inner { config, own_tags: record, pulls: Mutex::default() }))
     }
 
-    /// Notes that a container is made of an image, by the engine's id of it.
-    pub async fn used(&self, id: &str) {
-        self.0.ours.used(id, proto::time::now()).await;
+    /// Records that a container uses the image with this Docker ID.
+    pub async fn mark_used(&self, id: &str) {
+        self.0.own_tags.mark_used(id, proto::time::now()).await;
     }
 }

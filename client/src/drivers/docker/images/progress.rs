@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use bollard::models::CreateImageInfo;
 
-/// How far a pull is, as people see it.
+/// Progress of a pull, as shown to users.
 pub type Progress = proto::view::ImagePull;
 
-/// What a pull has said so far. Its layers are bounded by the list of them that an engine takes, 4 MiB.
+/// The accumulated events of a pull. The number of layers is bounded by Docker's 4 MiB manifest limit.
 #[derive(Debug, Default)]
-pub(super) struct Course {
+pub(super) struct PullTracker {
     layers: BTreeMap<String, Layer>,
-    /// What the registry calls the image.
+    /// The registry digest of the image.
     pub(super) digest: Option<String>,
-    /// Whether the engine did not have it.
+    /// Whether the image was downloaded, as opposed to already present.
     pub(super) is_new: bool,
 }
 
@@ -24,19 +24,19 @@ struct Layer {
     bytes: u64,
 }
 
-impl Course {
-    /// Takes the next word.
-    pub(super) fn take(&mut self, step: &CreateImageInfo) {
-        let status = step.status.as_deref().unwrap_or_default();
-        match &step.id {
-            // Of the image as a whole: its tag stands for a layer.
+impl PullTracker {
+    /// Applies the next progress event.
+    pub(super) fn update(&mut self, event: &CreateImageInfo) {
+        let status = event.status.as_deref().unwrap_or_default();
+        match &event.id {
+            // This event is about the whole image. Its ID is the tag, not a layer.
             Some(_) if status.starts_with("Pulling from") => {}
             Some(id) => {
-                let detail = step.progress_detail.as_ref();
+                let detail = event.progress_detail.as_ref();
                 let amount = |amount: Option<i64>| amount.and_then(|bytes| u64::try_from(bytes).ok());
                 let current = amount(detail.and_then(|detail| detail.current));
                 let total = amount(detail.and_then(|detail| detail.total));
-                self.layers.entry(id.clone()).or_default().take(status, current, total);
+                self.layers.entry(id.clone()).or_default().update(status, current, total);
             }
             None => {
                 if let Some(digest) = status.strip_prefix("Digest: ") {
@@ -47,7 +47,7 @@ impl Course {
         }
     }
 
-    /// Sums it up.
+    /// Returns the total progress over all layers.
     pub(super) fn progress(&self) -> Progress {
         let mut sum = Progress { layers: self.layers.len() as u32, ..Progress::default() };
         for layer in self.layers.values() {
@@ -60,11 +60,11 @@ impl Course {
 }
 
 impl Layer {
-    fn take(&mut self, status: &str, current: Option<u64>, total: Option<u64>) {
+    fn update(&mut self, status: &str, current: Option<u64>, total: Option<u64>) {
         match status {
             "Downloading" => {
                 self.bytes_done = current.unwrap_or(self.bytes_done);
-                // A registry need not say how much there is.
+                // A registry may not report the total size.
                 self.bytes = total.unwrap_or(self.bytes).max(self.bytes_done);
             }
             "Verifying Checksum" | "Download complete" | "Extracting" => self.bytes_done = self.bytes,
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layers_and_bytes_add_up_and_the_end_says_what_it_was() {
-        let mut course = Course::default();
-        let mut seen = Vec::new();
+    fn layer_progress_is_summed_and_digest_recorded() {
+        let mut tracker = PullTracker::default();
+        let mut snapshots = Vec::new();
         for line in [
             r#"{"status":"Pulling from library/nginx","id":"1.25"}"#,
             r#"{"status":"Pulling fs layer","progressDetail":{},"id":"a"}"#,
@@ -96,19 +96,19 @@ mod tests {
             r#"{"status":"Digest: sha256:0a"}"#,
             r#"{"status":"Status: Downloaded newer image for nginx:1.25"}"#,
         ] {
-            course.take(&serde_json::from_str(line).expect("as engines write it"));
-            seen.push(course.progress().to_string());
+            tracker.update(&serde_json::from_str(line).expect("valid Docker event"));
+            snapshots.push(tracker.progress().to_string());
         }
-        seen.dedup();
+        snapshots.dedup();
         let expected = [
-            "asking the registry",
+            "contacting the registry",
             "0 of 1 layers, 0 of 0 MB",
             "1 of 2 layers, 0 of 0 MB",
             "1 of 2 layers, 1 of 5 MB",
             "1 of 2 layers, 5 of 5 MB",
             "2 of 2 layers, 5 of 5 MB",
         ];
-        assert_eq!(seen, expected);
-        assert_eq!((course.digest.as_deref(), course.is_new), (Some("sha256:0a"), true));
+        assert_eq!(snapshots, expected);
+        assert_eq!((tracker.digest.as_deref(), tracker.is_new), (Some("sha256:0a"), true));
     }
 }

@@ -11,32 +11,31 @@ use proto::model::{Auth, ImageName};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::progress::{Course, Progress};
+use super::progress::{Progress, PullTracker};
 use super::{ImageError, Images};
 
-/// An image that somebody wants.
+/// A request to pull an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// Which.
+pub struct PullRequest {
     pub name: ImageName,
-    /// The platform it must be for, `linux/arm64`; none: that of the engine.
+    /// Target platform, such as `linux/arm64`. Defaults to the daemon's platform.
     pub platform: Option<String>,
-    /// Who pulls it; none: whoever the agent or Docker knows for its registry.
+    /// Credentials from the job. Defaults to those that the agent or Docker has for the registry.
     pub auth: Option<Auth>,
 }
 
-/// An image that the engine has now.
+/// The result of a successful pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulled {
-    /// What its registry calls exactly this one: `sha256:...`.
+    /// The registry digest, `sha256:...`.
     pub digest: Option<String>,
-    /// Whether the engine did not have it before.
+    /// Whether the image was downloaded, as opposed to already present.
     pub is_new: bool,
 }
 
 type Outcome = Result<Pulled, ImageError>;
 
-/// A pull under way. It is called off when everybody has dropped theirs.
+/// A handle to a pull in progress. The pull is canceled when all handles are dropped.
 #[derive(Clone, Debug)]
 pub struct Pull {
     outcome: Shared<BoxFuture<'static, Outcome>>,
@@ -44,100 +43,107 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// Returns how far it is, to be watched.
+    /// Subscribes to the progress of the pull.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.clone()
     }
 
-    /// Carries it on until it is over.
+    /// Drives the pull to completion.
     ///
     /// # Errors
-    /// Why there is no such image.
+    /// If the image cannot be pulled.
     pub async fn outcome(self) -> Result<Pulled, ImageError> {
         self.outcome.await
     }
 }
 
-/// What is remembered of a pull, without keeping it going.
+/// A weak reference to a pull, which does not keep it running.
 #[derive(Debug)]
-pub(super) struct UnderWay {
-    wanted: Wanted,
+pub(super) struct ActivePull {
+    request: PullRequest,
     outcome: WeakShared<BoxFuture<'static, Outcome>>,
     progress: watch::Receiver<Progress>,
 }
 
 impl Images {
-    /// Has the engine get an image, newer than what it has if there is one. Who wants the same, as the same, waits for the same pull.
+    /// Pulls an image, updating the local copy if there is one. Requests for the same image, platform and
+    /// credentials share one pull.
     #[must_use]
-    pub fn pull(&self, client: &Docker, wanted: Wanted) -> Pull {
-        // Nothing in here can panic half way.
+    pub fn pull(&self, client: &Docker, request: PullRequest) -> Pull {
+        // No critical section can panic, so poisoning can be ignored.
         let mut pulls = self.0.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         pulls.retain(|pull| pull.outcome.upgrade().is_some());
-        let same = pulls.iter().find(|pull| pull.wanted == wanted);
+        let same = pulls.iter().find(|pull| pull.request == request);
         if let Some((pull, outcome)) = same.and_then(|pull| Some((pull, pull.outcome.upgrade()?))) {
             return Pull { outcome, progress: pull.progress.clone() };
         }
-        let (told, progress) = watch::channel(Progress::default());
-        let outcome = self.clone().run(client.clone(), wanted.clone(), told).boxed().shared();
+        let (progress_tx, progress) = watch::channel(Progress::default());
+        let outcome = self.clone().run(client.clone(), request.clone(), progress_tx).boxed().shared();
         if let Some(outcome) = outcome.downgrade() {
-            pulls.push(UnderWay { wanted, outcome, progress: progress.clone() });
+            pulls.push(ActivePull { request, outcome, progress: progress.clone() });
         }
         Pull { outcome, progress }
     }
 
-    async fn run(self, client: Docker, wanted: Wanted, told: watch::Sender<Progress>) -> Outcome {
-        self.make_room(&client).await;
-        let name = &wanted.name;
-        let (who, trouble) = self.who(&wanted).await;
-        let pulled = self.follow(&client, &wanted, who, &told).await;
-        // Credentials that could not be had matter where the registry asks for them.
-        let pulled = pulled.map_err(|refusal| refusal.of(name, trouble.as_deref()))?;
+    async fn run(
+        self,
+        client: Docker,
+        request: PullRequest,
+        progress_tx: watch::Sender<Progress>,
+    ) -> Outcome {
+        self.free_space(&client).await;
+        let name = &request.name;
+        let (auth, auth_error) = self.credentials_for(&request).await;
+        let pulled = self.stream_pull(&client, &request, auth, &progress_tx).await;
+        // A credentials error only matters if the pull fails.
+        let pulled = pulled.map_err(|rejection| rejection.with_context(name, auth_error.as_deref()))?;
         if pulled.is_new {
-            self.note(&client, name).await;
+            self.record_pull(&client, name).await;
         }
         Ok(pulled)
     }
 
-    async fn follow(
+    async fn stream_pull(
         &self,
         client: &Docker,
-        wanted: &Wanted,
-        who: Option<DockerCredentials>,
-        told: &watch::Sender<Progress>,
+        request: &PullRequest,
+        auth: Option<DockerCredentials>,
+        progress_tx: &watch::Sender<Progress>,
     ) -> Outcome {
-        let name = &wanted.name;
+        let name = &request.name;
         let options = CreateImageOptions {
             from_image: Some(format!("{}/{}", name.registry, name.repository)),
             tag: name.digest.clone().or_else(|| name.tag.clone()),
-            platform: wanted.platform.clone().unwrap_or_default(),
+            platform: request.platform.clone().unwrap_or_default(),
             ..CreateImageOptions::default()
         };
-        let mut steps = std::pin::pin!(client.create_image(Some(options), None, who));
-        let mut course = Course::default();
+        let mut events = std::pin::pin!(client.create_image(Some(options), None, auth));
+        let mut tracker = PullTracker::default();
         loop {
-            // However long an image takes: it is in trouble when nothing moves.
-            let step = match timeout(self.0.config.stall, steps.next()).await {
-                Ok(Some(step)) => step?,
-                Ok(None) => return Ok(Pulled { digest: course.digest, is_new: course.is_new }),
-                Err(_) => return Err(ImageError::stalled(self.0.config.stall)),
+            // There is no overall timeout. A pull only fails if it stops making progress.
+            let event = match timeout(self.0.config.stall_timeout, events.next()).await {
+                Ok(Some(event)) => event?,
+                Ok(None) => return Ok(Pulled { digest: tracker.digest, is_new: tracker.is_new }),
+                Err(_) => return Err(ImageError::stalled(self.0.config.stall_timeout)),
             };
-            if let Some(said) = step.error_detail.as_ref().and_then(|detail| detail.message.as_deref()) {
-                return Err(ImageError::said(None, said));
+            if let Some(output) = event.error_detail.as_ref().and_then(|detail| detail.message.as_deref()) {
+                return Err(ImageError::classify(None, output));
             }
-            course.take(&step);
-            told.send_if_modified(|known| std::mem::replace(known, course.progress()) != *known);
+            tracker.update(&event);
+            progress_tx
+                .send_if_modified(|current| std::mem::replace(current, tracker.progress()) != *current);
         }
     }
 
-    /// Writes down that an image is ours.
-    async fn note(&self, client: &Docker, name: &ImageName) {
+    /// Records that the agent pulled this image.
+    async fn record_pull(&self, client: &Docker, name: &ImageName) {
         let Ok(found) = client.inspect_image(&name.to_string()).await else { return };
-        // As the engine lists it: what was pulled by its digest has no tag there.
+        // Match Docker's listing, in which an image pulled by digest has no tag.
         let tag = name.tag.as_ref().filter(|_| name.digest.is_none());
         let tag = tag.map(|tag| format!("{}:{tag}", name.familiar()));
         if let Some(id) = found.id {
-            self.0.ours.add(id, tag, proto::time::now()).await;
+            self.0.own_tags.add(id, tag, proto::time::now()).await;
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use client_core::images::Kept;
+use client_core::images::PulledImage;
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -16,13 +16,14 @@ use crate::store::file;
 /// Maximum size of the file that lists the images that the agent pulled (about 200 bytes each).
 const IMAGE_RECORD_BYTES_MAX: u64 = 4 << 20;
 
-/// Images by the engine's id.
-type Known = BTreeMap<String, Ours>;
+/// Images by Docker ID.
+type Entries = BTreeMap<String, Entry>;
 
-/// What is known of one.
+/// An image that the agent pulled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Ours {
-    /// The tags that we gave it, as the engine lists them. Another image may have them now.
+struct Entry {
+    /// The tags that the agent pulled it under, as Docker lists them. They may since have moved to another
+    /// image.
     tags: BTreeSet<String>,
     used_ms: u64,
 }
@@ -30,79 +31,80 @@ struct Ours {
 #[derive(Debug)]
 pub(super) struct Record {
     path: PathBuf,
-    known: Mutex<Known>,
+    entries: Mutex<Entries>,
 }
 
 impl Record {
-    /// Reads it. One that cannot be read is begun anew: then some images stay for ever.
+    /// Loads the record. An unreadable file is treated as empty, so the images in it are never removed.
     pub(super) fn load(path: &Path) -> Self {
-        let read = file::read(path, IMAGE_RECORD_BYTES_MAX).map_err(|error| error.line());
-        let known = read.and_then(|bytes| match bytes {
-            Some(bytes) => serde_json::from_slice::<Known>(&bytes).map_err(|error| error.to_string()),
-            None => Ok(Known::new()),
+        let read = file::read(path, IMAGE_RECORD_BYTES_MAX).map_err(|error| error.with_cause());
+        let entries = read.and_then(|bytes| match bytes {
+            Some(bytes) => serde_json::from_slice::<Entries>(&bytes).map_err(|error| error.to_string()),
+            None => Ok(Entries::new()),
         });
-        let known = known.unwrap_or_else(|why| {
-            tracing::warn!(path = %path.display(), why, "images pulled before will not be removed");
-            Known::new()
+        let entries = entries.unwrap_or_else(|message| {
+            tracing::warn!(path = %path.display(), error = message, "cannot read the list of pulled images; they will not be removed");
+            Entries::new()
         });
-        Self { path: path.to_owned(), known: Mutex::new(known) }
+        Self { path: path.to_owned(), entries: Mutex::new(entries) }
     }
 
-    /// Notes a new image.
+    /// Records a newly pulled image.
     pub(super) async fn add(&self, id: String, tag: Option<String>, now: Timestamp) {
-        let mut known = self.known.lock().await;
-        let ours = known.entry(id).or_default();
-        ours.tags.extend(tag);
-        ours.used_ms = now.0;
-        self.save(&known).await;
+        let mut entries = self.entries.lock().await;
+        let entry = entries.entry(id).or_default();
+        entry.tags.extend(tag);
+        entry.used_ms = now.0;
+        self.save(&entries).await;
     }
 
-    /// Notes that an image is used, if it is ours. It is written down with the next change: a start does not wait for the disk.
-    pub(super) async fn used(&self, id: &str, now: Timestamp) {
-        if let Some(ours) = self.known.lock().await.get_mut(id) {
-            ours.used_ms = now.0;
+    /// Updates the last-used time of a recorded image. It is saved with the next change, so that a start does
+    /// not wait for the disk.
+    pub(super) async fn mark_used(&self, id: &str, now: Timestamp) {
+        if let Some(entry) = self.entries.lock().await.get_mut(id) {
+            entry.used_ms = now.0;
         }
     }
 
-    /// Forgets images that are gone, notes which have containers, and returns all that are left.
-    pub(super) async fn settle(
+    /// Drops images that no longer exist, marks those in use, and returns the remaining ones.
+    pub(super) async fn reconcile(
         &self,
-        there: &BTreeSet<String>,
+        existing: &BTreeSet<String>,
         in_use: &BTreeSet<String>,
         now: Timestamp,
-    ) -> Vec<Kept> {
-        let mut known = self.known.lock().await;
-        known.retain(|id, _| there.contains(id));
-        for (_, ours) in known.iter_mut().filter(|(id, _)| in_use.contains(*id)) {
-            ours.used_ms = now.0;
+    ) -> Vec<PulledImage> {
+        let mut entries = self.entries.lock().await;
+        entries.retain(|id, _| existing.contains(id));
+        for (_, entry) in entries.iter_mut().filter(|(id, _)| in_use.contains(*id)) {
+            entry.used_ms = now.0;
         }
-        self.save(&known).await;
-        let kept = |(id, ours): (&String, &Ours)| Kept {
+        self.save(&entries).await;
+        let to_image = |(id, entry): (&String, &Entry)| PulledImage {
             id: id.clone(),
-            used_at: Timestamp(ours.used_ms),
+            used_at: Timestamp(entry.used_ms),
             is_in_use: in_use.contains(id),
         };
-        known.iter().map(kept).collect()
+        entries.iter().map(to_image).collect()
     }
 
-    /// Returns the tags that we gave an image.
+    /// Returns the tags that the agent pulled an image under.
     pub(super) async fn tags(&self, id: &str) -> BTreeSet<String> {
-        self.known.lock().await.get(id).map(|ours| ours.tags.clone()).unwrap_or_default()
+        self.entries.lock().await.get(id).map(|entry| entry.tags.clone()).unwrap_or_default()
     }
 
-    /// Forgets an image.
-    pub(super) async fn forget(&self, id: &str) {
-        let mut known = self.known.lock().await;
-        known.remove(id);
-        self.save(&known).await;
+    pub(super) async fn remove(&self, id: &str) {
+        let mut entries = self.entries.lock().await;
+        entries.remove(id);
+        self.save(&entries).await;
     }
 
-    /// Writes it down; who holds the lock writes last.
-    async fn save(&self, known: &Known) {
-        let (path, bytes) = (self.path.clone(), serde_json::to_vec(known).expect("texts and numbers"));
+    /// Writes the record to disk. The caller must hold the lock, so that writes are ordered.
+    async fn save(&self, entries: &Entries) {
+        let (path, bytes) =
+            (self.path.clone(), serde_json::to_vec(entries).expect("strings and numbers always serialize"));
         let saved = tokio::task::spawn_blocking(move || file::replace(&path, &bytes)).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(error = error.line(), "it is not written down which images are ours");
+            tracing::warn!(error = error.with_cause(), "cannot save the list of pulled images");
         }
     }
 }
@@ -116,32 +118,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_agent_knows_what_was_ours_and_when_it_was_used() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    async fn record_persists_images_and_last_use() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("images.json");
         let record = Record::load(&path);
         record.add("a".into(), Some("web:1".into()), Timestamp(10)).await;
         record.add("a".into(), Some("web:latest".into()), Timestamp(20)).await;
         record.add("b".into(), None, Timestamp(20)).await;
         record.add("gone".into(), None, Timestamp(20)).await;
-        record.used("b", Timestamp(30)).await;
-        record.used("not ours", Timestamp(30)).await;
-        record.settle(&ids(["a", "b", "not ours"]), &ids(["a"]), Timestamp(40)).await;
+        record.mark_used("b", Timestamp(30)).await;
+        record.mark_used("not ours", Timestamp(30)).await;
+        record.reconcile(&ids(["a", "b", "not ours"]), &ids(["a"]), Timestamp(40)).await;
 
         let next = Record::load(&path);
         assert_eq!(next.tags("a").await, ids(["web:1", "web:latest"]));
-        let kept = next.settle(&ids(["a", "b"]), &ids([]), Timestamp(50)).await;
-        let kept: Vec<_> = kept.iter().map(|image| (image.id.as_str(), image.used_at.0)).collect();
-        assert_eq!(kept, [("a", 40), ("b", 30)]);
-        next.forget("a").await;
-        assert_eq!(Record::load(&path).settle(&ids(["a", "b"]), &ids([]), Timestamp(60)).await.len(), 1);
+        let images = next.reconcile(&ids(["a", "b"]), &ids([]), Timestamp(50)).await;
+        let images: Vec<_> = images.iter().map(|image| (image.id.as_str(), image.used_at.0)).collect();
+        assert_eq!(images, [("a", 40), ("b", 30)]);
+        next.remove("a").await;
+        assert_eq!(Record::load(&path).reconcile(&ids(["a", "b"]), &ids([]), Timestamp(60)).await.len(), 1);
     }
 
     #[tokio::test]
-    async fn a_damaged_record_means_that_nothing_is_ours() {
-        let dir = tempfile::tempdir().expect("a scratch folder");
+    async fn corrupt_record_is_treated_as_empty() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("images.json");
         std::fs::write(&path, "{\"a\":").expect("writable");
-        assert!(Record::load(&path).settle(&ids(["a"]), &ids([]), Timestamp(1)).await.is_empty());
+        assert!(Record::load(&path).reconcile(&ids(["a"]), &ids([]), Timestamp(1)).await.is_empty());
     }
 }

@@ -6,79 +6,81 @@ use std::path::Path;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, RemoveImageOptions};
-use client_core::images::next_to_go;
-use client_core::retention::Space;
+use client_core::images::next_to_remove;
+use client_core::retention::DiskSpace;
 use proto::time::Timestamp;
 
 use super::Images;
 
 impl Images {
-    /// Removes images of ours that no container has used for as long as they are kept, or a short time on a disk that is nearly full, and returns
-    /// their ids. An image that somebody else has tagged as well stays.
+    /// Removes pulled images that have been unused for the retention period, or for a short time if the disk
+    /// is nearly full. Returns their IDs. An image that also has other tags is kept.
     ///
     /// # Errors
-    /// What the engine says when it cannot be asked.
+    /// If a Docker request fails.
     pub async fn sweep(&self, client: &Docker, now: Timestamp) -> Result<Vec<String>, Error> {
         let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
         let containers = client.list_containers(Some(all)).await?;
-        let in_use: BTreeSet<String> = containers.into_iter().filter_map(|one| one.image_id).collect();
+        let in_use: BTreeSet<String> = containers.into_iter().filter_map(|item| item.image_id).collect();
         let all = ListImagesOptions { all: true, ..ListImagesOptions::default() };
-        let there = client.list_images(Some(all)).await?.into_iter().map(|image| image.id).collect();
-        let mut images = self.0.ours.settle(&there, &in_use, now).await;
-        let mut gone = Vec::new();
+        let existing = client.list_images(Some(all)).await?.into_iter().map(|image| image.id).collect();
+        let mut images = self.0.own_tags.reconcile(&existing, &in_use, now).await;
+        let mut removed = Vec::new();
         loop {
             let space = self.space(client).await;
-            let Some(next) = next_to_go(&images, self.0.config.keep, space, now) else { return Ok(gone) };
+            let Some(next) = next_to_remove(&images, self.0.config.retention, space, now) else {
+                return Ok(removed);
+            };
             let id = next.id.clone();
             if self.remove(client, &id).await? {
-                tracing::info!(image = id, free = space.free, "nobody has used it any more: removed");
-                gone.push(id.clone());
+                tracing::info!(image = id, free = space.free, "removed unused image");
+                removed.push(id.clone());
             }
             images.retain(|image| image.id != id);
         }
     }
 
-    /// Removes an image, and returns whether it has gone. The engine refuses where a container is made of it.
+    /// Removes an image and returns whether it is gone. Docker rejects this while a container uses it.
     async fn remove(&self, client: &Docker, id: &str) -> Result<bool, Error> {
         let tags = match client.inspect_image(id).await {
             Ok(found) => found.repo_tags.unwrap_or_default(),
-            Err(error) => return refused(error).map(|_| false),
+            Err(error) => return status_code(error).map(|_| false),
         };
-        let ours = self.0.ours.tags(id).await;
-        let is_shared = tags.iter().any(|tag| !ours.contains(tag));
-        // One whose tags have moved on to another image is known by its id alone.
+        let own_tags = self.0.own_tags.tags(id).await;
+        let is_shared = tags.iter().any(|tag| !own_tags.contains(tag));
+        // An image whose tags have all moved can only be addressed by ID.
         let names = if tags.is_empty() { vec![id.to_owned()] } else { tags };
-        for name in names.iter().filter(|name| *name == id || ours.contains(*name)) {
+        for name in names.iter().filter(|name| *name == id || own_tags.contains(*name)) {
             if let Err(error) = client.remove_image(name, None::<RemoveImageOptions>, None).await
-                && refused(error)? == 409
+                && status_code(error)? == 409
             {
                 return Ok(false);
             }
         }
-        self.0.ours.forget(id).await;
+        self.0.own_tags.remove(id).await;
         Ok(!is_shared)
     }
 
-    /// Makes room where there is little, before more comes.
-    pub(super) async fn make_room(&self, client: &Docker) {
+    /// Removes unused images before a pull if the disk is nearly full.
+    pub(super) async fn free_space(&self, client: &Docker) {
         if self.space(client).await.is_low()
             && let Err(error) = self.sweep(client, proto::time::now()).await
         {
-            tracing::debug!(%error, "images stay");
+            tracing::debug!(%error, "cannot remove unused images");
         }
     }
 
-    /// Looks how full the disk is that has the images. One of which nothing is known is not full.
-    async fn space(&self, client: &Docker) -> Space {
+    /// Returns the free space of Docker's disk. If it cannot be determined, the disk is treated as not full.
+    async fn space(&self, client: &Docker) -> DiskSpace {
         let root = client.info().await.ok().and_then(|info| info.docker_root_dir).unwrap_or_default();
-        let gauge = self.0.config.gauge.clone();
-        let looked = tokio::task::spawn_blocking(move || gauge.read(Path::new(&root))).await;
-        looked.ok().flatten().unwrap_or(Space { free: 0, total: 0 })
+        let disk_usage = self.0.config.disk_usage.clone();
+        let space = tokio::task::spawn_blocking(move || disk_usage.read(Path::new(&root))).await;
+        space.ok().flatten().unwrap_or(DiskSpace { free: 0, total: 0 })
     }
 }
 
-/// Returns the status with which the engine refused.
-fn refused(error: Error) -> Result<u16, Error> {
+/// Returns the HTTP status of an API error. Other errors are passed through.
+fn status_code(error: Error) -> Result<u16, Error> {
     match error {
         Error::DockerResponseServerError { status_code, .. } => Ok(status_code),
         error => Err(error),

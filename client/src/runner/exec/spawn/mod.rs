@@ -21,45 +21,40 @@ use tokio::sync::oneshot;
 use super::context::ExecContext;
 use super::enter::{Entry, Step};
 use super::hang_up::{hang_up, kill_session};
-use super::wire::Wire;
+use super::pipe::Pipe;
 
 /// Time between SIGHUP and SIGKILL for a command whose caller disconnected.
-pub const EXEC_HANG_UP: Duration = Duration::from_secs(2);
+pub const HANGUP_GRACE: Duration = Duration::from_secs(2);
 
-/// What to run.
+/// A command to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spec {
-    /// The program, and its arguments.
+pub struct CommandSpec {
+    /// The program and its arguments.
     pub argv: Vec<String>,
-    /// Whether it gets a pipe to read from; without one and without a terminal there is nothing to read.
+    /// Whether the command gets a stdin pipe. Without one, and without a terminal, stdin is `/dev/null`.
     pub stdin: bool,
-    /// Rows and columns of a terminal of its own.
+    /// Rows and columns of the pseudo-terminal to allocate, if any.
     pub terminal: Option<(u16, u16)>,
 }
 
-/// Why a command did not begin.
+/// The reason that a command did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum SpawnError {
-    /// Its program could not be executed.
+    /// The program could not be executed.
     #[error("cannot run `{program}`: {source}")]
-    Exec {
-        /// Which.
-        program: String,
-        /// Why.
-        source: io::Error,
-    },
-    /// The task's surroundings could not be entered.
-    #[error("cannot {what}: {source}")]
+    Exec { program: String, source: io::Error },
+    /// Setting up the task's context failed.
+    #[error("cannot {step}: {source}")]
     Enter {
-        /// Which part.
-        what: &'static str,
-        /// Why.
+        /// The failed step.
+        step: &'static str,
         source: io::Error,
     },
 }
 
 impl SpawnError {
-    /// What a shell would end with: 127 when there is no such program, 126 when it cannot be run; 0 when it did not come to that.
+    /// Returns the exit code that a shell would use: 127 if the program was not found, and 126 if it cannot
+    /// be executed. Returns 0 if the failure came before `exec`.
     #[must_use]
     pub fn code(&self) -> u32 {
         match self {
@@ -70,209 +65,214 @@ impl SpawnError {
     }
 }
 
-/// How a command ended.
+/// The exit status of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// It exited with this code.
+pub enum CommandExit {
+    /// Exited with this code.
     Code(u32),
-    /// This signal ended it.
+    /// Killed by this signal.
     Signal(u32),
-    /// Nobody knows.
+    /// The status could not be determined.
     Unknown,
 }
 
-/// A command that runs. Dropping it hangs it up, and kills it [`EXEC_HANG_UP`] later.
+/// A running command. Dropping it sends SIGHUP, and SIGKILL after [`HANGUP_GRACE`].
 #[derive(Debug)]
 pub struct Running {
-    stdin: Option<Wire>,
-    stdout: Wire,
-    stderr: Option<Wire>,
-    ended: oneshot::Receiver<Ended>,
-    /// Says that it may be reaped, by being dropped.
-    hold: Option<mpsc::Sender<()>>,
+    stdin: Option<Pipe>,
+    stdout: Pipe,
+    stderr: Option<Pipe>,
+    exit: oneshot::Receiver<CommandExit>,
+    /// Dropping this sender allows the process to be reaped.
+    reap_guard: Option<mpsc::Sender<()>>,
     pid: u32,
 }
 
-/// The ways to and from a command.
+/// The standard streams and exit status of a command.
 #[derive(Debug)]
-pub struct Wires<'a> {
-    /// To it, if it reads; taking it away ends its input. Of a terminal it is there in any case, because it has the size.
-    pub stdin: &'a mut Option<Wire>,
-    /// From it.
-    pub stdout: &'a Wire,
-    /// Apart from that only without a terminal.
-    pub stderr: Option<&'a Wire>,
-    /// How it ended, when it has.
-    pub ended: &'a mut oneshot::Receiver<Ended>,
+pub struct Streams<'a> {
+    /// The command's input, if any. Taking it closes the input. It is always present for a terminal, because
+    /// resizing uses it.
+    pub stdin: &'a mut Option<Pipe>,
+    pub stdout: &'a Pipe,
+    /// `None` for a terminal, which has a single output stream.
+    pub stderr: Option<&'a Pipe>,
+    /// Resolves when the command exits.
+    pub exit: &'a mut oneshot::Receiver<CommandExit>,
 }
 
-/// Our ends of what a command has as its standard streams.
-struct Ends {
+/// The agent's ends of a command's standard streams.
+struct StdioFds {
     stdin: Option<OwnedFd>,
     stdout: OwnedFd,
     stderr: Option<OwnedFd>,
 }
 
-/// Starts a command in a place, and returns when it executes.
+/// Starts a command in a task's context, and returns once the program is executing.
 ///
 /// # Errors
-/// See [`SpawnError`]; nothing of it is left then.
-pub async fn spawn(spec: Spec, place: ExecContext) -> Result<Running, SpawnError> {
-    let own = |source| SpawnError::Enter { what: "make a process", source };
-    let (began, begun) = oneshot::channel();
-    let (ended_in, ended) = oneshot::channel();
-    let (hold, held) = mpsc::channel();
+/// See [`SpawnError`]. No process remains in that case.
+pub async fn spawn(spec: CommandSpec, context: ExecContext) -> Result<Running, SpawnError> {
+    let setup_error = |source| SpawnError::Enter { step: "create a process", source };
+    let (started_tx, started_rx) = oneshot::channel();
+    let (exit_tx, exit) = oneshot::channel();
+    let (reap_guard, reap_rx) = mpsc::channel();
     let thread = std::thread::Builder::new().name("exec".into());
-    let run = move || match start(&spec, place) {
-        Ok((child, ends)) => wait(child, ends, began, ended_in, &held),
-        Err(error) => drop(began.send(Err(error))),
+    let run = move || match start(&spec, context) {
+        Ok((child, fds)) => wait(child, fds, started_tx, exit_tx, &reap_rx),
+        Err(error) => drop(started_tx.send(Err(error))),
     };
-    thread.spawn(run).map_err(own)?;
-    let gone = || own(io::Error::other("a defect of the agent: its thread ended"));
-    let (pid, ends) = begun.await.map_err(|_| gone())??;
-    let read = |fd| Wire::new(fd, Interest::READABLE).map_err(own);
+    thread.spawn(run).map_err(setup_error)?;
+    let thread_died = || setup_error(io::Error::other("internal error: the exec thread ended unexpectedly"));
+    let (pid, fds) = started_rx.await.map_err(|_| thread_died())??;
+    let read = |fd| Pipe::new(fd, Interest::READABLE).map_err(setup_error);
     Ok(Running {
-        stdin: ends.stdin.map(|fd| Wire::new(fd, Interest::WRITABLE)).transpose().map_err(own)?,
-        stdout: read(ends.stdout)?,
-        stderr: ends.stderr.map(read).transpose()?,
-        ended,
-        hold: Some(hold),
+        stdin: fds.stdin.map(|fd| Pipe::new(fd, Interest::WRITABLE)).transpose().map_err(setup_error)?,
+        stdout: read(fds.stdout)?,
+        stderr: fds.stderr.map(read).transpose()?,
+        exit,
+        reap_guard: Some(reap_guard),
         pid,
     })
 }
 
 impl Running {
-    /// Returns the ways to and from it, and its end.
-    pub fn wires(&mut self) -> Wires<'_> {
+    /// Returns the command's streams and exit status.
+    pub fn streams(&mut self) -> Streams<'_> {
         let (stdin, stderr) = (&mut self.stdin, self.stderr.as_ref());
-        Wires { stdin, stdout: &self.stdout, stderr, ended: &mut self.ended }
+        Streams { stdin, stdout: &self.stdout, stderr, exit: &mut self.exit }
     }
 
-    /// Returns its number.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Lets go of one that has ended: what it left behind goes on with the task.
+    /// Releases an exited command without killing its session, so its background processes keep running with
+    /// the task.
     pub fn release(mut self) {
-        self.hold = None;
+        self.reap_guard = None;
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let Some(hold) = self.hold.take() else { return };
+        let Some(reap_guard) = self.reap_guard.take() else { return };
         let pid = self.pid;
         hang_up(pid);
-        // The thread that waits keeps the number until `hold` goes, which is after the last use of it here.
-        let end = move || {
-            std::thread::sleep(EXEC_HANG_UP);
+        // The PID cannot be reused until `reap_guard` is dropped, which happens after its last use here.
+        let kill_later = move || {
+            std::thread::sleep(HANGUP_GRACE);
             kill_session(pid);
-            drop(hold);
+            drop(reap_guard);
         };
-        if std::thread::Builder::new().name("hang-up".into()).spawn(end).is_err() {
+        if std::thread::Builder::new().name("hang-up".into()).spawn(kill_later).is_err() {
             kill_session(pid);
         }
     }
 }
 
-type Began = oneshot::Sender<Result<(u32, Ends), SpawnError>>;
+type StartedSender = oneshot::Sender<Result<(u32, StdioFds), SpawnError>>;
 
-/// Waits for the end without reaping, says it, and reaps once nobody needs the number any more.
+/// Waits for the exit without reaping and reports it. Reaps the process once its PID is no longer needed.
 fn wait(
     mut child: Child,
-    ends: Ends,
-    began: Began,
-    ended: oneshot::Sender<Ended>,
-    held: &mpsc::Receiver<()>,
+    fds: StdioFds,
+    started_tx: StartedSender,
+    exit_tx: oneshot::Sender<CommandExit>,
+    reap_rx: &mpsc::Receiver<()>,
 ) {
     let pid = child.id();
-    // Who asked may have gone; then `held` is gone too, and what just began is killed.
-    let is_wanted = began.send(Ok((pid, ends))).is_ok();
-    if !is_wanted {
+    // If the caller is gone, kill the command that has just started.
+    let has_caller = started_tx.send(Ok((pid, fds))).is_ok();
+    if !has_caller {
         kill_session(pid);
     }
-    let end = loop {
+    let exit = loop {
         match waitid(Id::Pid(Pid::from_raw(pid as i32)), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {
             Err(nix::errno::Errno::EINTR) => {}
-            Ok(WaitStatus::Exited(_, code)) => break Ended::Code(code.unsigned_abs()),
-            Ok(WaitStatus::Signaled(_, signal, _)) => break Ended::Signal((signal as i32).unsigned_abs()),
-            Ok(_) | Err(_) => break Ended::Unknown,
+            Ok(WaitStatus::Exited(_, code)) => break CommandExit::Code(code.unsigned_abs()),
+            Ok(WaitStatus::Signaled(_, signal, _)) => {
+                break CommandExit::Signal((signal as i32).unsigned_abs());
+            }
+            Ok(_) | Err(_) => break CommandExit::Unknown,
         }
     };
-    // Nothing is ever sent: the error says that the other side has gone.
-    ended.send(end).ok();
-    held.recv().ok();
+    // Nothing is ever sent on `reap_rx`. It returns when the sender is dropped.
+    exit_tx.send(exit).ok();
+    reap_rx.recv().ok();
     child.wait().ok();
 }
 
 #[expect(unsafe_code, reason = "`pre_exec` runs code between fork and exec")]
-fn start(spec: &Spec, place: ExecContext) -> Result<(Child, Ends), SpawnError> {
-    let fail = |what| move |source: io::Error| SpawnError::Enter { what, source };
-    if let Some(namespace) = &place.pid_namespace {
-        // Of this thread's children alone.
+fn start(spec: &CommandSpec, context: ExecContext) -> Result<(Child, StdioFds), SpawnError> {
+    let fail = |step| move |source: io::Error| SpawnError::Enter { step, source };
+    if let Some(namespace) = &context.pid_namespace {
+        // This only affects the children of this thread.
         let entered = setns(namespace, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
         entered.map_err(fail("enter the task's pid namespace"))?;
     }
-    let (heard, said) =
+    let (report_rx, report_tx) =
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC | rustix::pipe::PipeFlags::NONBLOCK)
-            .map_err(|errno| fail("make a pipe")(errno.into()))?;
-    let (program, args) =
-        spec.argv.split_first().ok_or_else(|| fail("run it")(io::ErrorKind::InvalidInput.into()))?;
+            .map_err(|errno| fail("create a pipe")(errno.into()))?;
+    let (program, args) = spec
+        .argv
+        .split_first()
+        .ok_or_else(|| fail("run an empty command")(io::ErrorKind::InvalidInput.into()))?;
     let mut command = Command::new(program);
-    command.args(args).env_clear().envs(place.env.iter().map(|(name, value)| (name, value)));
+    command.args(args).env_clear().envs(context.env.iter().map(|(name, value)| (name, value)));
     let streams = match spec.terminal {
-        Some(size) => terminal(&mut command, size, &place),
+        Some(size) => terminal(&mut command, size, &context),
         None => pipes(&mut command, spec.stdin),
     };
-    let ends = streams.map_err(fail("make its standard streams"))?;
-    let seen = candidates(&place, program);
-    let entry = Entry::new(place, spec.terminal.is_some(), said);
+    let fds = streams.map_err(fail("create the standard streams"))?;
+    let search_paths = candidates(&context, program);
+    let entry = Entry::new(context, spec.terminal.is_some(), report_tx);
     // SAFETY: `enter` is async-signal-safe: it only makes system calls on data that was prepared before the
     // fork, and neither allocates nor takes locks.
     unsafe { command.pre_exec(move || entry.enter()) };
     let spawned = command.spawn();
-    // Our copies of its ends go with this, so that the end of its output is seen.
+    // Close the agent's copies of the child's ends, so that end of file can be detected.
     drop(command);
     match spawned {
-        Ok(child) => Ok((child, ends)),
-        Err(source) => Err(explain(heard.as_fd(), program, &seen, source)),
+        Ok(child) => Ok((child, fds)),
+        Err(source) => Err(explain(report_rx.as_fd(), program, &search_paths, source)),
     }
 }
 
 fn explain(
-    heard: std::os::fd::BorrowedFd<'_>,
+    report_rx: std::os::fd::BorrowedFd<'_>,
     program: &str,
-    seen: &[PathBuf],
+    search_paths: &[PathBuf],
     source: io::Error,
 ) -> SpawnError {
     let mut number = [0u8];
-    let step = match rustix::io::read(heard, &mut number) {
+    let step = match rustix::io::read(report_rx, &mut number) {
         Ok(1) => Step::from_number(number[0]),
         _ => None,
     };
     match step {
-        Some(step) => SpawnError::Enter { what: step.words(), source },
+        Some(step) => SpawnError::Enter { step: step.description(), source },
         None => {
-            // A directory of the PATH that the user may not search hides that the program is in none of them.
+            // An unsearchable `PATH` directory causes `EACCES` even if the program does not exist anywhere.
             let is_hidden = source.kind() == io::ErrorKind::PermissionDenied;
-            let is_nowhere = is_hidden && !seen.is_empty() && !seen.iter().any(|path| path.exists());
-            let source = if is_nowhere { io::Error::from_raw_os_error(libc::ENOENT) } else { source };
+            let is_missing =
+                is_hidden && !search_paths.is_empty() && !search_paths.iter().any(|path| path.exists());
+            let source = if is_missing { io::Error::from_raw_os_error(libc::ENOENT) } else { source };
             SpawnError::Exec { program: program.to_owned(), source }
         }
     }
 }
 
-/// Where a program without a slash may be, as the agent sees the task's file system; nothing for one with a slash.
-fn candidates(place: &ExecContext, program: &str) -> Vec<PathBuf> {
-    let path = place.env.iter().find(|(name, _)| name == "PATH").filter(|_| !program.contains('/'));
-    let folders =
-        path.into_iter().flat_map(|(_, path)| path.split(':')).filter(|folder| folder.starts_with('/'));
-    folders.map(|folder| PathBuf::from(format!("/proc/{}/root{folder}/{program}", place.pid))).collect()
+/// Returns the paths at which `PATH` lookup could find `program`, as seen from the agent. Empty if it
+/// contains a slash.
+fn candidates(context: &ExecContext, program: &str) -> Vec<PathBuf> {
+    let path = context.env.iter().find(|(name, _)| name == "PATH").filter(|_| !program.contains('/'));
+    let dirs = path.into_iter().flat_map(|(_, path)| path.split(':')).filter(|dir| dir.starts_with('/'));
+    dirs.map(|dir| PathBuf::from(format!("/proc/{}/root{dir}/{program}", context.pid))).collect()
 }
 
-fn pipes(command: &mut Command, has_stdin: bool) -> io::Result<Ends> {
+fn pipes(command: &mut Command, has_stdin: bool) -> io::Result<StdioFds> {
     let pipe = || rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC);
     let (stdout, stdout_in) = pipe()?;
     let (stderr, stderr_in) = pipe()?;
@@ -285,22 +285,27 @@ fn pipes(command: &mut Command, has_stdin: bool) -> io::Result<Ends> {
         command.stdin(Stdio::null());
         None
     };
-    Ok(Ends { stdin, stdout, stderr: Some(stderr) })
+    Ok(StdioFds { stdin, stdout, stderr: Some(stderr) })
 }
 
-fn terminal(command: &mut Command, (rows, columns): (u16, u16), place: &ExecContext) -> io::Result<Ends> {
+fn terminal(
+    command: &mut Command,
+    (rows, columns): (u16, u16),
+    context: &ExecContext,
+) -> io::Result<StdioFds> {
     let size = nix::pty::Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     let pair = nix::pty::openpty(Some(&size), None)?;
-    // openpty(3) knows no such flag: a command that another thread starts meanwhile must not hold this terminal open.
+    // openpty(3) cannot set close-on-exec. A command that another thread starts must not keep this terminal
+    // open.
     for fd in [&pair.master, &pair.slave] {
         rustix::io::fcntl_setfd(fd, rustix::io::FdFlags::CLOEXEC)?;
     }
     if nix::unistd::geteuid().is_root() {
-        // Programs open `/dev/tty` and `/proc/self/fd/0` by name, as who they are.
-        nix::unistd::fchown(&pair.slave, Some(nix::unistd::Uid::from_raw(place.user.uid)), None)?;
+        // Programs open `/dev/tty` and `/proc/self/fd/0` by path, so the user must own the terminal.
+        nix::unistd::fchown(&pair.slave, Some(nix::unistd::Uid::from_raw(context.user.uid)), None)?;
     }
     command.stdin(pair.slave.try_clone()?).stdout(pair.slave.try_clone()?).stderr(pair.slave);
-    Ok(Ends { stdin: Some(pair.master.try_clone()?), stdout: pair.master, stderr: None })
+    Ok(StdioFds { stdin: Some(pair.master.try_clone()?), stdout: pair.master, stderr: None })
 }
 
 #[cfg(test)]

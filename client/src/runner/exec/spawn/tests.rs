@@ -1,11 +1,11 @@
-//! Commands beside a process of the test itself, which stands for a task's.
+//! Tests that run commands in the context of a child process, which stands in for a task.
 
 use std::time::Duration;
 
-use super::super::context::hold;
+use super::super::context::open_pidfd;
 use super::*;
 
-/// A process to run beside, ended with this.
+/// A stand-in task process. It is killed on drop.
 struct Task(Child);
 
 impl Drop for Task {
@@ -27,77 +27,80 @@ impl Task {
         Self(command.spawn().unwrap())
     }
 
-    fn place(&self) -> ExecContext {
-        // The child of a moment ago may still be the copy of this process.
+    fn context(&self) -> ExecContext {
+        // Give the child time to call `exec`.
         std::thread::sleep(Duration::from_millis(50));
-        hold(self.0.id()).and_then(|pidfd| ExecContext::of(self.0.id(), pidfd)).unwrap()
+        open_pidfd(self.0.id()).and_then(|pidfd| ExecContext::capture(self.0.id(), pidfd)).unwrap()
     }
 
-    async fn run(&self, argv: &[&str], change: impl FnOnce(&mut Spec)) -> Result<Running, SpawnError> {
+    async fn run(&self, argv: &[&str], change: impl FnOnce(&mut CommandSpec)) -> Result<Running, SpawnError> {
         let argv = argv.iter().map(|arg| (*arg).to_owned()).collect();
-        let mut spec = Spec { argv, stdin: false, terminal: None };
+        let mut spec = CommandSpec { argv, stdin: false, terminal: None };
         change(&mut spec);
-        spawn(spec, self.place()).await
+        spawn(spec, self.context()).await
     }
 }
 
-async fn all(wire: &Wire) -> String {
+async fn read_all(pipe: &Pipe) -> String {
     let (mut bytes, mut chunk) = (Vec::new(), [0u8; 1024]);
     loop {
-        match wire.read(&mut chunk).await.unwrap() {
+        match pipe.read(&mut chunk).await.unwrap() {
             0 => return String::from_utf8(bytes).unwrap(),
             count => bytes.extend_from_slice(&chunk[..count]),
         }
     }
 }
 
-fn lives(pid: u32) -> bool {
+fn is_alive(pid: u32) -> bool {
     procfs::process::Process::new(pid as i32).is_ok_and(|process| process.is_alive())
 }
 
 async fn until_gone(pid: u32) {
     for _ in 0..500 {
-        if !lives(pid) {
+        if !is_alive(pid) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("process {pid} is still there");
+    panic!("process {pid} is still running");
 }
 
 #[tokio::test]
-async fn a_command_has_the_environment_and_the_directory_of_its_task_and_streams_of_its_own() {
+async fn command_inherits_environment_and_directory_with_own_streams() {
     let task = Task::new();
     let script = "echo $OF_TASK $PWD; echo to stderr >&2; exit 7";
     let mut running = task.run(&["sh", "-c", script], |_| {}).await.unwrap();
-    assert_eq!(all(&running.stdout).await, "yes /usr\n");
-    assert_eq!(all(running.stderr.as_ref().unwrap()).await, "to stderr\n");
-    assert_eq!((&mut running.ended).await.unwrap(), Ended::Code(7));
+    assert_eq!(read_all(&running.stdout).await, "yes /usr\n");
+    assert_eq!(read_all(running.stderr.as_ref().unwrap()).await, "to stderr\n");
+    assert_eq!((&mut running.exit).await.unwrap(), CommandExit::Code(7));
     running.release();
 }
 
 #[tokio::test]
-async fn the_end_of_its_input_is_an_end() {
+async fn closing_stdin_sends_eof() {
     let task = Task::new();
     let mut running = task.run(&["cat"], |spec| spec.stdin = true).await.unwrap();
     running.stdin.as_ref().unwrap().write_all(b"as it was sent").await.unwrap();
     running.stdin = None;
-    assert_eq!(all(&running.stdout).await, "as it was sent");
-    assert_eq!((&mut running.ended).await.unwrap(), Ended::Code(0));
+    assert_eq!(read_all(&running.stdout).await, "as it was sent");
+    assert_eq!((&mut running.exit).await.unwrap(), CommandExit::Code(0));
 }
 
 #[tokio::test]
-async fn a_terminal_has_a_name_a_size_and_a_session() {
+async fn terminal_has_name_size_and_session() {
     let task = Task::new();
     let script = "tty; stty size; ps -o tty= -p $$";
     let mut running = task.run(&["sh", "-c", script], |spec| spec.terminal = Some((33, 77))).await.unwrap();
-    let said = all(&running.stdout).await;
-    assert!(said.starts_with("/dev/pts/") && said.contains("33 77") && said.contains("pts/"), "{said}");
-    assert_eq!((&mut running.ended).await.unwrap(), Ended::Code(0));
+    let output = read_all(&running.stdout).await;
+    assert!(
+        output.starts_with("/dev/pts/") && output.contains("33 77") && output.contains("pts/"),
+        "{output}"
+    );
+    assert_eq!((&mut running.exit).await.unwrap(), CommandExit::Code(0));
 }
 
 #[tokio::test]
-async fn what_cannot_be_run_has_the_codes_of_shells() {
+async fn spawn_errors_use_shell_exit_codes() {
     let task = Task::new();
     let code = async |program: &str| task.run(&[program], |_| {}).await.map(drop).unwrap_err().code();
     assert_eq!(code("no-such-program-here").await, 127);
@@ -105,24 +108,24 @@ async fn what_cannot_be_run_has_the_codes_of_shells() {
 }
 
 #[tokio::test]
-async fn a_signal_that_ended_it_is_told() {
+async fn fatal_signal_is_reported() {
     let task = Task::new();
     let mut running = task.run(&["sh", "-c", "kill -9 $$"], |_| {}).await.unwrap();
-    assert_eq!((&mut running.ended).await.unwrap(), Ended::Signal(9));
+    assert_eq!((&mut running.exit).await.unwrap(), CommandExit::Signal(9));
 }
 
 #[tokio::test]
-async fn dropping_it_hangs_it_up() {
+async fn drop_sends_sighup() {
     let task = Task::new();
     let running = task.run(&["sleep", "1000"], |_| {}).await.unwrap();
     let pid = running.pid();
-    assert!(lives(pid));
+    assert!(is_alive(pid));
     drop(running);
     until_gone(pid).await;
 }
 
 #[tokio::test]
-async fn what_ignores_that_is_killed_with_all_of_its_session() {
+async fn command_ignoring_sighup_is_killed_with_its_session() {
     let task = Task::new();
     let script = "trap '' HUP; set -m; sleep 1000 & echo $!; wait";
     let running = task.run(&["bash", "-c", script], |_| {}).await.unwrap();
@@ -130,23 +133,25 @@ async fn what_ignores_that_is_killed_with_all_of_its_session() {
     let count = running.stdout.read(&mut line).await.unwrap();
     let job: u32 = std::str::from_utf8(&line[..count]).unwrap().trim().parse().unwrap();
     drop(running);
-    assert!(lives(pid), "it ignores SIGHUP");
+    assert!(is_alive(pid), "the command ignores SIGHUP");
     until_gone(pid).await;
     until_gone(job).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_command_gets_the_user_and_privileges_of_its_context_as_root() {
+async fn command_gets_user_and_privileges_of_context_as_root() {
     assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let task = Task::new();
-    let mut context = task.place();
+    let mut context = task.context();
     context.user = crate::drivers::UserIds { uid: 65534, gid: 65533, groups: vec![7] };
     (context.bounding, context.ambient, context.no_new_privileges) = (0x401, 0x400, true);
     context.nice = 19;
     let script = "id -u; id -G; nice; grep -E '^(CapEff|CapBnd|NoNewPrivs)' /proc/self/status";
-    let spec = Spec { argv: ["sh", "-c", script].map(String::from).into(), stdin: false, terminal: None };
+    let spec =
+        CommandSpec { argv: ["sh", "-c", script].map(String::from).into(), stdin: false, terminal: None };
     let running = spawn(spec, context).await.unwrap();
-    let wanted = "65534\n65533 7\n19\nCapEff:\t0000000000000400\nCapBnd:\t0000000000000401\nNoNewPrivs:\t1\n";
-    assert_eq!(all(&running.stdout).await, wanted);
+    let expected =
+        "65534\n65533 7\n19\nCapEff:\t0000000000000400\nCapBnd:\t0000000000000401\nNoNewPrivs:\t1\n";
+    assert_eq!(read_all(&running.stdout).await, expected);
 }

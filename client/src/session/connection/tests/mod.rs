@@ -1,7 +1,7 @@
-//! Sessions against a server in this process that does what each test tells it to.
+//! Tests of sessions against a scripted in-process server.
 
-mod reach;
 mod scripted;
+mod task_ops;
 
 use std::collections::BTreeSet;
 
@@ -17,29 +17,33 @@ use crate::drivers::testing::mock::Mock;
 use crate::drivers::{AttemptId, Driver, StartSpec};
 use crate::runner::tasks::user::DefaultUser;
 
-/// Nothing on loopback takes this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Generous timeout for loopback connections.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER: u64 = 77;
 
-async fn within<T>(work: impl Future<Output = T>, what: &str) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+async fn with_timeout<T>(work: impl Future<Output = T>, description: &str) -> T {
+    match tokio::time::timeout(WAIT_TIMEOUT, work).await {
         Ok(outcome) => outcome,
-        Err(_) => panic!("{what} never came"),
+        Err(_) => panic!("timed out waiting for {description}"),
     }
 }
 
-fn at(incarnation: u64, reign: u64, revision: u64) -> Option<v1::Position> {
-    Some(v1::Position { incarnation, reign, revision })
+fn position(cluster_epoch: u64, leader_epoch: u64, revision: u64) -> Option<v1::Position> {
+    Some(v1::Position { cluster_epoch, leader_epoch, revision })
 }
 
 fn run(id: u64) -> v1::Assignment {
     let mut spec = client_core::testing::spec(JobType::Service, &["web"]);
-    spec.group.tasks.get_mut("web").expect("it is there").args = vec!["run forever".into()];
-    v1::Assignment { alloc_id: id, order: v1::Order::Run.into(), spec: Some(spec::to_wire(&spec)) }
+    spec.group.tasks.get_mut("web").expect("task exists").args = vec!["run forever".into()];
+    v1::Assignment {
+        alloc_id: id,
+        desired_status: v1::DesiredStatus::Run.into(),
+        spec: Some(spec::to_wire(&spec)),
+    }
 }
 
 fn stop(id: u64) -> v1::Assignment {
-    v1::Assignment { alloc_id: id, order: v1::Order::Stop.into(), spec: None }
+    v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Stop.into(), spec: None }
 }
 
 fn is_running(status: &v1::AllocStatus) -> bool {
@@ -57,81 +61,83 @@ fn config(dir: &tempfile::TempDir, servers: &[&Server]) -> Config {
 }
 
 async fn agent(dir: &tempfile::TempDir, mock: &Mock, servers: &[&Server]) -> Handle {
-    Agent::start(config(dir, servers), Arc::new(mock.clone())).await.expect("it starts")
+    Agent::start(config(dir, servers), Arc::new(mock.clone())).await.expect("agent starts")
 }
 
 async fn until_state(agent: &Handle, id: u64, state: AllocState) {
-    let holds = async {
+    let reached = async {
         loop {
-            let status = agent.status().await.expect("it runs");
+            let status = agent.status().await.expect("agent is running");
             if status.allocs.get(&AllocId(id)).is_some_and(|view| view.status.state == state) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    within(holds, &format!("{state:?}")).await;
+    with_timeout(reached, &format!("{state:?}")).await;
 }
 
-struct Stage {
+struct Fixture {
     server: Server,
     agent: Handle,
     mock: Mock,
     dir: tempfile::TempDir,
 }
 
-async fn stage() -> Stage {
-    let dir = tempfile::tempdir().expect("a scratch folder");
+async fn fixture() -> Fixture {
+    let dir = tempfile::tempdir().expect("create temp dir");
     let (server, mock) = (Server::new().await, Mock::default());
     let agent = agent(&dir, &mock, &[&server]).await;
-    Stage { server, agent, mock, dir }
+    Fixture { server, agent, mock, dir }
 }
 
 #[tokio::test]
-async fn an_agent_says_who_it_is_and_proves_it_and_beats() {
-    let mut stage = stage().await;
-    let (mut peer, register) = stage.server.registered(1, 10).await;
+async fn agent_registers_with_token_and_sends_heartbeats() {
+    let mut fixture = fixture().await;
+    let (mut peer, register) = fixture.server.registered(1, 10).await;
     assert_eq!(peer.token.as_deref(), Some("Bearer s3cret"));
-    let identity = register.identity.expect("it has one");
-    assert_eq!((identity.name.as_str(), identity.node_id), ("vm7", stage.agent.identity().id.0));
+    let identity = register.identity.expect("identity is set");
+    assert_eq!((identity.name.as_str(), identity.node_id), ("vm7", fixture.agent.identity().id.0));
     assert_eq!(register.wire, WIRE_VERSION);
     let mut last = 0;
     for _ in 0..3 {
         let Up::Heartbeat(beat) = peer.next("a heartbeat").await else { panic!("no heartbeat") };
-        assert!(beat.boottime_ms > last, "time since boot moves on");
+        assert!(beat.boottime_ms > last, "boot time increases");
         last = beat.boottime_ms;
     }
 }
 
 #[tokio::test]
-async fn a_node_that_changes_says_so_at_once_and_one_that_does_not_keeps_its_session() {
-    let mut stage = stage().await;
-    let (mut peer, first) = stage.server.registered(1, 10).await;
-    let mut changed = config(&stage.dir, &[&stage.server]);
-    stage.agent.adopt(&changed);
+async fn reload_registers_again_only_if_identity_changed() {
+    let mut fixture = fixture().await;
+    let (mut peer, first) = fixture.server.registered(1, 10).await;
+    let mut changed = config(&fixture.dir, &[&fixture.server]);
+    fixture.agent.reload(&changed);
     for _ in 0..3 {
-        assert!(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)), "the session goes on");
+        assert!(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)), "the session continues");
     }
     changed.meta.insert("rack".into(), "r1".into());
     changed.reserve = Resources { cpu_millis: 300, memory_bytes: 1 << 20 };
     changed.volumes.named.insert("pg".into(), "/srv/pg".into());
-    stage.agent.adopt(&changed);
-    let (_peer, second) = stage.server.registered(1, 10).await;
-    let (first, second) = (first.identity.expect("it has one"), second.identity.expect("it has one"));
+    fixture.agent.reload(&changed);
+    let (_peer, second) = fixture.server.registered(1, 10).await;
+    let (first, second) =
+        (first.identity.expect("identity is set"), second.identity.expect("identity is set"));
     assert_eq!((&second.name, second.node_id), (&first.name, first.node_id));
     assert_eq!(
         (second.attributes["meta.rack"].as_str(), second.attributes["volume.pg"].as_str()),
         ("r1", "1")
     );
-    let (before, after) = (first.capacity.expect("told"), second.capacity.expect("told"));
+    let (before, after) =
+        (first.capacity.expect("capacity is set"), second.capacity.expect("capacity is set"));
     assert_eq!(before.cpu_millis - after.cpu_millis, 300);
     assert_eq!(before.memory_bytes - after.memory_bytes, 1 << 20);
 }
 
 #[tokio::test]
-async fn an_agent_beats_as_the_last_answer_to_a_heartbeat_says() {
-    let mut stage = stage().await;
-    let (mut peer, _) = stage.server.registered(1, 10).await;
+async fn heartbeat_interval_follows_latest_ack() {
+    let mut fixture = fixture().await;
+    let (mut peer, _) = fixture.server.registered(1, 10).await;
     let ack = |heartbeat_ms| {
         Down::HeartbeatAck(v1::HeartbeatAck {
             boottime_ms: 1,
@@ -139,33 +145,33 @@ async fn an_agent_beats_as_the_last_answer_to_a_heartbeat_says() {
             node_timeout_ms: 3 * heartbeat_ms,
         })
     };
-    peer.say(ack(60_000)).await;
+    peer.send(ack(60_000)).await;
     let silence =
         async { while tokio::time::timeout(Duration::from_millis(500), peer.up.message()).await.is_ok() {} };
-    within(silence, "it stops beating every 50 ms").await;
-    peer.say(ack(50)).await;
+    with_timeout(silence, "the 50 ms heartbeats to stop").await;
+    peer.send(ack(50)).await;
     for _ in 0..3 {
         assert!(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)));
     }
 }
 
 #[tokio::test]
-async fn what_is_found_to_run_without_a_record_is_told_at_once() {
+async fn new_orphan_is_reported_immediately() {
     let mut server = Server::new().await;
-    let (dir, mock) = (tempfile::tempdir().expect("a scratch folder"), Mock::default());
-    let often = Config { sweep_every: Duration::from_millis(50), ..config(&dir, &[&server]) };
-    let agent = Agent::start(often, Arc::new(mock.clone())).await.expect("it starts");
+    let (dir, mock) = (tempfile::tempdir().expect("create temp dir"), Mock::default());
+    let fast_sweep = Config { sweep_interval: Duration::from_millis(50), ..config(&dir, &[&server]) };
+    let agent = Agent::start(fast_sweep, Arc::new(mock.clone())).await.expect("agent starts");
     let (peer, _) = server.registered(1, 10).await;
     peer.complete(1, 11, vec![run(1)]).await;
     until_state(&agent, 1, AllocState::Running).await;
     let id = AttemptId { alloc: 9, task: "web".into(), attempt: 1 };
-    let foreign = StartSpec { args: vec!["run forever".into()], ..StartSpec::new(id, "web", dir.path()) };
-    mock.start(foreign).await.expect("it answers").expect("it starts");
+    let orphan = StartSpec { args: vec!["run forever".into()], ..StartSpec::new(id, "web", dir.path()) };
+    mock.start(orphan).await.expect("driver responds").expect("attempt starts");
     let (mut peer, register) = server.registered(1, 11).await;
-    let held: BTreeSet<u64> =
-        register.held.iter().flat_map(|held| &held.status).map(|status| status.id).collect();
-    assert_eq!(held, [1, 9].into());
-    // It is told once: this session goes on.
+    let allocs: BTreeSet<u64> =
+        register.allocs.iter().flat_map(|allocs| &allocs.status).map(|status| status.id).collect();
+    assert_eq!(allocs, [1, 9].into());
+    // The orphan is reported only once, so this session continues.
     let mut beats = 0;
     while beats < 5 {
         beats += usize::from(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)));
@@ -173,21 +179,24 @@ async fn what_is_found_to_run_without_a_record_is_told_at_once() {
 }
 
 #[tokio::test]
-async fn what_was_never_acknowledged_is_sent_again_in_the_next_session() {
-    let mut stage = stage().await;
-    let (mut peer, _) = stage.server.registered(1, 10).await;
+async fn unacknowledged_status_is_resent_in_next_session() {
+    let mut fixture = fixture().await;
+    let (mut peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![run(5)]).await;
     peer.status("running", is_running).await;
     drop(peer);
 
-    let (mut peer, register) = stage.server.registered(1, 11).await;
-    let held = register.held[0].status.as_ref().expect("it has one");
-    assert_eq!((held.id, held.state(), register.held[0].incarnation), (5, v1::AllocState::Running, CLUSTER));
+    let (mut peer, register) = fixture.server.registered(1, 11).await;
+    let allocs = register.allocs[0].status.as_ref().expect("status is set");
+    assert_eq!(
+        (allocs.id, allocs.state(), register.allocs[0].cluster_epoch),
+        (5, v1::AllocState::Running, CLUSTER)
+    );
     let batch = peer.status("running again", is_running).await;
-    peer.say(Down::StatusAck(v1::StatusAck { batch })).await;
+    peer.send(Down::StatusAck(v1::StatusAck { batch })).await;
     drop(peer);
 
-    let (mut peer, _) = stage.server.registered(1, 12).await;
+    let (mut peer, _) = fixture.server.registered(1, 12).await;
     peer.complete(1, 12, vec![run(6)]).await;
     loop {
         let Up::Status(batch) = peer.next("a status").await else { continue };
@@ -199,128 +208,133 @@ async fn what_was_never_acknowledged_is_sent_again_in_the_next_session() {
 }
 
 #[tokio::test]
-async fn an_increment_on_another_set_makes_the_agent_ask_for_a_complete_one() {
-    let mut stage = stage().await;
-    let (mut peer, _) = stage.server.registered(1, 10).await;
+async fn increment_with_wrong_base_triggers_full_sync_request() {
+    let mut fixture = fixture().await;
+    let (mut peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![]).await;
     peer.increment(10, 12, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
     peer.increment(11, 13, vec![run(2)]).await;
     loop {
-        match peer.next("a wish for a complete set").await {
+        match peer.next("a full sync request").await {
             Up::NeedComplete(_) => break,
             Up::Status(_) => {}
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(stage.mock.starts().len(), 1, "nothing of it was followed");
+    assert_eq!(fixture.mock.starts().len(), 1, "the increment was not applied");
     peer.complete(1, 13, vec![run(2)]).await;
-    until_state(&stage.agent, 2, AllocState::Running).await;
+    until_state(&fixture.agent, 2, AllocState::Running).await;
 }
 
 #[tokio::test]
-async fn a_server_that_lags_stops_nothing() {
-    let mut stage = stage().await;
-    let (peer, _) = stage.server.registered(5, 100).await;
+async fn lagging_server_cannot_stop_allocations() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(5, 100).await;
     peer.complete(5, 100, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
     drop(peer);
 
-    // Restored from an old copy: the order is real, and older than what the agent has seen.
-    let (peer, register) = stage.server.registered(4, 90).await;
-    assert_eq!(register.position, at(CLUSTER, 5, 100));
+    // The server was restored from an old backup. Its stop request is older than what the agent has seen.
+    let (peer, register) = fixture.server.registered(4, 90).await;
+    assert_eq!(register.position, position(CLUSTER, 5, 100));
     peer.complete(4, 90, vec![stop(1)]).await;
     peer.complete(5, 99, vec![stop(1)]).await;
-    // Caught up: what comes after it is followed, and shows that what came before was read.
+    // The server has caught up. Applying this set also proves that the earlier ones were processed.
     peer.complete(5, 101, vec![run(2)]).await;
-    until_state(&stage.agent, 2, AllocState::Running).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 2, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
     peer.complete(5, 102, vec![stop(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Stopped).await;
+    until_state(&fixture.agent, 1, AllocState::Stopped).await;
 }
 
 #[tokio::test]
-async fn absence_is_not_a_stop() {
-    let mut stage = stage().await;
-    let (peer, _) = stage.server.registered(1, 10).await;
+async fn missing_assignment_does_not_stop_allocation() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
     peer.complete(1, 11, vec![run(2)]).await;
-    until_state(&stage.agent, 2, AllocState::Running).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 2, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
 }
 
 #[tokio::test]
-async fn a_redirect_leads_to_the_leader() {
-    let dir = tempfile::tempdir().expect("a scratch folder");
+async fn redirect_is_followed_to_leader() {
+    let dir = tempfile::tempdir().expect("create temp dir");
     let (mut follower, mut leader) = (Server::new().await, Server::new().await);
     let agent = agent(&dir, &Mock::default(), &[&follower]).await;
     let (peer, _) = follower.session().await;
-    peer.say(Down::Redirect(v1::Redirect { leader: leader.address.to_string() })).await;
+    peer.send(Down::Redirect(v1::Redirect { leader: leader.address.to_string() })).await;
     let (peer, _) = leader.registered(1, 10).await;
     peer.complete(1, 10, vec![run(1)]).await;
     until_state(&agent, 1, AllocState::Running).await;
 }
 
 #[tokio::test]
-async fn servers_of_another_cluster_are_not_followed_unless_they_were_ours() {
-    let mut stage = stage().await;
-    let (peer, _) = stage.server.registered(1, 10).await;
+async fn other_cluster_is_rejected_unless_restored_from_ours() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
     drop(peer);
 
-    let (mut peer, _) = stage.server.session().await;
+    let (mut peer, _) = fixture.server.session().await;
     peer.register(88, 66, 9, 900).await;
-    let end = within(peer.up.message(), "the end of the session").await;
-    assert!(!matches!(end, Ok(Some(_))), "it goes on: {end:?}");
+    let end = with_timeout(peer.up.message(), "the end of the session").await;
+    assert!(!matches!(end, Ok(Some(_))), "the session continues: {end:?}");
 
-    let (peer, register) = stage.server.session().await;
-    assert_eq!(register.held.len(), 1, "what runs goes on");
+    let (peer, register) = fixture.server.session().await;
+    assert_eq!(register.allocs.len(), 1, "the allocation keeps running");
     peer.register(88, CLUSTER, 2, 3).await;
-    let position = at(88, 2, 3);
+    let position = position(88, 2, 3);
     let assignments = vec![stop(1)];
-    peer.say(Down::Complete(v1::CompleteSet { position, assignments, released: vec![], more: false })).await;
-    until_state(&stage.agent, 1, AllocState::Stopped).await;
+    peer.send(Down::Complete(v1::CompleteSet { position, assignments, released: vec![], more: false })).await;
+    until_state(&fixture.agent, 1, AllocState::Stopped).await;
 }
 
 #[tokio::test]
-async fn logs_come_on_a_connection_of_their_own() {
-    let mut stage = stage().await;
-    let (peer, _) = stage.server.registered(1, 10).await;
+async fn logs_use_separate_connection() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
-    let folder = stage.dir.path().join("allocs").join(AllocId(1).to_string()).join("logs");
-    std::fs::write(folder.join("web.stdout.0"), "one\ntwo\nthree\n").expect("it is written");
-    let ask =
+    until_state(&fixture.agent, 1, AllocState::Running).await;
+    let log_dir = fixture.dir.path().join("allocs").join(AllocId(1).to_string()).join("logs");
+    std::fs::write(log_dir.join("web.stdout.0"), "one\ntwo\nthree\n").expect("write file");
+    let request =
         v1::OpenLogs { ticket: 42, alloc_id: 1, task: "web".into(), tail: Some(2), ..Default::default() };
-    peer.say(Down::OpenLogs(ask.clone())).await;
-    assert_eq!(read_logs(&mut stage.server).await, (42, "two\nthree\n".into(), String::new()));
+    peer.send(Down::OpenLogs(request.clone())).await;
+    assert_eq!(read_logs(&mut fixture.server).await, (42, "two\nthree\n".into(), String::new()));
 
-    peer.say(Down::OpenLogs(v1::OpenLogs { task: "nope".into(), ..ask.clone() })).await;
-    let (_, _, error) = read_logs(&mut stage.server).await;
+    peer.send(Down::OpenLogs(v1::OpenLogs { task: "nope".into(), ..request.clone() })).await;
+    let (_, _, error) = read_logs(&mut fixture.server).await;
     assert!(error.contains("no task `nope`"), "{error}");
 
-    // Followed: what is written later comes too, until the allocation has ended.
-    peer.say(Down::OpenLogs(v1::OpenLogs { follow: true, tail: None, ..ask })).await;
-    let mut stream = within(stage.server.logs.recv(), "a log").await.expect("the server lives");
+    // With `follow`, later output is sent too, until the allocation is terminal.
+    peer.send(Down::OpenLogs(v1::OpenLogs { follow: true, tail: None, ..request })).await;
+    let mut stream = with_timeout(fixture.server.logs.recv(), "a log").await.expect("server is running");
     let mut text = String::new();
     while !text.ends_with("three\n") {
-        let message = within(stream.message(), "what there is").await.expect("it goes on").expect("more");
+        let message = with_timeout(stream.message(), "existing output")
+            .await
+            .expect("stream is healthy")
+            .expect("another message");
         text += &String::from_utf8_lossy(&message.data);
     }
-    std::fs::write(folder.join("web.stdout.1"), "four\n").expect("it is written");
+    std::fs::write(log_dir.join("web.stdout.1"), "four\n").expect("write file");
     peer.complete(1, 11, vec![stop(1)]).await;
-    while let Some(message) = within(stream.message(), "the rest").await.expect("it goes on") {
+    while let Some(message) =
+        with_timeout(stream.message(), "remaining output").await.expect("stream is healthy")
+    {
         text += &String::from_utf8_lossy(&message.data);
     }
     assert_eq!(text, "one\ntwo\nthree\nfour\n");
 }
 
 async fn read_logs(server: &mut Server) -> (u64, String, String) {
-    let mut stream = within(server.logs.recv(), "a log").await.expect("the server lives");
+    let mut stream = with_timeout(server.logs.recv(), "a log").await.expect("server is running");
     let (mut ticket, mut text, mut error) = (0, String::new(), String::new());
-    while let Some(message) = within(stream.message(), "the log").await.expect("it goes on") {
+    while let Some(message) = with_timeout(stream.message(), "the log").await.expect("stream is healthy") {
         ticket = ticket.max(message.ticket);
         text += &String::from_utf8_lossy(&message.data);
         error += &message.error;
@@ -329,33 +343,33 @@ async fn read_logs(server: &mut Server) -> (u64, String, String) {
 }
 
 #[tokio::test]
-async fn an_agent_without_servers_keeps_what_it_has_and_a_new_one_finds_them() {
-    let mut stage = stage().await;
-    let (peer, _) = stage.server.registered(1, 10).await;
+async fn restarted_agent_registers_its_running_allocations() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(1, 10).await;
     peer.complete(1, 10, vec![run(1)]).await;
-    until_state(&stage.agent, 1, AllocState::Running).await;
-    stage.agent.stop().await;
+    until_state(&fixture.agent, 1, AllocState::Running).await;
+    fixture.agent.stop().await;
     drop(peer);
-    let again = agent(&stage.dir, &stage.mock, &[&stage.server]).await;
-    let (_peer, register) = stage.server.session().await;
-    assert_eq!(register.held.len(), 1);
-    assert_eq!(register.position, at(CLUSTER, 1, 10));
-    until_state(&again, 1, AllocState::Running).await;
-    assert_eq!(stage.mock.starts().len(), 1, "nothing was started again");
+    let restarted = agent(&fixture.dir, &fixture.mock, &[&fixture.server]).await;
+    let (_peer, register) = fixture.server.session().await;
+    assert_eq!(register.allocs.len(), 1);
+    assert_eq!(register.position, position(CLUSTER, 1, 10));
+    until_state(&restarted, 1, AllocState::Running).await;
+    assert_eq!(fixture.mock.starts().len(), 1, "no task was restarted");
 }
 
 #[test]
-fn a_server_that_says_nothing_is_given_up_while_the_next_one_still_waits_for_this_node() {
-    let Pace { patience, .. } = Pace::of(1000, 4000);
-    let mut route = Route::new(vec!["a".into(), "b".into()]);
-    route.succeeded("a", patience);
-    route.silent("a");
-    // Two of five may be gone, and be the first that are asked.
-    let pause = route.pause(u64::MAX) + route.head_start() * 2;
+fn silent_server_times_out_before_new_leader_loses_node() {
+    let Timing { timeout, .. } = Timing::new(1000, 4000);
+    let mut selector = ServerSelector::new(vec!["a".into(), "b".into()]);
+    selector.succeeded("a", timeout);
+    selector.timed_out("a");
+    // Two of five servers may be down and be dialed first.
+    let backoff = selector.backoff(u64::MAX) + selector.head_start() * 2;
     let election = Duration::from_millis(600);
-    let leaves = (Duration::from_millis(4000) + election).checked_sub(patience + pause);
+    let margin = (Duration::from_millis(4000) + election).checked_sub(timeout + backoff);
     assert!(
-        leaves.is_some_and(|left| left >= Duration::from_millis(500)),
-        "time to be redirected and to register: {leaves:?}"
+        margin.is_some_and(|left| left >= Duration::from_millis(500)),
+        "time to be redirected and to register: {margin:?}"
     );
 }

@@ -1,4 +1,4 @@
-//! A server that says what a test tells it to, and shows it what the agent says.
+//! A scripted server that lets a test send messages to the agent and inspect its replies.
 
 use std::net::SocketAddr;
 
@@ -8,9 +8,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{CLUSTER, Down, ServerMessage, Up, at, v1, within};
+use super::{CLUSTER, Down, ServerMessage, Up, position, v1, with_timeout};
 
-/// One session as the server sees it.
+/// The server's side of one session.
 pub(super) struct Peer {
     pub(super) token: Option<String>,
     pub(super) up: Streaming<AgentMessage>,
@@ -23,7 +23,7 @@ struct Scripted {
     execs: mpsc::Sender<ExecPeer>,
 }
 
-/// A command as the server sees it: what comes from it, and what goes to it.
+/// The server's side of an exec stream: the command's output and its input.
 pub(super) type ExecPeer = (Streaming<v1::ExecUp>, mpsc::Sender<Result<v1::ExecInput, Status>>);
 
 #[tonic::async_trait]
@@ -47,7 +47,7 @@ impl Service for Scripted {
     async fn logs(&self, request: Request<Streaming<LogsUp>>) -> Result<Response<Self::LogsStream>, Status> {
         self.logs.send(request.into_inner()).await.map_err(|_| Status::unavailable("the test is over"))?;
         let (open, stream) = mpsc::channel(1);
-        // Kept open until the agent has sent everything.
+        // Keep the stream open until the agent has sent everything.
         tokio::spawn(async move { open.closed().await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -73,7 +73,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) async fn new() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("it has one");
+        let address = listener.local_addr().expect("listener has an address");
         let (sessions, accepted) = mpsc::channel(16);
         let (logs, log_streams) = mpsc::channel(16);
         let (execs, exec_streams) = mpsc::channel(64);
@@ -87,64 +87,74 @@ impl Server {
     }
 
     pub(super) async fn session(&mut self) -> (Peer, v1::Register) {
-        let mut peer = within(self.sessions.recv(), "a session").await.expect("the server lives");
-        peer.say(Down::Hello(v1::Hello { revision: 11 })).await;
+        let mut peer = with_timeout(self.sessions.recv(), "a session").await.expect("server is running");
+        peer.send(Down::Hello(v1::Hello { revision: 11 })).await;
         match peer.next("a registration").await {
             Up::Register(register) => (peer, register),
             other => panic!("the first message is {other:?}"),
         }
     }
 
-    /// Accepts a session and registers it at this position.
-    pub(super) async fn registered(&mut self, reign: u64, revision: u64) -> (Peer, v1::Register) {
+    /// Accepts a session and registers the agent at this position.
+    pub(super) async fn registered(&mut self, leader_epoch: u64, revision: u64) -> (Peer, v1::Register) {
         let (peer, register) = self.session().await;
-        peer.register(CLUSTER, 0, reign, revision).await;
+        peer.register(CLUSTER, 0, leader_epoch, revision).await;
         (peer, register)
     }
 }
 
 impl Peer {
-    pub(super) async fn next(&mut self, what: &str) -> Up {
+    pub(super) async fn next(&mut self, description: &str) -> Up {
         loop {
-            let message = within(self.up.message(), what).await.expect("the agent speaks");
-            match message.expect("the agent goes on speaking").kind.expect("it says something") {
-                Up::Heartbeat(_) if what != "a heartbeat" => {}
-                Up::Neighbours(_) => {}
+            let message = with_timeout(self.up.message(), description).await.expect("stream is healthy");
+            match message.expect("stream is open").kind.expect("kind is set") {
+                Up::Heartbeat(_) if description != "a heartbeat" => {}
+                Up::Monitored(_) => {}
                 kind => return kind,
             }
         }
     }
 
-    pub(super) async fn say(&self, kind: Down) {
-        self.down.send(Ok(ServerMessage { kind: Some(kind) })).await.expect("the agent listens");
+    pub(super) async fn send(&self, kind: Down) {
+        self.down.send(Ok(ServerMessage { kind: Some(kind) })).await.expect("agent is connected");
     }
 
-    pub(super) async fn register(&self, cluster: u64, previous_incarnation: u64, reign: u64, revision: u64) {
-        self.say(Down::Registered(v1::Registered {
-            position: at(cluster, reign, revision),
-            previous_incarnation,
+    pub(super) async fn register(
+        &self,
+        cluster: u64,
+        previous_cluster_epoch: u64,
+        leader_epoch: u64,
+        revision: u64,
+    ) {
+        self.send(Down::Registered(v1::Registered {
+            position: position(cluster, leader_epoch, revision),
+            previous_cluster_epoch,
             heartbeat_ms: 50,
             node_timeout_ms: 30_000,
         }))
         .await;
     }
 
-    pub(super) async fn complete(&self, reign: u64, revision: u64, assignments: Vec<v1::Assignment>) {
-        let position = at(CLUSTER, reign, revision);
-        self.say(Down::Complete(v1::CompleteSet { position, assignments, released: vec![], more: false }))
+    pub(super) async fn complete(&self, leader_epoch: u64, revision: u64, assignments: Vec<v1::Assignment>) {
+        let position = position(CLUSTER, leader_epoch, revision);
+        self.send(Down::Complete(v1::CompleteSet { position, assignments, released: vec![], more: false }))
             .await;
     }
 
     pub(super) async fn increment(&self, base: u64, revision: u64, assignments: Vec<v1::Assignment>) {
-        let position = at(CLUSTER, 1, revision);
-        self.say(Down::Increment(v1::Increment { position, base, assignments, released: vec![] })).await;
+        let position = position(CLUSTER, 1, revision);
+        self.send(Down::Increment(v1::Increment { position, base, assignments, released: vec![] })).await;
     }
 
-    /// Reads statuses, without acknowledging them, until one holds.
-    pub(super) async fn status(&mut self, what: &str, holds: impl Fn(&v1::AllocStatus) -> bool) -> u64 {
+    /// Reads statuses without acknowledging them until one matches. Returns its batch number.
+    pub(super) async fn status(
+        &mut self,
+        description: &str,
+        predicate: impl Fn(&v1::AllocStatus) -> bool,
+    ) -> u64 {
         loop {
-            if let Up::Status(batch) = self.next(what).await
-                && batch.statuses.iter().any(&holds)
+            if let Up::Status(batch) = self.next(description).await
+                && batch.statuses.iter().any(&predicate)
             {
                 return batch.batch;
             }

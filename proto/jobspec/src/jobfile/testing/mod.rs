@@ -1,7 +1,7 @@
-//! Random jobs that a job file can describe.
+//! Proptest strategies for random jobs that a job file can express.
 
-mod services; // what their groups offer
-mod templates; // files that their nodes make
+mod services;
+mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,18 +19,18 @@ use proto::model::{
 use templates::templates;
 
 use crate::validate::rules::{
-    ATTEMPTS_MOST, INTERVAL_LEAST, LOG_FILE_LEAST, MEMORY_LIMIT_LEAST, PIDS_MOST, RLIMIT_MOST, SIGNAL_MAX,
-    is_fact, overlap,
+    MAX_ATTEMPTS, MAX_PIDS, MAX_RLIMIT, MIN_LOG_FILE_BYTES, MIN_MEMORY_LIMIT, MIN_RESTART_INTERVAL,
+    SIGNAL_MAX, is_reserved_env, overlap,
 };
 
-/// Texts that YAML readers like to take for something else.
+/// Strings that YAML parsers tend to read as another type or as syntax.
 const HOSTILE: [&str; 34] = [
     "", " ", "~", "null", "Null", "true", "yes", "no", "0x1", "1e3", "1.10", "-1", "0o7", ".inf", ".nan",
     "a: b", "a #b", "#", "- a", "-", "? a", "*a", "&a", "!a", "{}", "[]", "%a", "@a", "`", "|", ">", "'",
     "\"", "---",
 ];
 
-/// Any text without NUL and `$`: the whole of Unicode, control characters, what YAML treats specially, several lines.
+/// Any string without NUL or `$`, including Unicode, control characters, YAML syntax and multiple lines.
 pub(crate) fn text() -> impl Strategy<Value = String> {
     let clean = |text: String| text.replace(['\0', '$'], "x");
     prop_oneof![
@@ -51,11 +51,11 @@ fn name() -> impl Strategy<Value = String> {
 }
 
 fn key() -> impl Strategy<Value = String> {
-    "[A-Za-z_][A-Za-z0-9_.-]{0,20}".prop_filter("set by minijob", |name| !is_fact(name))
+    "[A-Za-z_][A-Za-z0-9_.-]{0,20}".prop_filter("reserved by minijob", |name| !is_reserved_env(name))
 }
 
-fn millis(least: u64, most: u64) -> impl Strategy<Value = Duration> {
-    (least..=most).prop_map(Duration::from_millis)
+fn millis(min: u64, max: u64) -> impl Strategy<Value = Duration> {
+    (min..=max).prop_map(Duration::from_millis)
 }
 
 fn backoff() -> impl Strategy<Value = Backoff> {
@@ -63,12 +63,12 @@ fn backoff() -> impl Strategy<Value = Backoff> {
 }
 
 fn attempts() -> impl Strategy<Value = Option<u32>> {
-    option::of(0..=ATTEMPTS_MOST as u32)
+    option::of(0..=MAX_ATTEMPTS as u32)
 }
 
 fn restart() -> impl Strategy<Value = Restart> {
     let interval = prop_oneof![
-        millis(INTERVAL_LEAST.as_millis() as u64, 1 << 30).prop_map(Interval::Window),
+        millis(MIN_RESTART_INTERVAL.as_millis() as u64, 1 << 30).prop_map(Interval::Window),
         Just(Interval::Forever)
     ];
     let on_exhausted = prop_oneof![Just(OnExhausted::Move), Just(OnExhausted::Stay), Just(OnExhausted::Fail)];
@@ -85,7 +85,7 @@ fn restart() -> impl Strategy<Value = Restart> {
             on_exhausted,
             on,
         })
-        .prop_filter("waits for ever", |restart| {
+        .prop_filter("`stay` needs a finite interval", |restart| {
             restart.attempts.is_none()
                 || restart.interval != Interval::Forever
                 || restart.on_exhausted != OnExhausted::Stay
@@ -98,7 +98,7 @@ fn reschedule() -> impl Strategy<Value = Reschedule> {
     )
 }
 
-/// What runs, its arguments, its user and where it starts.
+/// A program with its arguments, user and working directory.
 fn program() -> impl Strategy<Value = (Program, Vec<String>, Option<String>, Option<String>)> {
     let path = || text().prop_map(|text| format!("/{}", text.replace(char::is_whitespace, "_")));
     let command = prop_oneof![name(), path()].prop_map(Program::Command);
@@ -122,7 +122,8 @@ fn healthcheck() -> BoxedStrategy<Healthcheck> {
         .boxed()
 }
 
-/// Containers with settings of every kind: each list and text holds one of a few right values.
+/// Containers with every kind of setting. Each list or string setting is either unset or has one valid sample
+/// value.
 fn container() -> BoxedStrategy<Container> {
     const LISTS: [(&str, &str); 11] = [
         ("aliases", "my_db.local"),
@@ -178,7 +179,7 @@ fn container() -> BoxedStrategy<Container> {
                     let known = LISTS.iter().find(|(name, _)| *name == key);
                     list.extend(known.filter(|_| next()).map(|(_, value)| (*value).to_owned()));
                 }
-                for (key, text) in container.texts_mut() {
+                for (key, text) in container.strings_mut() {
                     let known = TEXTS.iter().find(|(name, _)| *name == key);
                     *text = known.filter(|_| next()).map(|(_, value)| (*value).to_owned());
                 }
@@ -186,12 +187,13 @@ fn container() -> BoxedStrategy<Container> {
                 container
             },
         )
-        // Whole it would be larger than a thread's stack has room for.
+        // Box the strategy, because its value tree would overflow the thread's stack.
         .boxed()
 }
 
-/// Leaves out ports of which a file would have to say who listens on them, and has containers listen elsewhere inside.
-fn heard(mut group: Group) -> Group {
+/// Removes ports without an unambiguous listener, and adds a port mapping to those that a container
+/// publishes.
+fn with_valid_ports(mut group: Group) -> Group {
     let ports = std::mem::take(&mut group.ports);
     for (name, mut port) in ports {
         group.ports.insert(name.clone(), port);
@@ -208,7 +210,7 @@ fn heard(mut group: Group) -> Group {
     group
 }
 
-/// A path below another, in components of any characters that a path may have.
+/// A relative path whose components use any valid characters.
 fn relative() -> impl Strategy<Value = String> {
     let part = prop_oneof!["[a-z0-9._-]{1,10}", "\\PC{1,8}", "[ab: #'\"-]{1,8}"];
     let plain = |part: String| {
@@ -236,10 +238,10 @@ fn file() -> impl Strategy<Value = TaskFile> {
     })
 }
 
-/// Files of which none lies in another.
+/// Files whose destinations do not overlap.
 fn files() -> impl Strategy<Value = Vec<TaskFile>> {
-    let apart = |files: &Vec<TaskFile>| overlap(files.iter().map(|file| file.to.as_str())).is_none();
-    vec(file(), 0..3).prop_filter("a file in a file", apart)
+    let disjoint = |files: &Vec<TaskFile>| overlap(files.iter().map(|file| file.to.as_str())).is_none();
+    vec(file(), 0..3).prop_filter("overlapping paths", disjoint)
 }
 
 fn volume() -> impl Strategy<Value = Volume> {
@@ -261,7 +263,7 @@ fn lifecycle() -> impl Strategy<Value = Lifecycle> {
 }
 
 fn rlimit() -> impl Strategy<Value = Rlimit> {
-    (option::of(0..=RLIMIT_MOST), option::of(0..=RLIMIT_MOST)).prop_map(|(one, other)| match (one, other) {
+    (option::of(0..=MAX_RLIMIT), option::of(0..=MAX_RLIMIT)).prop_map(|(one, other)| match (one, other) {
         (Some(one), Some(other)) => Rlimit { soft: Some(one.min(other)), hard: Some(one.max(other)) },
         (one, other) => Rlimit { soft: one.or(other), hard: None },
     })
@@ -287,20 +289,20 @@ fn confinement() -> impl Strategy<Value = Confinement> {
         })
 }
 
-/// What is reserved, and limits that are none or not below it.
+/// Reservations, and limits that are either unset or at least as large.
 fn resources() -> impl Strategy<Value = (Resources, Limits)> {
     let cpu = (1u64..=4_096_000, option::of(0u64..=4_096_000))
         .prop_map(|(cpu, more)| (cpu, more.map(|more| (cpu + more).min(4_096_000))));
     let memory = (1u64..=1 << 49, option::of(0u64..=1 << 49))
-        .prop_map(|(memory, more)| (memory, more.map(|more| (memory + more).max(MEMORY_LIMIT_LEAST))));
-    (cpu, memory, option::of(1..=PIDS_MOST)).prop_map(|(cpu, memory, pids)| {
+        .prop_map(|(memory, more)| (memory, more.map(|more| (memory + more).max(MIN_MEMORY_LIMIT))));
+    (cpu, memory, option::of(1..=MAX_PIDS)).prop_map(|(cpu, memory, pids)| {
         let resources = Resources { cpu_millis: cpu.0, memory_bytes: memory.0 };
         (resources, Limits { cpu_millis: cpu.1, memory_bytes: memory.1, pids })
     })
 }
 
 fn logs() -> impl Strategy<Value = LogPolicy> {
-    let kept = (1u32..=1000, LOG_FILE_LEAST..=1 << 50, millis(0, 1 << 35));
+    let kept = (1u32..=1000, MIN_LOG_FILE_BYTES..=1 << 50, millis(0, 1 << 35));
     (kept, option::of(absolute()), any::<bool>()).prop_map(
         |((max_files, max_file_bytes, retain), file, journald)| LogPolicy {
             max_files,
@@ -393,14 +395,14 @@ fn placement() -> impl Strategy<Value = Placement> {
 }
 
 fn migrate() -> impl Strategy<Value = Migrate> {
-    (1u32..=10_000, millis(0, 1 << 30), millis(1, 1 << 30)).prop_map(|(max_parallel, least, more)| Migrate {
+    (1u32..=10_000, millis(0, 1 << 30), millis(1, 1 << 30)).prop_map(|(max_parallel, min, more)| Migrate {
         max_parallel,
-        min_healthy_time: least,
-        healthy_deadline: least + more,
+        min_healthy_time: min,
+        healthy_deadline: min + more,
     })
 }
 
-/// A group whose tasks mount some of its volumes, and of which at least one is a main task.
+/// A group with at least one main task, which mounts some of the group's volumes.
 fn group(kind: JobType) -> impl Strategy<Value = Group> {
     let policies =
         (restart(), reschedule(), option::of(millis(1000, 1 << 35)), migrate(), millis(0, 1 << 30));
@@ -429,13 +431,13 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
                         }
                     }
                 }
-                let max_run = max_run.filter(|_| kind.has_an_end());
+                let max_run = max_run.filter(|_| kind.is_batch());
                 let Placement { constraints, node, .. } = placement.clone();
                 let (count, placement) = match kind.is_per_node() {
                     true => (1, Placement { constraints, node, ..Placement::default() }),
                     false => (count, placement),
                 };
-                heard(Group {
+                with_valid_ports(Group {
                     stop_after,
                     singleton: singleton && !kind.is_per_node() && count <= 1,
                     count,
@@ -453,24 +455,24 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
         )
 }
 
-/// Picks for what every group waits: groups before it in the order of names, so that there is no cycle, and other jobs.
+/// Adds dependencies on other jobs and on groups that sort earlier by name, so that there is no cycle.
 fn with_dependencies(
     mut job: Job,
     picks: &[(sample::Index, sample::Index, Condition, Option<String>)],
 ) -> Job {
     let names: Vec<String> = job.groups.keys().cloned().collect();
-    for (who, other, condition, of_job) in picks {
-        let (who, other) = (who.index(names.len()), other.index(names.len() + 1));
+    for (index, other, condition, of_job) in picks {
+        let (index, other) = (index.index(names.len()), other.index(names.len() + 1));
         let of_job = of_job.clone().filter(|name| *name != job.key.name);
-        let group = names.get(other).filter(|_| of_job.is_some() || other < who).cloned();
-        let never_ends = |name: &String| !job.groups[name].kind.has_an_end();
-        let mine =
+        let group = names.get(other).filter(|_| of_job.is_some() || other < index).cloned();
+        let never_ends = |name: &String| !job.groups[name].kind.is_batch();
+        let never_completes =
             of_job.is_none() && *condition == Condition::Completed && group.as_ref().is_some_and(never_ends);
-        let condition = if mine { Condition::Healthy } else { *condition };
-        let Some(waits) = job.groups.get_mut(&names[who]) else { continue };
-        let twice = |known: &Dependency| (&known.job, &known.group) == (&of_job, &group);
-        if (group.is_some() || of_job.is_some()) && !waits.depends_on.iter().any(twice) {
-            waits.depends_on.push(Dependency { job: of_job, group, condition });
+        let condition = if never_completes { Condition::Healthy } else { *condition };
+        let Some(dependent) = job.groups.get_mut(&names[index]) else { continue };
+        let is_duplicate = |known: &Dependency| (&known.job, &known.group) == (&of_job, &group);
+        if (group.is_some() || of_job.is_some()) && !dependent.depends_on.iter().any(is_duplicate) {
+            dependent.depends_on.push(Dependency { job: of_job, group, condition });
         }
     }
     job

@@ -1,4 +1,4 @@
-//! Random services, as far as a group can offer them.
+//! Proptest strategies for random services.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::{option, sample};
-use proto::model::service::{Address, REGISTRIES, faults};
+use proto::model::service::{Address, REGISTRIES, validate};
 use proto::model::{Check, CheckRestart, Group, HttpProbe, Initial, OnDown, Probe, Service};
 
 use super::{millis, name, text};
@@ -56,11 +56,11 @@ fn meta() -> impl Strategy<Value = BTreeMap<String, String>> {
     btree_map("[a-l0-9][a-zA-Z0-9_-]{0,8}", "[ -~é]{0,20}", 0..3)
 }
 
-/// Gives a group services of its tasks and ports; what it cannot offer is left out.
+/// Adds random services to a group, and drops those that would be invalid.
 pub(super) fn with_services(group: impl Strategy<Value = Group>) -> impl Strategy<Value = Group> {
     let restart = (1u32..=1000, millis(0, 1 << 30)).prop_map(|(limit, grace)| CheckRestart { limit, grace });
     let checks = option::of(vec(check(), 0..3));
-    let told = (vec(text().prop_filter("a tag", |tag| !tag.is_empty()), 0..3), meta(), address());
+    let registration = (vec(text().prop_filter("a tag", |tag| !tag.is_empty()), 0..3), meta(), address());
     let shown = (sample::subsequence(REGISTRIES.to_vec(), 0..=5), any::<bool>());
     let picks = (
         any::<sample::Index>(),
@@ -68,19 +68,19 @@ pub(super) fn with_services(group: impl Strategy<Value = Group>) -> impl Strateg
         option::of(name()),
         checks,
         option::of(restart),
-        (told, shown),
+        (registration, shown),
     );
     (group, vec(picks, 0..3)).prop_map(|(mut group, picks)| {
-        for (port, task, name, checks, check_restart, (told, (registries, stays))) in picks {
-            let (tags, meta, address) = told;
-            let announce_in = registries.into_iter().map(str::to_owned).collect();
-            let on_down = if stays { OnDown::Critical } else { OnDown::Remove };
+        for (port, task, name, checks, check_restart, (registration, (registries, is_critical))) in picks {
+            let (tags, meta, address) = registration;
+            let register_in = registries.into_iter().map(str::to_owned).collect();
+            let on_down = if is_critical { OnDown::Critical } else { OnDown::Remove };
             let port = group.ports.keys().nth(port.index(group.ports.len() + 1)).cloned();
             let task = group.tasks.keys().nth(task.index(group.tasks.len())).cloned().unwrap_or_default();
-            let checks = checks.unwrap_or_else(|| group.usual_checks(port.as_deref()));
-            let told = Service { tags, meta, address, announce_in, on_down, ..Service::of(task) };
-            group.services.push(Service { name, port, checks, check_restart, ..told });
-            if !faults(&group).is_empty() {
+            let checks = checks.unwrap_or_else(|| group.default_checks(port.as_deref()));
+            let registration = Service { tags, meta, address, register_in, on_down, ..Service::new(task) };
+            group.services.push(Service { name, port, checks, check_restart, ..registration });
+            if !validate(&group).is_empty() {
                 group.services.pop();
             }
         }

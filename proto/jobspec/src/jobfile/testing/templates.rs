@@ -1,4 +1,4 @@
-//! Random templates that can be rendered.
+//! Proptest strategies for valid templates.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -28,12 +28,12 @@ pub(super) fn templates() -> impl Strategy<Value = Vec<Template>> {
         (sample::select(SOURCES.to_vec()), "[a-z:#' ]{0,9}").prop_map(|(one, other)| format!("{one}{other}"));
     let one = (source, 0u32..=0o777, on_change, times);
     vec(one, 0..3).prop_map(|list| {
-        let template = |(number, (source, mode, on_change, (quiet, splay)))| Template {
+        let template = |(number, (source, mode, on_change, (debounce, splay)))| Template {
             to: format!("rendered/{number}.conf"),
             source,
             mode,
             on_change,
-            quiet,
+            debounce,
             splay,
         };
         list.into_iter().enumerate().map(template).collect()

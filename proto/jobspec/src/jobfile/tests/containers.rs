@@ -1,4 +1,4 @@
-//! A container is a task, and says where it differs.
+//! Tests of container tasks.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use proto::model::{Container, Healthcheck, Job, Network, Port, Protocol, Pull, R
 use super::super::{brief, explain, parse};
 
 fn job(text: &str) -> Job {
-    parse("job.yml", text).unwrap_or_else(|faults| panic!("{text}\n{faults}")).remove(0)
+    parse("job.yml", text).unwrap_or_else(|errors| panic!("{text}\n{errors}")).remove(0)
 }
 
 #[test]
-fn what_is_left_out_is_the_images() {
+fn omitted_settings_default_to_the_image() {
     let job = job("name: web\nimage: nginx:1.25\n");
     let task = &job.groups["web"].tasks["web"];
-    assert_eq!(**task, Task::of_container(Container::new("nginx:1.25")));
+    assert_eq!(**task, Task::from_container(Container::new("nginx:1.25")));
     assert_eq!((task.stop_signal, task.command()), (Task::STOP_SIGNAL_OF_IMAGE, None));
     assert_eq!(brief(&job), "name: web\nimage: nginx:1.25\n");
-    assert_eq!(explain(&job).matches("that of the image").count(), 5, "{}", explain(&job));
+    assert_eq!(explain(&job).matches("from the image").count(), 5, "{}", explain(&job));
 }
 
 #[test]
-fn what_the_engine_is_told_arrives() {
+fn docker_settings_are_parsed() {
     let job = job("
 name: shop
 volumes: {data: {docker: shop_data}}
@@ -52,7 +52,7 @@ docker:
         (task.args.len(), task.user.as_deref(), task.workdir.as_deref()),
         (2, Some("1000:1000"), Some("/srv"))
     );
-    let container = task.container().expect("it is one");
+    let container = task.container().expect("a container task");
     assert_eq!((container.network, container.pull, container.init), (Network::Shared, Pull::Always, false));
     assert_eq!(
         (container.cap_add.as_slice(), container.shm_bytes),
@@ -68,7 +68,7 @@ docker:
 }
 
 #[test]
-fn a_port_is_that_of_who_names_it_else_of_the_only_main_task() {
+fn port_listener_is_explicit_or_the_only_main_task() {
     let listener = |more: &str| {
         let text = format!("name: a\nports: {{http: {{}}}}\ntasks:\n{more}");
         job(&text).groups["a"].listener("http").map(str::to_owned)
@@ -79,11 +79,15 @@ fn a_port_is_that_of_who_names_it_else_of_the_only_main_task() {
         Some("web".into())
     );
     assert_eq!(listener("  web: {image: a}\n  db: {image: a, docker: {ports: [http]}}\n"), Some("db".into()));
-    assert_eq!(listener("  web: {image: a}\n  db: {command: b}\n"), None, "the process listens, or nobody");
+    assert_eq!(
+        listener("  web: {image: a}\n  db: {command: b}\n"),
+        None,
+        "no container is assumed to listen next to a process"
+    );
     let shared = "docker: {network: shared}";
     assert_eq!(
         listener(&format!("  web: {{image: a, {shared}}}\n  db: {{image: a, {shared}}}\n")),
         Some("db".into()),
-        "they have one address"
+        "the containers share one address"
     );
 }

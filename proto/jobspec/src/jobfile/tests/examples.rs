@@ -1,4 +1,4 @@
-//! What we show to people works as it is shown.
+//! Checks that the examples, the manual's snippets and the JSON schema agree with the parser.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use proptest::test_runner::{Config as ProptestConfig, TestRunner};
 use proto::model::Job;
 
 use super::super::{brief, explain, keys, parse, read as read_jobs, schema};
-use crate::yaml::{Files, Given};
+use crate::yaml::{FileSource, Inputs};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -16,46 +16,47 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("the folder is there");
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).expect("the directory exists");
     let paths = entries.map(|entry| entry.expect("can be read").path());
     paths.filter(|path| path.extension().is_some_and(|end| end == "yml")).collect()
 }
 
-/// Reads what is on disk.
+/// Reads referenced files from disk.
 struct Disk;
 
-impl Files for Disk {
+impl FileSource for Disk {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         std::fs::read(path).map(Some).map_err(|error| error.to_string())
     }
 }
 
-/// Has every file that a snippet may name.
-struct Anything;
+/// Returns the same content for every path.
+struct StubFiles;
 
-impl Files for Anything {
+impl FileSource for StubFiles {
     fn read(&self, _: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
         Ok(Some(b"NAME=value\n".to_vec()))
     }
 }
 
-/// Reads a snippet, which may name files, and variables without a value.
+/// Parses a snippet of the manual, which may reference files and the required variable `replicas`.
 fn snippet_jobs(text: &str) -> Vec<Job> {
     let variables = [("replicas".to_owned(), "3".to_owned())].into();
-    let given = Given { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&Anything) };
-    read_jobs("snippet.yml", text, &given).jobs.unwrap_or_else(|faults| panic!("{text}\n{faults}"))
+    let inputs =
+        Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&StubFiles) };
+    read_jobs("snippet.yml", text, &inputs).jobs.unwrap_or_else(|errors| panic!("{text}\n{errors}"))
 }
 
 #[test]
-fn every_example_is_right_and_explains_to_itself() {
+fn examples_parse_and_round_trip() {
     let examples = files(&repository().join("examples"));
     assert!(examples.len() >= 5, "only {} examples", examples.len());
     for path in examples {
         let name = path.display().to_string();
-        let given = Given { base: path.parent(), files: Some(&Disk), ..Given::default() };
-        let jobs = read_jobs(&name, &read(&path), &given).jobs;
-        for job in jobs.unwrap_or_else(|faults| panic!("{faults}")) {
+        let inputs = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
+        let jobs = read_jobs(&name, &read(&path), &inputs).jobs;
+        for job in jobs.unwrap_or_else(|errors| panic!("{errors}")) {
             let explained = explain(&job);
             assert_eq!(
                 parse("explained.yml", &explained).as_ref().map(|jobs| &jobs[0]),
@@ -71,7 +72,7 @@ fn snippets(manual: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_snippet_of_the_manual_is_right() {
+fn manual_snippets_parse() {
     let manual = read(&repository().join("docs/job-file.md"));
     let snippets = snippets(&manual);
     assert!(snippets.len() >= 8, "only {} snippets", snippets.len());
@@ -90,20 +91,21 @@ fn the_manual_names_every_key() {
 }
 
 #[test]
-fn the_full_example_shows_every_key_that_is_acted_on() {
+fn full_example_uses_every_supported_key() {
     let full = read(&repository().join("examples/full.yml"));
-    let acted = keys::Level::ALL.iter().flat_map(|level| level.keys()).filter(|key| key.later.is_none());
-    for key in acted {
+    let supported =
+        keys::Level::ALL.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
+    for key in supported {
         assert!(full.contains(&format!("{}:", key.name)), "`{}` is not in examples/full.yml", key.name);
     }
 }
 
 #[test]
-fn files_of_docker_compose_are_refused_in_one_sentence() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/jobfile/tests/compose");
-    for path in files(&folder) {
-        let faults = parse("compose.yml", &read(&path)).expect_err("is no job file");
-        let messages: Vec<&str> = faults.0.iter().map(|fault| fault.message.as_str()).collect();
+fn compose_files_are_rejected_with_one_error() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/jobfile/tests/compose");
+    for path in files(&dir) {
+        let errors = parse("compose.yml", &read(&path)).expect_err("not a job file");
+        let messages: Vec<&str> = errors.0.iter().map(|error| error.message.as_str()).collect();
         assert_eq!(messages, ["this is a docker-compose file, not a job file"], "{}", path.display());
     }
 }
@@ -117,48 +119,48 @@ fn validator() -> jsonschema::Validator {
     jsonschema::draft202012::new(&schema()).expect("is a schema")
 }
 
-fn must_be_valid(validator: &jsonschema::Validator, name: &str, text: &str) {
+fn assert_valid(validator: &jsonschema::Validator, name: &str, text: &str) {
     for document in as_json(text) {
-        let faults: Vec<String> = validator
+        let errors: Vec<String> = validator
             .iter_errors(&document)
             .map(|error| format!("{}: {error}", error.instance_path()))
             .collect();
-        assert!(faults.is_empty(), "{name}\n{text}\n{faults:#?}");
+        assert!(errors.is_empty(), "{name}\n{text}\n{errors:#?}");
     }
 }
 
 #[test]
-fn the_schema_takes_every_example_and_what_is_explained_of_it() {
+fn schema_accepts_examples_and_their_full_form() {
     let validator = validator();
     for path in files(&repository().join("examples")) {
         let name = path.display().to_string();
         let text = read(&path);
-        must_be_valid(&validator, &name, &text);
-        let given = Given { base: path.parent(), files: Some(&Disk), ..Given::default() };
-        for job in read_jobs(&name, &text, &given).jobs.expect("is right") {
-            must_be_valid(&validator, &name, &explain(&job));
+        assert_valid(&validator, &name, &text);
+        let inputs = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
+        for job in read_jobs(&name, &text, &inputs).jobs.expect("valid") {
+            assert_valid(&validator, &name, &explain(&job));
         }
     }
     for snippet in snippets(&read(&repository().join("docs/job-file.md"))) {
-        must_be_valid(&validator, "docs/job-file.md", snippet);
+        assert_valid(&validator, "docs/job-file.md", snippet);
     }
 }
 
 #[test]
-fn the_schema_takes_whatever_can_be_explained() {
+fn schema_accepts_every_rendered_job() {
     let validator = validator();
     let mut runner = TestRunner::new(ProptestConfig::with_cases(32));
     let job = crate::jobfile::testing::job();
-    let taken = runner.run(&job, |job| {
-        must_be_valid(&validator, "explained", &explain(&job));
-        must_be_valid(&validator, "brief", &brief(&job));
+    let result = runner.run(&job, |job| {
+        assert_valid(&validator, "explained", &explain(&job));
+        assert_valid(&validator, "brief", &brief(&job));
         Ok(())
     });
-    taken.expect("is taken");
+    result.expect("the schema accepts the job");
 }
 
 #[test]
-fn the_schema_refuses_what_the_reader_refuses() {
+fn schema_rejects_what_the_parser_rejects() {
     let validator = validator();
     for text in [
         "name: a\ncomand: b\n",
@@ -184,10 +186,10 @@ fn the_schema_refuses_what_the_reader_refuses() {
 }
 
 #[test]
-fn every_key_of_the_tables_is_in_the_schema_with_its_words() {
+fn schema_describes_every_key() {
     let schema = schema();
     for &level in keys::Level::ALL {
-        // What belongs to the job is in all three forms.
+        // The `full` form has exactly the job-level keys.
         let name = if level == keys::Level::Job {
             "full"
         } else {
@@ -195,9 +197,9 @@ fn every_key_of_the_tables_is_in_the_schema_with_its_words() {
         };
         let definition = &schema["$defs"][name.trim_matches('`')]["properties"];
         for key in level.keys() {
-            let says = definition[key.name]["description"].as_str().unwrap_or_default();
+            let description = definition[key.name]["description"].as_str().unwrap_or_default();
             assert!(
-                says.ends_with(key.later.unwrap_or(key.says)) && !says.is_empty(),
+                description.ends_with(key.unsupported.unwrap_or(key.description)) && !description.is_empty(),
                 "{name}: {}",
                 key.name
             );

@@ -1,4 +1,4 @@
-//! What people write is what they get.
+//! Tests that valid job files produce the expected jobs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use proto::model::{
 use super::super::{brief, explain, parse, parse_in};
 
 fn jobs(text: &str) -> Vec<Job> {
-    parse("job.yml", text).unwrap_or_else(|faults| panic!("{text}\n{faults}"))
+    parse("job.yml", text).unwrap_or_else(|errors| panic!("{text}\n{errors}"))
 }
 
 fn job(text: &str) -> Job {
@@ -27,7 +27,7 @@ fn task(text: &str) -> Task {
 }
 
 #[test]
-fn the_three_forms_say_the_same() {
+fn three_forms_are_equivalent() {
     let short = job("name: a\ncount: 2\ncommand: b\nargs: [c]\n");
     let tasks = job("name: a\ncount: 2\ntasks: {a: {command: b, args: [c]}}\n");
     let full = job("name: a\ngroups: {a: {count: 2, tasks: {a: {command: b, args: [c]}}}}\n");
@@ -36,7 +36,7 @@ fn the_three_forms_say_the_same() {
 }
 
 #[test]
-fn what_is_left_out_is_the_default_of_the_type() {
+fn omitted_keys_use_defaults_of_job_type() {
     let service = job("name: a\ncommand: b\n");
     assert_eq!(service.key.to_string(), "a");
     assert_eq!((service.kind, service.priority), (JobType::Service, 50));
@@ -51,7 +51,7 @@ fn what_is_left_out_is_the_default_of_the_type() {
 }
 
 #[test]
-fn every_key_arrives() {
+fn basic_keys_are_parsed() {
     let job = job("
 name: full
 namespace: team-a
@@ -113,7 +113,7 @@ groups:
 }
 
 #[test]
-fn what_a_task_may_use_and_is_given_arrives() {
+fn resource_file_and_isolation_keys_are_parsed() {
     let job = job("
 name: full
 type: batch
@@ -143,7 +143,7 @@ groups:
         logs: {file: /var/log/x.log, to: journald, retain: 2h}
 ");
     let group = &job.groups["g"];
-    let volume = |source, read_only| Volume { read_only, ..Volume::of(source) };
+    let volume = |source, read_only| Volume { read_only, ..Volume::new(source) };
     assert_eq!(group.volumes["data"], volume(VolumeSource::Host("pgdata".into()), true));
     assert_eq!(group.volumes["cache"], volume(VolumeSource::Path("/var/cache/x".into()), false));
     assert_eq!(group.max_run, Some(Duration::from_secs(3600)));
@@ -183,7 +183,7 @@ groups:
 }
 
 #[test]
-fn two_paths_of_the_node_may_hold_names_and_unknown_ones_are_faults() {
+fn log_and_env_file_paths_support_interpolation() {
     let text = "name: a\ncommand: b\nmeta: {team: ops}\n\
         env_files: [{path: '/etc/${meta.team}.env', on_node: true}]\nlogs: {file: '/var/log/${alloc.index}-${env.X}.log'}\n";
     let task = task(text);
@@ -197,30 +197,30 @@ fn two_paths_of_the_node_may_hold_names_and_unknown_ones_are_faults() {
 }
 
 #[test]
-fn written_memory_is_the_limit_and_nothing_written_limits_nothing() {
-    let of = |resources: &str| {
+fn memory_is_also_the_default_memory_limit() {
+    let memory = |resources: &str| {
         let task = task(&format!("name: a\ncommand: b\nresources: {resources}\n"));
         (task.resources.memory_bytes >> 20, task.limits.memory_bytes.map(|bytes| bytes >> 20))
     };
-    assert_eq!(of("{cpu: 1}"), (32, None));
-    assert_eq!(of("{memory: 64MiB}"), (64, Some(64)));
-    assert_eq!(of("{memory: 64MiB, memory_limit: 128MiB}"), (64, Some(128)));
-    assert_eq!(of("{memory: 64MiB, memory_limit: none}"), (64, None));
-    assert_eq!(of("{memory_limit: 128MiB}"), (32, Some(128)));
-    assert_eq!(of("{memory_limit: 16MiB}"), (16, Some(16)), "never more is reserved than may be used");
+    assert_eq!(memory("{cpu: 1}"), (32, None));
+    assert_eq!(memory("{memory: 64MiB}"), (64, Some(64)));
+    assert_eq!(memory("{memory: 64MiB, memory_limit: 128MiB}"), (64, Some(128)));
+    assert_eq!(memory("{memory: 64MiB, memory_limit: none}"), (64, None));
+    assert_eq!(memory("{memory_limit: 128MiB}"), (32, Some(128)));
+    assert_eq!(memory("{memory_limit: 16MiB}"), (16, Some(16)), "the reservation never exceeds the limit");
     let cpu = task("name: a\ncommand: b\nresources: {cpu_limit: 20m}\n");
     assert_eq!((cpu.resources.cpu_millis, cpu.limits.cpu_millis), (20, Some(20)));
 }
 
 #[test]
-fn no_capabilities_are_not_those_of_the_user() {
+fn empty_capabilities_differ_from_unset() {
     assert_eq!(task("name: a\ncommand: b\ncapabilities: []\n").confinement.capabilities, Some(Vec::new()));
     assert_eq!(task("name: a\ncommand: b\ncapabilities:\n").confinement.capabilities, None);
     assert!(parse("job.yml", "name: a\ncommand: b\ncapabilities: none\n").is_err());
 }
 
 #[test]
-fn texts_stay_as_they_are_written() {
+fn scalars_keep_their_spelling() {
     let task = task(
         "name: a\ncommand: b\nargs: [1, 1.10, true, yes, 0x10, '~', -x, 2026-01-01, 1e3]\nenv: {A: no, B: 007}\n",
     );
@@ -240,7 +240,7 @@ fn signals_have_names_and_numbers() {
 }
 
 #[test]
-fn several_jobs_come_as_documents_or_as_a_list() {
+fn file_can_hold_several_jobs() {
     let names = |text: &str| jobs(text).into_iter().map(|job| job.key.name).collect::<Vec<_>>();
     assert_eq!(names("---\nname: a\ncommand: x\n---\n---\nname: b\ncommand: x\n...\n"), ["a", "b"]);
     assert_eq!(names("jobs:\n- {name: b, command: x}\n- {name: a, command: x}\n"), ["b", "a"]);
@@ -250,20 +250,20 @@ fn several_jobs_come_as_documents_or_as_a_list() {
 #[test]
 fn relative_paths_are_relative_to_the_file() {
     let text = "name: a\ncommand: ./bin/../run.sh\nworkdir: data\n";
-    let jobs = parse_in("job.yml", text, Some(Path::new("/srv/shop"))).expect("is right");
+    let jobs = parse_in("job.yml", text, Some(Path::new("/srv/shop"))).expect("valid");
     let read = &jobs[0].groups["a"].tasks["a"];
     assert_eq!(
         (read.command(), read.workdir.as_deref()),
         (Some("/srv/shop/bin/../run.sh"), Some("/srv/shop/data"))
     );
     let looked_up =
-        parse_in("job.yml", "name: a\ncommand: python3\n", Some(Path::new("/srv"))).expect("is right");
+        parse_in("job.yml", "name: a\ncommand: python3\n", Some(Path::new("/srv"))).expect("valid");
     assert_eq!(looked_up[0].groups["a"].tasks["a"].command(), Some("python3"));
     assert_eq!(task("name: a\ncommand: '/opt/my app/run it'\n").command(), Some("/opt/my app/run it"));
 }
 
 #[test]
-fn a_fence_is_read_with_its_time_and_a_singleton_without_one() {
+fn fence_is_stop_after_or_the_lease_for_singletons() {
     let group = &job("name: a\ncommand: b\ndisconnect: {stop_after: 10s}\n").groups["a"];
     assert_eq!((group.stop_after, group.singleton), (Some(Duration::from_secs(10)), false));
     let lease = Duration::from_secs(4);
@@ -271,25 +271,25 @@ fn a_fence_is_read_with_its_time_and_a_singleton_without_one() {
     let group = &job("name: a\ncommand: b\nsingleton: true\n").groups["a"];
     assert_eq!((group.stop_after, group.fence(lease)), (None, Some(lease)));
     let group = &job("name: a\ncommand: b\nsingleton: true\ndisconnect: {stop_after: 1m}\n").groups["a"];
-    assert_eq!(group.fence(lease), Some(Duration::from_secs(60)), "what is written counts");
+    assert_eq!(group.fence(lease), Some(Duration::from_secs(60)), "`stop_after` overrides the lease");
     assert_eq!(job("name: a\ncommand: b\n").groups["a"].fence(lease), None);
 }
 
 #[test]
-fn a_singleton_that_is_several_is_an_error_and_so_is_a_fence_that_cannot_be_renewed() {
-    let wrong = |text: &str| parse("job.yml", text).expect_err("is wrong").to_string();
-    let several = wrong("name: a\ncommand: b\ncount: 3\nsingleton: true\n");
+fn invalid_singleton_and_short_fence_are_rejected() {
+    let errors_of = |text: &str| parse("job.yml", text).expect_err("invalid").to_string();
+    let several = errors_of("name: a\ncommand: b\ncount: 3\nsingleton: true\n");
     assert!(
-        several.contains("job.yml:4:1: `singleton` is for one allocation, and `count` is 3"),
+        several.contains("job.yml:4:1: `singleton` allows only one allocation, but `count` is 3"),
         "{several}"
     );
-    assert!(wrong("name: a\ntype: system\ncommand: b\nsingleton: true\n").contains("once on every node"));
-    let short = wrong("name: a\ncommand: b\ndisconnect: {stop_after: 1s}\n");
+    assert!(errors_of("name: a\ntype: system\ncommand: b\nsingleton: true\n").contains("once on every node"));
+    let short = errors_of("name: a\ncommand: b\ndisconnect: {stop_after: 1s}\n");
     assert!(short.contains("3s"), "{short}");
 }
 
 #[test]
-fn a_default_that_is_spelled_out_is_accepted() {
+fn explicit_defaults_are_accepted() {
     job(
         "name: a\ncommand: b\nsingleton: false\ncritical: false\nservices: []\nvolumes: {}\nshutdown_delay: 0s\n\
          max_run: none\nlifecycle: main\nimage:\nlogs: {retain: 24h, file: none, to: none}\n\
@@ -302,84 +302,84 @@ fn a_default_that_is_spelled_out_is_accepted() {
 }
 
 #[test]
-fn a_limit_that_is_not_written_is_never_below_the_delay_that_is() {
+fn default_max_delay_is_at_least_delay() {
     let group = &job("name: a\ncommand: b\nrestart: {delay: 2m}\nreschedule: {delay: 1h}\n").groups["a"];
     assert_eq!(group.restart.max_delay, Duration::from_secs(120));
     assert_eq!(group.reschedule.max_delay, Duration::from_secs(3600));
 }
 
 #[test]
-fn anchors_line_ends_and_byte_order_marks_are_yamls_business() {
+fn anchors_crlf_and_byte_order_mark_are_supported() {
     let group = &job("name: a\ntasks:\n  b: &b {command: x, env: {A: b}}\n  c: *b\n").groups["a"];
     assert_eq!(group.tasks["b"], group.tasks["c"]);
     assert_eq!(job("\u{feff}name: a\r\ncommand: b\r\n"), job("name: a\ncommand: b\n"));
-    let faults = parse("job.yml", "\u{feff}nam: a\ncommand: b\n").expect_err("is wrong");
+    let errors = parse("job.yml", "\u{feff}nam: a\ncommand: b\n").expect_err("invalid");
     assert!(
-        faults.to_string().starts_with("job.yml:1:1: unknown key `nam`\n  | nam: a\n  | ^\n"),
-        "{faults}"
+        errors.to_string().starts_with("job.yml:1:1: unknown key `nam`\n  | nam: a\n  | ^\n"),
+        "{errors}"
     );
     assert_eq!(job("{\"name\": \"a\", \"command\": \"b\"}"), job("name: a\ncommand: b\n"));
 }
 
 #[test]
-fn a_job_too_large_to_be_stored_is_refused() {
+fn oversized_job_and_file_are_rejected() {
     let text = format!("name: a\ncommand: b\nargs: [{}]\n", "x".repeat(crate::validate::JOB_STORED_BYTES));
-    let faults = parse("job.yml", &text).expect_err("is too large").to_string();
-    assert!(faults.contains("as it is stored, at most 196608"), "{faults}");
+    let errors = parse("job.yml", &text).expect_err("is too large").to_string();
+    assert!(errors.contains("bytes when encoded (limit 196608)"), "{errors}");
     let text = format!("name: a\ncommand: b\n#{}", "x".repeat(crate::yaml::JOB_FILE_BYTES));
-    let faults = parse("job.yml", &text).expect_err("is too large").to_string();
-    assert_eq!(faults, "job.yml:1:1: the file has 1048596 bytes, at most 1048576");
+    let errors = parse("job.yml", &text).expect_err("is too large").to_string();
+    assert_eq!(errors, "job.yml:1:1: the file is too large: 1048596 bytes (limit 1048576)");
 }
 
 #[test]
-fn counts_of_everything_are_limited() {
+fn collection_sizes_are_limited() {
     let many =
         |count: usize, entry: &dyn Fn(usize) -> String| (0..count).map(entry).collect::<Vec<_>>().join(", ");
     let head = "name: a\ncommand: b\n";
     let refused = [
         (
             format!("{head}args: [{}]", many(1001, &|n| n.to_string())),
-            "1001 arguments, at most 1000 for a task",
+            "too many arguments in a task: 1001 (limit 1000)",
         ),
         (
             format!("{head}env: {{{}}}", many(1001, &|n| format!("k{n}: x"))),
-            "1001 variables, at most 1000 for a task",
+            "too many environment variables in a task: 1001 (limit 1000)",
         ),
         (
             format!("{head}meta: {{{}}}", many(101, &|n| format!("k{n}: x"))),
-            "101 entries of `meta`, at most 100",
+            "too many entries in `meta`: 101 (limit 100)",
         ),
         (
             format!("{head}ports: {{{}}}", many(101, &|n| format!("k{n}: {{}}"))),
-            "101 ports, at most 100 in a group",
+            "too many ports in a group: 101 (limit 100)",
         ),
         (
             format!("name: a\ntasks: {{{}}}", many(101, &|n| format!("k{n}: {{command: b}}"))),
-            "101 tasks, at most 100",
+            "too many tasks: 101 (limit 100)",
         ),
         (
             format!(
                 "name: a\ngroups: {{{}}}",
                 many(101, &|n| format!("k{n}: {{tasks: {{t: {{command: b}}}}}}"))
             ),
-            "101 groups, at most 100",
+            "too many groups: 101 (limit 100)",
         ),
         (
             format!("jobs: [{}]", many(101, &|n| format!("{{name: a{n}, command: b}}"))),
-            "101 jobs in one file, at most 100",
+            "too many jobs in one file: 101 (limit 100)",
         ),
     ];
     for (text, message) in refused {
-        let faults = parse("job.yml", &text).expect_err(message);
-        assert_eq!(faults.0[0].message, message);
+        let errors = parse("job.yml", &text).expect_err(message);
+        assert_eq!(errors.0[0].message, message);
     }
-    let faults = parse("job.yml", &"a: b\nc: d\n---\n".repeat(100)).expect_err("is no job");
-    assert_eq!(faults.0.len(), crate::yaml::ERRORS_PER_FILE);
-    assert!(faults.to_string().ends_with("(only the first 100 errors are shown)"));
+    let errors = parse("job.yml", &"a: b\nc: d\n---\n".repeat(100)).expect_err("not a job");
+    assert_eq!(errors.0.len(), crate::yaml::ERRORS_PER_FILE);
+    assert!(errors.to_string().ends_with("(only the first 100 errors are shown)"));
 }
 
 #[test]
-fn what_goes_without_saying_is_left_out_of_the_brief_form() {
+fn brief_form_omits_defaults() {
     for text in [
         "name: a\ncommand: b\n",
         "name: a\ncount: 2\ncommand: b\nargs:\n  - c\nports:\n  admin: {static: 9000}\n  http: {}\nrestart:\n  delay: 45s\n",
@@ -396,7 +396,7 @@ fn what_goes_without_saying_is_left_out_of_the_brief_form() {
 }
 
 #[test]
-fn explaining_shows_the_full_form() {
+fn explain_renders_the_full_form() {
     let shown = explain(&job(
         "name: web\ncount: 2\ncommand: /bin/sh\nargs: [-c, \"a\\nb\\n\", ~x]\nports: {http: {}, s: {static: 80}}\nenv: {A: 1}\n",
     ));
@@ -423,7 +423,7 @@ groups:
     constraints: []
     affinities: []
     spread: []
-    # distinct: nothing
+    # distinct: not set
     # node: any
     depends_on: []
     restart:
@@ -481,21 +481,21 @@ groups:
           file: none
           to: none
         rlimits: {}
-        # nice: the agent's own
-        # oom_score_adj: the default of the kernel
-        # capabilities: those of its user
+        # nice: inherited from the agent
+        # oom_score_adj: the kernel's default
+        # capabilities: the user's default
         new_privileges: false
         isolate:
           pid: false
           ipc: false
           mount: false
           network: host
-        # restart: that of the group
+        # restart: inherited from the group
         after: []
 ";
 
 #[test]
-fn a_task_may_have_an_order_and_a_restart_of_its_own() {
+fn task_can_set_after_and_restart() {
     let text = "name: a\ntasks:\n  db: {command: db}\n  web: {command: web, after: [db, {task: job, condition: completed}]}\n  \
                 job: {command: job, restart: {on: never, on_exhausted: fail}}\n";
     let job = job(text);
@@ -507,20 +507,20 @@ fn a_task_may_have_an_order_and_a_restart_of_its_own() {
     for written in [explain(&job), crate::jobfile::brief(&job)] {
         assert_eq!(parse("x.yml", &written).as_deref(), Ok(&[job.clone()][..]), "{written}");
     }
-    let said = |text: &str| parse("x.yml", text).expect_err("wrong").to_string();
-    let round = said("name: a\ntasks:\n  b: {command: x, after: [c]}\n  c: {command: x, after: [b]}\n");
-    assert!(round.contains("x.yml:3:19: tasks wait for each other"), "{round}");
-    assert!(said("name: a\ncommand: b\nafter: [x]\n").contains("this is the only one"));
+    let errors_of = |text: &str| parse("x.yml", text).expect_err("wrong").to_string();
+    let cycle = errors_of("name: a\ntasks:\n  b: {command: x, after: [c]}\n  c: {command: x, after: [b]}\n");
+    assert!(cycle.contains("x.yml:3:19: tasks wait for each other"), "{cycle}");
+    assert!(errors_of("name: a\ncommand: b\nafter: [x]\n").contains("the group has only one task"));
 }
 
 #[test]
-fn what_a_group_waits_for_is_short_or_long() {
+fn depends_on_has_short_and_long_forms() {
     let text = |depends_on: &str| {
         format!(
             "name: a\ngroups: {{db: {{tasks: {{t: {{command: b}}}}}}, web: {{{depends_on}, tasks: {{t: {{command: b}}}}}}}}\n"
         )
     };
-    let of = |depends_on: &str| job(&text(depends_on)).groups["web"].depends_on.clone();
+    let parse_deps = |depends_on: &str| job(&text(depends_on)).groups["web"].depends_on.clone();
     let on = |job: Option<&str>, group: Option<&str>, condition| Dependency {
         job: job.map(str::to_owned),
         group: group.map(str::to_owned),
@@ -530,10 +530,14 @@ fn what_a_group_waits_for_is_short_or_long() {
     for short in
         ["depends_on: db", "depends_on: [db]", "depends_on: [{group: db}]", "depends_on: {group: db}"]
     {
-        assert_eq!(of(short), std::slice::from_ref(&db), "{short}");
+        assert_eq!(parse_deps(short), std::slice::from_ref(&db), "{short}");
     }
-    assert_eq!(of("depends_on: [{job: a, group: db}]"), [db], "a job that names itself means itself");
-    let others = of(
+    assert_eq!(
+        parse_deps("depends_on: [{job: a, group: db}]"),
+        [db],
+        "a reference to the job itself is normalized"
+    );
+    let others = parse_deps(
         "depends_on: [{job: x}, {job: x, group: y, condition: completed}, {group: db, condition: healthy}]",
     );
     let expected = [
@@ -543,6 +547,6 @@ fn what_a_group_waits_for_is_short_or_long() {
     ];
     assert_eq!(others, expected);
     for nothing in ["depends_on: []", "depends_on: {}", "depends_on: "] {
-        assert_eq!(of(nothing), [], "{nothing}");
+        assert_eq!(parse_deps(nothing), [], "{nothing}");
     }
 }

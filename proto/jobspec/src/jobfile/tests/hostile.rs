@@ -1,4 +1,4 @@
-//! No file makes the reader panic, hang or take memory; what it writes it reads back.
+//! Robustness tests: no input makes the parser panic, hang or exhaust memory, and rendered jobs round-trip.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_job_explained_reads_back_as_the_same_job(job in testing::job()) {
+    fn full_form_round_trips(job in testing::job()) {
         let text = explain(&job);
-        let read = parse("job.yml", &text).map_err(|faults| TestCaseError::fail(format!("{faults}\n{text}")))?;
+        let read = parse("job.yml", &text).map_err(|errors| TestCaseError::fail(format!("{errors}\n{text}")))?;
         prop_assert_eq!(&read, &vec![job], "{}", text);
         prop_assert_eq!(explain(&read[0]), text);
     }
 
     #[test]
-    fn a_job_said_briefly_reads_back_as_the_same_job_and_is_never_longer(job in testing::job()) {
-        // Not through `brief`, which would write in full what it cannot say briefly.
+    fn brief_form_round_trips_and_is_shorter(job in testing::job()) {
+        // Bypass `brief`, whose fallback to the full form would hide failures.
         let text = super::super::job::render_brief(&job);
-        let read = parse("job.yml", &text).map_err(|faults| TestCaseError::fail(format!("{faults}\n{text}")))?;
+        let read = parse("job.yml", &text).map_err(|errors| TestCaseError::fail(format!("{errors}\n{text}")))?;
         let full = explain(&job);
         prop_assert!(text.lines().count() < full.lines().count(), "{}", text);
         prop_assert_eq!(read, vec![job], "{}", text);
@@ -35,28 +35,28 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in any::<String>()) {
+    fn arbitrary_text_does_not_panic(text in any::<String>()) {
         let _ = parse("job.yml", &text);
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = parse("job.yml", &String::from_utf8_lossy(&bytes));
     }
 
     #[test]
-    fn no_pieces_of_yaml_make_it_panic(pieces in proptest::collection::vec(proptest::sample::select(PIECES), 0..40)) {
+    fn yaml_fragments_do_not_panic(pieces in proptest::collection::vec(proptest::sample::select(PIECES), 0..40)) {
         let text = pieces.concat();
-        for fault in parse("job.yml", &text).err().into_iter().flat_map(|faults| faults.0) {
+        for error in parse("job.yml", &text).err().into_iter().flat_map(|errors| errors.0) {
             let line = text.split(['\n', '\r']).map(|line| line.chars().count()).max().unwrap_or(0);
-            let said = format!("{}{}{}", fault.source_line, fault.message, fault.hint);
-            prop_assert!(!said.contains(|c: char| c.is_control() && c != '\t'), "{:?}", said);
-            prop_assert!(fault.line >= 1 && fault.column >= 1 && fault.column as usize <= line + 1, "{}", fault);
+            let output = format!("{}{}{}", error.source_line, error.message, error.hint);
+            prop_assert!(!output.contains(|c: char| c.is_control() && c != '\t'), "{:?}", output);
+            prop_assert!(error.line >= 1 && error.column >= 1 && error.column as usize <= line + 1, "{}", error);
         }
     }
 
     #[test]
-    fn no_mistake_in_a_right_file_makes_it_panic(edits in proptest::collection::vec(edit(), 1..6)) {
+    fn mutated_valid_file_does_not_panic(edits in proptest::collection::vec(edit(), 1..6)) {
         let mut text: Vec<char> = FULL.chars().collect();
         for (at, length, piece) in edits {
             let at = at.index(text.len() + 1);
@@ -129,7 +129,7 @@ const PIECES: &[&str] = &[
     "x",
 ];
 
-/// A place, how many characters are taken out there, and what is put in.
+/// A random edit: a position, the number of characters to delete, and the text to insert.
 fn edit() -> impl Strategy<Value = (proptest::sample::Index, usize, String)> {
     let piece = prop_oneof![
         Just(String::new()),
@@ -141,7 +141,7 @@ fn edit() -> impl Strategy<Value = (proptest::sample::Index, usize, String)> {
 }
 
 #[test]
-fn what_is_said_about_a_file_cannot_control_a_terminal() {
+fn errors_contain_no_control_characters() {
     for text in [
         "a: *b\u{1b}[2J",
         "command: \"a\\e[2J b\"",
@@ -149,23 +149,23 @@ fn what_is_said_about_a_file_cannot_control_a_terminal() {
         "\"a\\nb\\u009b\": 1",
         "a: \u{9b}",
     ] {
-        let faults = parse("job.yml", &format!("name: a\n{text}\n")).expect_err("is wrong");
-        let said = faults.to_string();
-        assert!(!said.contains(|c: char| c.is_control() && c != '\n'), "{said:?}");
+        let errors = parse("job.yml", &format!("name: a\n{text}\n")).expect_err("invalid");
+        let output = errors.to_string();
+        assert!(!output.contains(|c: char| c.is_control() && c != '\n'), "{output:?}");
     }
 }
 
-/// The promise is a second of the shipped program. A debug build, and a slow machine, execute much more for the same: there what a
-/// hostile file costs is compared with an honest one of the same size, which finds what grows faster than the file.
+/// A release build must parse any file within one second. A debug build is much slower, so it compares each
+/// hostile file with an ordinary file of the same size, which detects superlinear cost.
 #[test]
-fn files_of_a_mebibyte_are_read_or_refused_within_a_second() {
+fn largest_files_are_parsed_within_a_second() {
     let most = crate::yaml::JOB_FILE_BYTES;
     let repeated = |part: &str| part.repeat(most / part.len());
-    let honest = format!("name: a\ncommand: b\nargs:\n{}", repeated("- abc\n").split_at(most - 98).0);
-    let begun = thread_cpu_time();
-    parse("job.yml", &honest).expect_err("has too many arguments");
-    let usual = thread_cpu_time().saturating_sub(begun);
-    let promised = if cfg!(debug_assertions) { usual * 5 } else { Duration::from_secs(1) };
+    let ordinary = format!("name: a\ncommand: b\nargs:\n{}", repeated("- abc\n").split_at(most - 98).0);
+    let start = thread_cpu_time();
+    parse("job.yml", &ordinary).expect_err("has too many arguments");
+    let baseline = thread_cpu_time().saturating_sub(start);
+    let limit = if cfg!(debug_assertions) { baseline * 5 } else { Duration::from_secs(1) };
     let files = [
         repeated("["),
         repeated("{"),
@@ -202,19 +202,19 @@ fn files_of_a_mebibyte_are_read_or_refused_within_a_second() {
         format!("name: a\ncommand: {}", repeated("/x -").split_at(most - 100).0),
     ];
     for text in files {
-        let begun = thread_cpu_time();
-        let faults = parse("job.yml", &text).expect_err("is no job");
-        let shown = faults.to_string();
-        let took = thread_cpu_time().saturating_sub(begun);
+        let start = thread_cpu_time();
+        let errors = parse("job.yml", &text).expect_err("not a job");
+        let shown = errors.to_string();
+        let took = thread_cpu_time().saturating_sub(start);
         let head: String = text.chars().take(20).collect();
-        assert!(took < promised, "{head:?} took {took:?}, an honest file {usual:?}");
+        assert!(took < limit, "{head:?} took {took:?}, an ordinary file took {baseline:?}");
         assert!(shown.len() < 100_000, "{head:?}: {} bytes of errors", shown.len());
     }
 }
 
-/// Found by fuzzing: a variable that is not closed takes the next one for a part of its name.
+/// Found by fuzzing: an unclosed reference consumes the next one as part of its name.
 #[test]
-fn variables_within_one_another_are_a_fault_and_no_panic() {
+fn nested_variable_references_are_errors() {
     for value in [
         "${var.a: ${var.tag} b",
         "${var.${var.tag}}",
@@ -222,7 +222,7 @@ fn variables_within_one_another_are_a_fault_and_no_panic() {
         "$${var.${var.tag} ${var.tag}${var.x",
     ] {
         let text = format!("name: a\nvariables: {{tag: {{default: x}}}}\ncommand: b\nargs: ['{value}']\n");
-        let faults = parse("job.yml", &text).expect_err(value);
-        assert!(faults.0.iter().any(|fault| fault.line == 4), "{value}: {faults}");
+        let errors = parse("job.yml", &text).expect_err(value);
+        assert!(errors.0.iter().any(|error| error.line == 4), "{value}: {errors}");
     }
 }

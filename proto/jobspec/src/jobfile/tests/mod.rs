@@ -1,9 +1,10 @@
-//! Promises of the whole: what people wrote is what they get, and nothing they write can harm.
+//! Tests of the whole parser: valid files produce the expected jobs, and no input causes a panic or excessive
+//! resource use.
 
 mod containers;
 mod errors;
 mod examples;
 mod forms;
-mod given;
 mod hostile;
+mod inputs;
 mod services;

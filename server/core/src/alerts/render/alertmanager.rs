@@ -6,30 +6,33 @@ use proto::model::{Action, Alert, Message, Severity};
 use proto::time::Timestamp;
 use serde_json::{Value, json};
 
-/// What is not told again ends there after this time: longer than the time between two reminders.
-const KEPT: Duration = Duration::from_secs(8 * 24 * 3600);
-/// What only tries it out is over soon.
-const TRIED_OUT: Duration = Duration::from_secs(60);
+/// How long Alertmanager keeps an alert that is not sent again. Must exceed the interval between reminders.
+const ALERT_TTL: Duration = Duration::from_secs(8 * 24 * 3600);
+/// How long Alertmanager keeps a test alert.
+const TEST_ALERT_TTL: Duration = Duration::from_secs(60);
 
-/// Says a message as the body of a request. To an Alertmanager an alert is its labels, and routes go by its severity: where that changes the one before ends.
+/// Renders a message as an Alertmanager request body.
+///
+/// Alertmanager identifies an alert by its labels, which include the severity. When the severity rises or the
+/// alert resolves, the body therefore also ends the alert under all other severities.
 #[must_use]
 pub fn alertmanager(message: &Message) -> Value {
-    let of = |alert: &Alert| {
+    let render = |alert: &Alert| {
         let ends = match message.action {
-            Action::Over => alert.ended.unwrap_or(message.at),
-            Action::Test => message.at.plus(TRIED_OUT),
-            _ => message.at.plus(KEPT),
+            Action::Resolved => alert.ended.unwrap_or(message.at),
+            Action::Test => message.at.plus(TEST_ALERT_TTL),
+            _ => message.at.plus(ALERT_TTL),
         };
-        let present = said(alert, alert.severity, ends);
-        let changed = matches!(message.action, Action::Worse | Action::Over);
+        let present = alert_json(alert, alert.severity, ends);
+        let changed = matches!(message.action, Action::SeverityRaised | Action::Resolved);
         let others = Severity::ALL.into_iter().filter(|other| changed && *other != alert.severity);
-        let before: Vec<Value> = others.map(|other| said(alert, other, message.at)).collect();
+        let before: Vec<Value> = others.map(|other| alert_json(alert, other, message.at)).collect();
         std::iter::once(present).chain(before).collect::<Vec<_>>()
     };
-    message.alerts.iter().flat_map(of).collect()
+    message.alerts.iter().flat_map(render).collect()
 }
 
-fn said(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
+fn alert_json(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
     let mut labels = serde_json::Map::new();
     let mut label = |name: &str, text: Option<&str>| {
         if let Some(text) = text.filter(|text| !text.is_empty()) {
@@ -38,10 +41,10 @@ fn said(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
     };
     label("alertname", Some("minijob"));
     label("subject", Some(&alert.subject));
-    label("severity", Some(severity.word()));
+    label("severity", Some(severity.as_str()));
     label("namespace", alert.namespace.as_deref());
     label("job", alert.job.as_deref());
-    // A job fails on one node and then on another: that is no second alert.
+    // Job alerts have no `node` label, so a job that fails on several nodes in turn remains one alert.
     label("node", alert.node.as_deref().filter(|_| alert.job.is_none()));
     label("alert_id", Some(&alert.id.to_string()));
     json!({
@@ -49,7 +52,7 @@ fn said(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
         "annotations": {
             "summary": alert.summary,
             "description": alert.details.join("\n"),
-            "kind": alert.kind.word(),
+            "kind": alert.kind.as_str(),
             "output": alert.tail,
             "next": alert.next,
         },

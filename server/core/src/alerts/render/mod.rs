@@ -12,27 +12,34 @@ pub use slack::slack;
 pub use telegram::{buttons, telegram};
 
 use jobspec::alertfile::Alerting;
-use jobspec::notification::{Facts, facts};
+use jobspec::notification::{NotificationContext, context};
 use proto::model::{Alert, Message};
 
-/// Returns what templates may say of an alert, with the link of the file.
+/// Returns the template context for an alert, including the `link` from the alert configuration.
 #[must_use]
-pub fn facts_of(file: &Alerting, message: &Message, alert: &Alert) -> Facts {
-    let mut facts = facts(message, alert);
-    // It was tried out when the file was read.
-    let link = file.link.as_ref().and_then(|link| link.render(&facts, str::to_owned).ok());
-    facts.insert("link", link.unwrap_or_default());
-    facts
+pub fn template_context(file: &Alerting, message: &Message, alert: &Alert) -> NotificationContext {
+    let mut values = context(message, alert);
+    // The link template was validated when the configuration was parsed.
+    let link = file.link.as_ref().and_then(|link| link.render(&values, str::to_owned).ok());
+    values.insert("link", link.unwrap_or_default());
+    values
 }
 
-/// Words a message as the file says for this kind of channel, one text for each of its alerts; none: it says nothing of that, or its template cannot be
-/// rendered for these.
-fn worded(file: &Alerting, kind: &str, message: &Message, escape: fn(&str) -> String) -> Option<Vec<String>> {
-    let wording = file.templates.get(kind)?;
-    let each =
-        message.alerts.iter().map(|alert| wording.render(&facts_of(file, message, alert), escape).ok());
+/// Renders the user's template for this kind of channel, once per alert. Returns `None` if there is no such
+/// template, if rendering fails, or if all results are blank.
+fn templated(
+    file: &Alerting,
+    kind: &str,
+    message: &Message,
+    escape: fn(&str) -> String,
+) -> Option<Vec<String>> {
+    let template = file.templates.get(kind)?;
+    let each = message
+        .alerts
+        .iter()
+        .map(|alert| template.render(&template_context(file, message, alert), escape).ok());
     let texts: Vec<String> = each.collect::<Option<_>>()?;
-    // A template that says nothing of this is none for it.
+    // A template that renders only whitespace falls back to the default format.
     texts.iter().any(|text| !text.trim().is_empty()).then_some(texts)
 }
 

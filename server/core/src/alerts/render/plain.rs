@@ -6,47 +6,49 @@ use jobspec::alertfile::Alerting;
 use proto::model::{Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 
-use super::{facts_of, worded};
+use super::{template_context, templated};
 
-/// Names in a title; the rest are a number.
-const NAMED: usize = 3;
+/// Maximum number of names in a title. The remaining alerts are only counted.
+const MAX_TITLE_NAMES: usize = 3;
 
-/// What is said of an alert in one line.
+/// Returns a one-line description of an alert.
 #[must_use]
 pub fn headline(message: &Message, alert: &Alert) -> String {
-    let lasted = |until: Timestamp| rough(until.since(alert.since));
+    let duration = |until: Timestamp| format_duration(until.since(alert.since));
     let name = alert.subject.strip_prefix("job ").unwrap_or(&alert.subject);
     let name = name.strip_prefix("default/").unwrap_or(name);
     match message.action {
-        Action::Began | Action::Worse => alert.summary.clone(),
-        Action::Lasts => format!("still, for {}: {}", lasted(message.at), alert.summary),
+        Action::Firing | Action::SeverityRaised => alert.summary.clone(),
+        Action::Repeat => format!("still firing after {}: {}", duration(message.at), alert.summary),
         Action::Escalated => {
-            format!("nobody has acknowledged this for {}: {}", lasted(message.at), alert.summary)
+            format!("not acknowledged after {}: {}", duration(message.at), alert.summary)
         }
-        Action::Over => {
-            let lasted = lasted(alert.ended.unwrap_or(message.at));
+        Action::Resolved => {
+            let duration = duration(alert.ended.unwrap_or(message.at));
             match (alert.kind, alert.reason.as_str()) {
                 (AlertKind::MassLoss, _) => {
-                    format!(
-                        "what many nodes ran that were lost together is not held back any more, after {lasted}"
-                    )
+                    format!("rescheduling resumed {duration} after the loss of many nodes")
                 }
-                (AlertKind::NodeLost, "purged") => format!("{name} is forgotten; it was lost for {lasted}"),
-                (AlertKind::NodeLost, _) => format!("{name} is back after {lasted}"),
+                (AlertKind::NodeLost, "purged") => {
+                    format!("{name} was purged after being lost for {duration}")
+                }
+                (AlertKind::NodeLost, _) => format!("{name} is back after {duration}"),
                 (_, how @ ("stopped" | "complete" | "purged")) => {
-                    format!("{name} is {how}; it had failed for {lasted}")
+                    format!("{name} is {how} after failing for {duration}")
                 }
-                // Nobody has heard of it yet.
-                _ if alert.told == 0 => format!("{}; well again after {lasted}", alert.summary),
-                _ => format!("{name} is well again after {lasted}"),
+                // No notification was sent for this alert, so include its summary.
+                _ if alert.notification_count == 0 => {
+                    format!("{}; recovered after {duration}", alert.summary)
+                }
+                _ => format!("{name} recovered after {duration}"),
             }
         }
         Action::Test => alert.summary.clone(),
     }
 }
 
-/// Says how long something took, in its two largest units: `42s`, `4m 10s`, `2h 5m`, `3d 4h`.
-fn rough(time: Duration) -> String {
+/// Formats a duration in its two largest units: `42s`, `4m 10s`, `2h 5m`, `3d 4h`.
+fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs().max(1);
     let (whole, unit, rest, small) = match seconds {
         0..60 => return format!("{seconds}s"),
@@ -57,17 +59,17 @@ fn rough(time: Duration) -> String {
     if rest == 0 { format!("{whole}{unit}") } else { format!("{whole}{unit} {rest}{small}") }
 }
 
-/// What tells at a glance how much it matters.
-pub(super) const fn sign(message: &Message, alert: &Alert) -> &'static str {
+/// Returns the colored icon for an alert's severity, or green if the alert is resolved.
+pub(super) const fn icon(message: &Message, alert: &Alert) -> &'static str {
     match (message.action, alert.severity) {
-        (Action::Over, _) => "🟢",
+        (Action::Resolved, _) => "🟢",
         (_, Severity::Critical) => "🔴",
         (_, Severity::Warning) => "🟠",
         (_, Severity::Info) => "🔵",
     }
 }
 
-/// Says a message in one line.
+/// Returns a one-line title for a message: the headline of its only alert, or a list of names.
 #[must_use]
 pub fn title(message: &Message) -> String {
     if let [alert] = &message.alerts[..]
@@ -81,58 +83,58 @@ pub fn title(message: &Message) -> String {
             .clone()
             .unwrap_or_else(|| alert.subject.split_once(' ').map_or("", |(_, name)| name).to_owned())
     };
-    let names: Vec<String> = message.alerts.iter().take(NAMED).map(label).collect();
+    let names: Vec<String> = message.alerts.iter().take(MAX_TITLE_NAMES).map(label).collect();
     let all = message.alerts.len() + message.more;
     let more = if all > names.len() { format!(" and {} more", all - names.len()) } else { String::new() };
-    let what = match message.action {
-        Action::Over => "are well again",
-        Action::Lasts => "still fail",
-        Action::Escalated => "still fail, and nobody has acknowledged that",
-        _ => "fail",
+    let status = match message.action {
+        Action::Resolved => "recovered",
+        Action::Repeat => "are still failing",
+        Action::Escalated => "are still failing and have not been acknowledged",
+        _ => "are failing",
     };
-    format!("{}{more} {what}", names.join(", "))
+    format!("{}{more} {status}", names.join(", "))
 }
 
-/// Says a message in full, as the file words it or as follows from it.
+/// Renders a message as plain text, using the template for this `kind` of channel if there is one.
 #[must_use]
 pub fn plain(file: &Alerting, kind: &str, message: &Message) -> String {
-    if let Some(texts) = worded(file, kind, message, str::to_owned) {
+    if let Some(texts) = templated(file, kind, message, str::to_owned) {
         return texts.join("\n\n");
     }
     let mut out = Vec::new();
     for alert in &message.alerts {
         out.push(headline(message, alert));
-        if !matches!(message.action, Action::Over) {
+        if !matches!(message.action, Action::Resolved) {
             out.extend(alert.details.iter().map(|line| format!("  {line}")));
             out.extend(alert.tail.lines().map(|line| format!("  | {line}")));
         }
-        out.push(foot(alert));
+        out.push(footer(alert));
         out.extend(link(file, message, alert));
         out.push(String::new());
     }
-    out.extend(rest(message));
+    out.extend(omission_notes(message));
     out.join("\n")
 }
 
-/// What can be done, and the number that `alert ack` takes.
-pub(super) fn foot(alert: &Alert) -> String {
+/// Returns the suggested next command and the alert id for `alert ack`.
+pub(super) fn footer(alert: &Alert) -> String {
     let number = (alert.id > 0).then(|| format!("#{}", alert.id));
     let next = Some(alert.next.clone()).filter(|next| !next.is_empty());
     next.into_iter().chain(number).collect::<Vec<_>>().join(" · ")
 }
 
-/// Where more is to be found, as the file says.
+/// Returns the alert's link, if the alert configuration defines one.
 pub(super) fn link(file: &Alerting, message: &Message, alert: &Alert) -> Option<String> {
     file.link.as_ref()?;
-    facts_of(file, message, alert).remove("link").filter(|link| !link.is_empty())
+    template_context(file, message, alert).remove("link").filter(|link| !link.is_empty())
 }
 
-/// What a message does not name.
-pub(super) fn rest(message: &Message) -> Vec<String> {
+/// Returns lines that report the number of omitted alerts and dropped messages.
+pub(super) fn omission_notes(message: &Message) -> Vec<String> {
     let more = (message.more > 0).then(|| format!("and {} more: minijob alert list", message.more));
     let dropped = (message.dropped > 0).then(|| {
         let dropped = message.dropped;
-        format!("{dropped} messages before this one were dropped, because this channel took none: minijob alert history")
+        format!("{dropped} earlier messages were dropped because delivery to this channel was failing: minijob alert history")
     });
     more.into_iter().chain(dropped).collect()
 }

@@ -4,44 +4,45 @@ use jobspec::alertfile::Alerting;
 use proto::model::{Action, Message};
 use serde_json::{Value, json};
 
-use super::plain::{foot, headline, link, rest, sign};
-use super::worded;
+use super::plain::{footer, headline, icon, link, omission_notes};
+use super::templated;
 
-/// Says a message as the body of a request.
+/// Renders a message as the body of a Slack webhook request.
 #[must_use]
 pub fn slack(file: &Alerting, message: &Message) -> Value {
-    let text = match worded(file, "slack", message, escaped) {
+    let text = match templated(file, "slack", message, escape) {
         Some(texts) => texts.join("\n\n"),
-        None => usual(file, message),
+        None => default_text(file, message),
     };
     json!({ "text": text })
 }
 
-fn usual(file: &Alerting, message: &Message) -> String {
+fn default_text(file: &Alerting, message: &Message) -> String {
     let mut blocks = Vec::new();
     for alert in &message.alerts {
-        let mut block = format!("{} *{}*", sign(message, alert), unstarred(&headline(message, alert)));
-        if message.action != Action::Over {
-            alert.details.iter().for_each(|line| block += &format!("\n{}", escaped(line)));
+        let mut block = format!("{} *{}*", icon(message, alert), escape_bold(&headline(message, alert)));
+        if message.action != Action::Resolved {
+            alert.details.iter().for_each(|line| block += &format!("\n{}", escape(line)));
             if !alert.tail.is_empty() {
-                // Nothing can be put before what would end the block.
-                block += &format!("\n```\n{}\n```", escaped(&alert.tail).replace("```", "'''"));
+                // Slack cannot escape backticks inside a code block, so replace them.
+                block += &format!("\n```\n{}\n```", escape(&alert.tail).replace("```", "'''"));
             }
         }
         if let Some(link) = link(file, message, alert) {
-            block += &format!("\n{}", escaped(&link));
+            block += &format!("\n{}", escape(&link));
         }
-        blocks.push(format!("{block}\n{}", escaped(&foot(alert))));
+        blocks.push(format!("{block}\n{}", escape(&footer(alert))));
     }
-    blocks.extend(rest(message).iter().map(|line| escaped(line)));
+    blocks.extend(omission_notes(message).iter().map(|line| escape(line)));
     blocks.join("\n\n")
 }
 
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// A star in what stands between stars would end it.
-fn unstarred(text: &str) -> String {
-    escaped(text).replace('*', "∗")
+/// Escapes text for use between asterisks. A literal `*` would end the bold span, so it is replaced with a
+/// similar character.
+fn escape_bold(text: &str) -> String {
+    escape(text).replace('*', "∗")
 }

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jobspec::alertfile::{Alerting, Channel, Selected};
+use jobspec::alertfile::{Alerting, Channel, Routing};
 use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 
 use super::conditions::Condition;
 use super::{Observed, Resolved};
-use crate::state::{AlertChange, Alerts, COMMAND_BYTES_MAX, MESSAGES_COUNTED};
+use crate::state::{AlertChange, Alerts, COMMAND_BYTES_MAX, RATE_LIMIT_MESSAGES};
 
 /// Maximum number of alerts in one decision.
 const ALERTS_PER_DECISION: usize = 150;
@@ -21,78 +21,87 @@ const ALERTS_PER_DECISION: usize = 150;
 /// command.
 const ALERT_BYTES_PER_DECISION: usize = COMMAND_BYTES_MAX / 3;
 
-/// A job that fails again within this time had not recovered. Each time that it did so lately it has to prove itself for longer, so that one that flaps all
-/// day is a handful of messages.
-const PROVEN: [Duration; 3] = [Duration::from_secs(60), Duration::from_secs(600), Duration::from_secs(3600)];
-/// How far back is looked for that.
-const LATELY: Duration = Duration::from_secs(24 * 3600);
-/// Nobody is reminded for longer of what has failed for good and is over.
-const REMINDED_OF_THE_PAST: Duration = Duration::from_secs(24 * 3600);
-/// What is no job is well again when it has been for this long.
-const SETTLED: Duration = Duration::from_secs(2);
-/// A channel that was given [`MESSAGES_COUNTED`] messages within this time gets the next when it is over, with all that has come together.
-const CROWDED: Duration = Duration::from_secs(30);
+/// How long a subject must stay healthy before its alert resolves, indexed by the number of its recently
+/// resolved alerts. The growing delay limits a flapping job to a few messages per day.
+const RESOLVE_DELAYS: [Duration; 3] =
+    [Duration::from_secs(60), Duration::from_secs(600), Duration::from_secs(3600)];
+/// The period in which resolved alerts count toward `RESOLVE_DELAYS`.
+const FLAP_WINDOW: Duration = Duration::from_secs(24 * 3600);
+/// How long reminders are sent for a final failure.
+const FINAL_REMINDER_PERIOD: Duration = Duration::from_secs(24 * 3600);
+/// How long a subject other than a job must stay healthy before its alert resolves, unless it is flapping.
+const NON_JOB_RESOLVE_DELAY: Duration = Duration::from_secs(2);
+/// The rate-limit window. Once a channel reaches its limit (at most [`RATE_LIMIT_MESSAGES`] messages),
+/// further alerts are delayed and sent together.
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(30);
 
-/// What is to be done.
+/// The result of one routing pass.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {
-    /// To propose; none: nothing.
+    /// The state change to propose, if any.
     pub change: Option<AlertChange>,
     /// When to decide again even if nothing changes.
     pub wake_at: Option<Timestamp>,
 }
 
-/// Decides. `life` names the cluster's life in the ids of messages.
+/// Compares the observed conditions with the stored alerts and returns the notifications that are due.
+/// `cluster_epoch` is the prefix of message ids.
 #[must_use]
-pub fn decide(file: &Alerting, known: &Alerts, seen: &Observed, life: &str, now: Timestamp) -> Decision {
+pub fn decide(
+    file: &Alerting,
+    stored: &Alerts,
+    observed: &Observed,
+    cluster_epoch: &str,
+    now: Timestamp,
+) -> Decision {
     let mut router = Router {
-        seen,
-        open: known.open.values().map(|alert| (alert.subject.as_str(), alert)).collect(),
+        observed,
+        open: stored.open.values().map(|alert| (alert.subject.as_str(), alert)).collect(),
         bytes: 0,
         file,
-        known,
+        stored,
         now,
-        next: known.last + 1,
+        next_id: stored.last_alert_id + 1,
         wake_at: None,
         alerts: Vec::new(),
-        told: BTreeMap::new(),
+        notifications: BTreeMap::new(),
     };
-    for trouble in seen.firing.values() {
-        router.wrong(trouble);
+    for condition in observed.firing.values() {
+        router.handle_firing(condition);
     }
-    for alert in known.open.values() {
-        if !seen.firing.contains_key(&alert.subject) && !seen.unknown.contains(&alert.subject) {
-            router.well(
+    for alert in stored.open.values() {
+        if !observed.firing.contains_key(&alert.subject) && !observed.unknown.contains(&alert.subject) {
+            router.handle_resolved(
                 alert,
-                seen.resolved.get(&alert.subject).copied().unwrap_or(Resolved { since: now, how: "" }),
+                observed.resolved.get(&alert.subject).copied().unwrap_or(Resolved { since: now, reason: "" }),
             );
         }
     }
-    for moment in &seen.moments {
-        router.moment(moment);
+    for condition in &observed.one_shots {
+        router.handle_one_shot(condition);
     }
-    router.finish(life)
+    router.finish(cluster_epoch)
 }
 
-/// Names, times and channels of an alert, as it is stored.
-const ALERT_BYTES_BESIDE_TEXTS: usize = 500;
+/// Estimated stored size of an alert's names, times and channels.
+const ALERT_OVERHEAD_BYTES: usize = 500;
 
-/// A message is for these channels, says this, and may or may not wake somebody.
-type Address = (BTreeSet<String>, Action, bool);
+/// Alerts with the same channels, action and silent flag are grouped into one message.
+type GroupKey = (BTreeSet<String>, Action, bool);
 
 struct Router<'a> {
-    seen: &'a Observed,
-    /// By subject.
+    observed: &'a Observed,
+    /// Open alerts, by subject.
     open: BTreeMap<&'a str, &'a Arc<Alert>>,
-    /// Of the alerts so far, roughly.
+    /// Estimated total size of `alerts`.
     bytes: usize,
     file: &'a Alerting,
-    known: &'a Alerts,
+    stored: &'a Alerts,
     now: Timestamp,
-    next: u64,
+    next_id: u64,
     wake_at: Option<Timestamp>,
     alerts: Vec<Alert>,
-    told: BTreeMap<Address, Vec<Alert>>,
+    notifications: BTreeMap<GroupKey, Vec<Alert>>,
 }
 
 impl Router<'_> {
@@ -100,7 +109,7 @@ impl Router<'_> {
         self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Whether this decision is as large as one may be: the rest has its turn in the next.
+    /// Returns whether this decision has reached its size limit. If so, requests another pass immediately.
     fn is_full(&mut self) -> bool {
         let full = self.alerts.len() >= ALERTS_PER_DECISION || self.bytes >= ALERT_BYTES_PER_DECISION;
         if full {
@@ -109,62 +118,67 @@ impl Router<'_> {
         full
     }
 
-    fn wrong(&mut self, trouble: &Condition) {
-        let before = self.open.get(trouble.alert.subject.as_str()).map(|alert| (*alert).clone());
-        if self.is_told_with_another(trouble) {
+    fn handle_firing(&mut self, condition: &Condition) {
+        let before = self.open.get(condition.alert.subject.as_str()).map(|alert| (*alert).clone());
+        if self.is_inhibited(condition) {
             return;
         }
-        let Some(mut selected) = self.file.select_for(&trouble.alert, &trouble.own) else { return };
-        if trouble.alert.kind == AlertKind::ChannelDown {
-            // It would not say so.
-            selected.channels.retain(|name| !trouble.alert.subject.ends_with(&format!(" {name}")));
+        let Some(mut selected) = self.file.select_for(&condition.alert, &condition.job_alerts) else {
+            return;
+        };
+        if condition.alert.kind == AlertKind::ChannelDown {
+            // Do not report a failing channel through that same channel.
+            selected.channels.retain(|name| !condition.alert.subject.ends_with(&format!(" {name}")));
         }
-        let due = trouble.alert.since.plus(selected.wait).max(trouble.clear_at.unwrap_or_default());
+        let due = condition.alert.since.plus(selected.wait).max(condition.not_before.unwrap_or_default());
         if before.is_none() && due > self.now {
             return self.wake(due);
         }
-        let mut alert = trouble.alert.clone();
+        let mut alert = condition.alert.clone();
         alert.severity = selected.severity;
         let Some(before) = before else {
             if !self.is_full() {
-                alert.id = self.next;
-                self.next += 1;
-                self.tell(alert, Action::Began, &selected);
+                alert.id = self.next_id;
+                self.next_id += 1;
+                self.notify(alert, Action::Firing, &selected);
             }
             return;
         };
         let is_worse = alert.kind > before.kind;
         alert.kind = alert.kind.max(before.kind);
         carry_over(&mut alert, &before);
-        let action = match self.action(&alert, &selected, (is_worse, trouble.is_past)) {
+        let action = match self.due_action(&alert, &selected, (is_worse, condition.is_final)) {
             Ok(action) => action,
             Err(next) => return next.into_iter().for_each(|at| self.wake(at)),
         };
         if !self.is_full() {
-            self.tell(alert, action, &selected);
+            self.notify(alert, action, &selected);
         }
     }
 
-    /// Returns whether what this follows from says it, to the same people.
-    fn is_told_with_another(&self, trouble: &Condition) -> bool {
-        let other = trouble.follows.as_ref().and_then(|subject| self.seen.firing.get(subject));
-        let is_told = |other: &Condition| self.file.select_for(&other.alert, &other.own).is_some();
-        trouble.own.channels.is_empty() && other.is_some_and(is_told)
+    /// Returns whether the alert for this condition's cause already notifies the same receivers.
+    fn is_inhibited(&self, condition: &Condition) -> bool {
+        let other = condition.caused_by.as_ref().and_then(|subject| self.observed.firing.get(subject));
+        let is_routed = |other: &Condition| self.file.select_for(&other.alert, &other.job_alerts).is_some();
+        condition.job_alerts.channels.is_empty() && other.is_some_and(is_routed)
     }
 
-    /// Returns what is to be said of an alert that people were told of, or when to look again.
-    fn action(
+    /// Returns the notification that is due for an open alert. If none is due, `Err` holds the time of the
+    /// next one, if any.
+    fn due_action(
         &self,
         alert: &Alert,
-        selected: &Selected,
+        selected: &Routing,
         (is_worse, is_past): (bool, bool),
     ) -> Result<Action, Option<Timestamp>> {
         if alert.acknowledged.is_some() {
             return Err(None);
         }
-        let (Some(first), Some(last)) = (alert.first_told, alert.last_told) else { return Ok(Action::Began) };
+        let (Some(first), Some(last)) = (alert.first_notified_at, alert.last_notified_at) else {
+            return Ok(Action::Firing);
+        };
         if is_worse {
-            return Ok(Action::Worse);
+            return Ok(Action::SeverityRaised);
         }
         let escalate = self.file.escalate.as_ref().filter(|_| !alert.escalated);
         let escalates = escalate.map(|escalate| first.plus(escalate.after));
@@ -172,79 +186,84 @@ impl Router<'_> {
             return Ok(Action::Escalated);
         }
         let again = next_reminder(&selected.remind, first, last);
-        let again = again.filter(|at| !is_past || at.since(first) < REMINDED_OF_THE_PAST);
+        let again = again.filter(|at| !is_past || at.since(first) < FINAL_REMINDER_PERIOD);
         match again {
-            Some(at) if at <= self.now => Ok(Action::Lasts),
+            Some(at) if at <= self.now => Ok(Action::Repeat),
             again => Err(again.into_iter().chain(escalates).min()),
         }
     }
 
-    fn tell(&mut self, mut alert: Alert, action: Action, selected: &Selected) {
+    fn notify(&mut self, mut alert: Alert, action: Action, selected: &Routing) {
         let mut channels = selected.channels.clone();
         if action == Action::Escalated {
             alert.escalated = true;
             channels.extend(self.file.escalate.iter().flat_map(|escalate| escalate.to.iter().cloned()));
         }
-        if let Some(until) = self.held_until(&alert, &channels) {
+        if let Some(until) = self.delayed_until(&alert, &channels) {
             self.wake(until);
-            // It is there, and somebody can look at it; once is enough to say so.
-            if self.known.open.contains_key(&alert.id) {
+            // A delayed alert is still stored so that operators can list it, but only once.
+            if self.stored.open.contains_key(&alert.id) {
                 return;
             }
         } else if !channels.is_empty() {
-            alert.told += 1;
-            alert.first_told = alert.first_told.or(Some(self.now));
-            alert.last_told = Some(self.now);
+            alert.notification_count += 1;
+            alert.first_notified_at = alert.first_notified_at.or(Some(self.now));
+            alert.last_notified_at = Some(self.now);
             for name in &channels {
                 alert.channels.entry(name.clone()).or_default();
             }
-            self.told.entry((channels, action, false)).or_default().push(alert.clone());
-        } else if self.known.open.contains_key(&alert.id) {
+            self.notifications.entry((channels, action, false)).or_default().push(alert.clone());
+        } else if self.stored.open.contains_key(&alert.id) {
             return;
         }
-        self.keep(alert);
+        self.store(alert);
     }
 
-    /// Returns until when nobody is told of an alert.
-    fn held_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
-        self.withheld_until(alert).into_iter().chain(self.crowded_until(alert, channels)).max()
+    /// Returns the time until which notifications for an alert are delayed, for any reason.
+    fn delayed_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
+        self.silenced_until(alert).into_iter().chain(self.rate_limited_until(alert, channels)).max()
     }
 
-    /// Returns until when people want to hear nothing of it.
-    fn withheld_until(&self, alert: &Alert) -> Option<Timestamp> {
-        let muted = self.known.muted_until(&alert.subject, self.now);
+    /// Returns the time until which a mute or quiet hours silence an alert.
+    fn silenced_until(&self, alert: &Alert) -> Option<Timestamp> {
+        let muted = self.stored.muted_until(&alert.subject, self.now);
         let quiet = self.file.quiet_hours.as_ref().filter(|quiet| alert.severity < quiet.except);
         muted.into_iter().chain(quiet.and_then(|quiet| quiet.until(self.now))).max()
     }
 
-    /// Returns until when a channel has its pause. What matters most does not wait behind the rest: it has as many messages again.
-    fn crowded_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
-        let most = if alert.severity == Severity::Critical { MESSAGES_COUNTED } else { MESSAGES_COUNTED / 2 };
-        let crowded = channels.iter().filter_map(|name| {
-            let made = &self.known.channels.get(name)?.made;
-            let nth = made.get(made.len().checked_sub(most)?)?;
-            Some(nth.plus(CROWDED)).filter(|until| *until > self.now)
+    /// Returns the time until which any of the channels is rate limited. Critical alerts have twice the
+    /// limit, so that other alerts cannot block them.
+    fn rate_limited_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
+        let limit =
+            if alert.severity == Severity::Critical { RATE_LIMIT_MESSAGES } else { RATE_LIMIT_MESSAGES / 2 };
+        let limited = channels.iter().filter_map(|name| {
+            let made = &self.stored.channels.get(name)?.recent_times;
+            let nth = made.get(made.len().checked_sub(limit)?)?;
+            Some(nth.plus(RATE_LIMIT_WINDOW)).filter(|until| *until > self.now)
         });
-        crowded.max()
+        limited.max()
     }
 
-    fn well(&mut self, alert: &Alert, Resolved { since, how }: Resolved) {
-        let episodes = self.known.ended.iter().filter(|ended| {
-            ended.subject == alert.subject && ended.ended.is_some_and(|at| self.now.since(at) < LATELY)
+    fn handle_resolved(&mut self, alert: &Alert, Resolved { since, reason }: Resolved) {
+        let episodes = self.stored.resolved.iter().filter(|ended| {
+            ended.subject == alert.subject && ended.ended.is_some_and(|at| self.now.since(at) < FLAP_WINDOW)
         });
-        let proven = match episodes.count() {
-            _ if !how.is_empty() => Duration::ZERO,
-            0 if alert.job.is_none() => SETTLED,
-            count => PROVEN[count.min(PROVEN.len() - 1)],
+        let delay = match episodes.count() {
+            _ if !reason.is_empty() => Duration::ZERO,
+            0 if alert.job.is_none() => NON_JOB_RESOLVE_DELAY,
+            count => RESOLVE_DELAYS[count.min(RESOLVE_DELAYS.len() - 1)],
         };
-        if self.now.since(since) < proven {
-            return self.wake(since.plus(proven));
+        if self.now.since(since) < delay {
+            return self.wake(since.plus(delay));
         }
-        // What nobody was told of because too much came at once is told now, with its end.
-        let missed =
-            self.file.select(alert).filter(|_| alert.told == 0 && self.withheld_until(alert).is_none());
+        // If rate limiting held back every notification for this alert, report it now together with its
+        // resolution.
+        let missed = self
+            .file
+            .select(alert)
+            .filter(|_| alert.notification_count == 0 && self.silenced_until(alert).is_none());
         let missed = missed.map(|selected| selected.channels).unwrap_or_default();
-        if let Some(until) = self.crowded_until(alert, &missed) {
+        if let Some(until) = self.rate_limited_until(alert, &missed) {
             return self.wake(until);
         }
         if self.is_full() {
@@ -252,57 +271,60 @@ impl Router<'_> {
         }
         let mut alert = alert.clone();
         alert.ended = Some(since);
-        if !how.is_empty() {
-            how.clone_into(&mut alert.reason);
+        if !reason.is_empty() {
+            reason.clone_into(&mut alert.reason);
         }
         let mut channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
-        if alert.told == 0 {
+        if alert.notification_count == 0 {
             channels = missed;
         }
-        let is_muted = self.known.muted_until(&alert.subject, self.now).is_some();
+        let is_muted = self.stored.muted_until(&alert.subject, self.now).is_some();
         if !channels.is_empty() {
-            // Who was told that it began is told that it is over, be it without a sound.
+            // Channels that received the alert always receive its resolution. During a mute or quiet hours it
+            // is sent silently.
             let hours = self.file.quiet_hours.as_ref();
             let quiet = is_muted || hours.is_some_and(|quiet| quiet.until(self.now).is_some());
-            self.told.entry((channels, Action::Over, quiet)).or_default().push(alert.clone());
+            self.notifications.entry((channels, Action::Resolved, quiet)).or_default().push(alert.clone());
         }
-        self.keep(alert);
+        self.store(alert);
     }
 
-    fn moment(&mut self, moment: &Condition) {
-        let Some(selected) = self.file.select_for(&moment.alert, &moment.own) else { return };
-        let (id, severity) = (self.next, selected.severity);
-        let alert = Alert { id, severity, ended: Some(self.now), told: 1, ..moment.alert.clone() };
-        let is_muted = self.known.muted_until(&alert.subject, self.now).is_some();
+    fn handle_one_shot(&mut self, moment: &Condition) {
+        let Some(selected) = self.file.select_for(&moment.alert, &moment.job_alerts) else { return };
+        let (id, severity) = (self.next_id, selected.severity);
+        let alert =
+            Alert { id, severity, ended: Some(self.now), notification_count: 1, ..moment.alert.clone() };
+        let is_muted = self.stored.muted_until(&alert.subject, self.now).is_some();
         if is_muted || self.alerts.len() >= ALERTS_PER_DECISION || self.bytes >= ALERT_BYTES_PER_DECISION {
             return;
         }
-        self.next += 1;
-        self.told.entry((selected.channels, Action::Began, true)).or_default().push(alert.clone());
-        self.keep(alert);
+        self.next_id += 1;
+        self.notifications.entry((selected.channels, Action::Firing, true)).or_default().push(alert.clone());
+        self.store(alert);
     }
 
-    fn keep(&mut self, alert: Alert) {
+    fn store(&mut self, alert: Alert) {
         let texts =
             alert.details.iter().map(String::len).sum::<usize>() + alert.summary.len() + alert.tail.len();
-        self.bytes += texts + ALERT_BYTES_BESIDE_TEXTS;
+        self.bytes += texts + ALERT_OVERHEAD_BYTES;
         self.alerts.push(alert);
     }
 
-    fn finish(self, life: &str) -> Decision {
-        let Self { mut alerts, told, wake_at, now, known, file, .. } = self;
-        let mut last_message = known.last_message;
+    fn finish(self, cluster_epoch: &str) -> Decision {
+        let Self { mut alerts, notifications: sent, wake_at, now, stored, file, .. } = self;
+        let mut last_message = stored.last_message;
         let mut messages = Vec::new();
-        for ((channels, action, quiet), mut alerts) in told {
+        for ((channels, action, quiet), mut alerts) in sent {
             alerts.sort_by_key(|alert| (std::cmp::Reverse(alert.severity), alert.id));
             let is_manager =
                 |name: &String| matches!(file.channels.get(name), Some(Channel::Alertmanager(_)));
-            // An Alertmanager keeps each alert for itself, and must hear of its end: to it none is only a number.
-            let (managers, people): (BTreeSet<String>, BTreeSet<String>) =
+            // Alertmanager tracks each alert separately, so it must receive every alert and never just a
+            // count.
+            let (managers, others): (BTreeSet<String>, BTreeSet<String>) =
                 channels.into_iter().partition(is_manager);
             let mut post = |channels: &BTreeSet<String>, alerts: &[Alert], more: usize| {
                 last_message += 1;
-                let id = format!("{life}-{last_message}");
+                let id = format!("{cluster_epoch}-{last_message}");
                 let alerts = alerts.to_vec();
                 messages.push((
                     channels.clone(),
@@ -312,24 +334,26 @@ impl Router<'_> {
             if !managers.is_empty() {
                 alerts.chunks(ALERTS_PER_MESSAGE).for_each(|some| post(&managers, some, 0));
             }
-            if !people.is_empty() {
+            if !others.is_empty() {
                 let named = &alerts[..alerts.len().min(ALERTS_PER_MESSAGE)];
-                post(&people, named, alerts.len() - named.len());
+                post(&others, named, alerts.len() - named.len());
             }
         }
-        // The failure's event has its output; of many together nobody reads it, and all must fit into one command.
+        // Drop the task output of all but the first alerts so that the change fits in one command. The output
+        // remains in the failure events.
         alerts.iter_mut().skip(ALERTS_PER_MESSAGE).for_each(|alert| alert.tail.clear());
-        let change = (!alerts.is_empty()).then_some(AlertChange::Tell {
+        let change = (!alerts.is_empty()).then_some(AlertChange::Notify {
             alerts,
             messages,
             last_message,
-            after: known.last_message,
+            expected_last_message: stored.last_message,
         });
         Decision { change, wake_at }
     }
 }
 
-/// Returns when people are reminded next, who were told first and last then. The last of the times goes on for ever.
+/// Returns the time of the next reminder, given the times of the first and last notification. The last
+/// interval in `times` repeats indefinitely.
 fn next_reminder(times: &[Duration], first: Timestamp, last: Timestamp) -> Option<Timestamp> {
     let mut at = first;
     for time in times {
@@ -343,12 +367,12 @@ fn next_reminder(times: &[Duration], first: Timestamp, last: Timestamp) -> Optio
     Some(at.plus(*every * u32::try_from(passed).unwrap_or(u32::MAX)))
 }
 
-/// What people were told, and said, stays.
+/// Copies the id, start time, delivery state and acknowledgment from the stored alert.
 fn carry_over(alert: &mut Alert, before: &Alert) {
     alert.id = before.id;
     alert.since = before.since;
-    alert.told = before.told;
-    (alert.first_told, alert.last_told) = (before.first_told, before.last_told);
+    alert.notification_count = before.notification_count;
+    (alert.first_notified_at, alert.last_notified_at) = (before.first_notified_at, before.last_notified_at);
     alert.channels.clone_from(&before.channels);
     alert.escalated = before.escalated;
     alert.acknowledged.clone_from(&before.acknowledged);

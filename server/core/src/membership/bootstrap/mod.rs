@@ -9,354 +9,368 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::time::Timestamp;
 
-/// A server, as the others are told.
+/// A server's ID, address and name, as advertised to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
-    /// Its id.
     pub id: u64,
-    /// Where it is reached: host:port.
+    /// The advertised address: `host:port`.
     pub addr: String,
-    /// What people call it.
     pub name: String,
 }
 
-/// What a server does next, whatever else it hears.
+/// A server's durable, irrevocable decision to create or to join a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Promise {
-    /// It makes a cluster of exactly these, by id.
+pub enum RecordIntent {
+    /// Create a cluster of exactly these servers, sorted by ID.
     Form(Vec<Server>),
-    /// It joins that cluster.
+    /// Join the cluster with this ID.
     Join(u64),
 }
 
-/// What a server says of itself.
+/// The status that a server reports to its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Greeting {
-    /// Who it is.
+pub struct PeerInfo {
     pub server: Server,
-    /// The wire version that it speaks.
+    /// The server's wire protocol version.
     pub wire: u32,
-    /// The oldest wire version that understands it.
-    pub wire_least: u32,
-    /// The newest state that it reads.
+    /// The oldest wire protocol version that the server is compatible with.
+    pub min_wire: u32,
+    /// The newest state format version that the server can read.
     pub state: u32,
-    /// The newest data directory that it reads.
+    /// The newest data directory format version that the server can read.
     pub disk: u32,
-    /// The program's version, for people.
+    /// The minijob version, for display.
     pub version: String,
-    /// The cluster that it belongs to; 0: none, or not known yet.
+    /// The cluster ID, or 0 if the server has no cluster or does not know the ID yet.
     pub cluster: u64,
-    /// Whether its log names members.
+    /// Whether the server's Raft log contains a membership.
     pub formed: bool,
-    /// How many servers make the first cluster; 0: it makes none.
+    /// The `--bootstrap-expect` value, or 0 if the server does not bootstrap.
     pub expect: u32,
-    /// Whom it can reach that could be part of a new cluster, itself included.
-    pub sees: BTreeSet<u64>,
-    /// What it has written down.
-    pub promise: Option<Promise>,
-    /// Index of the last entry that it has applied.
+    /// The reachable servers that could be part of a new cluster, including this one.
+    pub visible_peers: BTreeSet<u64>,
+    /// The intent that the server has recorded on disk.
+    pub intent: Option<RecordIntent>,
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// The marks of the cluster's keys that it has, the newest first; none: it is older than marks.
+    /// Fingerprints of the server's cluster keys, newest first. Empty if its version does not report them.
     pub keys: Vec<u64>,
-    /// Bytes of free disk where its data is; none: it does not know, or is older than this.
+    /// Free bytes on the data directory's disk. `None` if unknown or not reported.
     pub free_disk: Option<u64>,
-    /// When its certificate ends; none: it has none, or is older than this.
-    pub certificate_ends: Option<Timestamp>,
+    /// When the server's certificate expires. `None` if it has no certificate or does not report it.
+    pub certificate_expires_at: Option<Timestamp>,
 }
 
-/// What to do.
+/// A server's next bootstrap action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Nothing any more: it belongs to a cluster.
-    Rest,
-    /// Nothing until more is heard; why, for people.
+pub enum BootstrapStep {
+    /// The server already belongs to a cluster.
+    Done,
+    /// Wait for more information from peers. Contains a human-readable reason.
     Wait(String),
-    /// Nothing until a person has changed something; what, for people.
+    /// An operator must fix a problem first. Contains a human-readable description.
     Refuse(String),
-    /// Write this down, then decide again.
-    Promise(Promise),
-    /// Make the cluster of these. All of them have promised it.
+    /// Record this intent on disk, then decide again.
+    RecordIntent(RecordIntent),
+    /// Create a cluster of these servers, which have all recorded the same intent.
     Bootstrap(Vec<Server>),
-    /// Ask this server to be added.
-    Ask(Server),
+    /// Send a join request to this server.
+    RequestJoin(Server),
 }
 
-/// What a leader does with a server that asks to be added.
+/// The leader's decision on a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Nothing: it is a member.
+    /// The server is already a member.
     Member,
-    /// Reach that member at another address from now on, if nobody answers for it at the one before.
+    /// Update this member's address, provided that it no longer answers at the old one.
     Move(Server),
-    /// Let it learn.
+    /// Add the server as a learner.
     Add,
-    /// Remove that member, whose place it has taken, and let it learn.
+    /// Remove the member with this ID, which the server replaces, and add the server as a learner.
     Replace(u64),
-    /// Nothing; why, for people.
+    /// Reject the request. Contains a human-readable reason.
     Refuse(String),
 }
 
-/// Decides what a server does that knows this of the others. `heard` is what they said within the last moments; `others` is how many other
-/// servers may be to make a cluster: all that were named or have come, but those that said that they make none.
+/// Returns a server's next bootstrap step. `reports` are the recent status reports of its peers. `others` is
+/// the number of other configured or discovered servers, excluding those that have reported that they do not
+/// bootstrap.
 #[must_use]
-pub fn decide(own: &Greeting, heard: &[Greeting], others: usize) -> Step {
+pub fn decide(local: &PeerInfo, reports: &[PeerInfo], others: usize) -> BootstrapStep {
     let mut peers = BTreeMap::new();
-    for peer in heard {
-        if peer.server.id != own.server.id {
+    for peer in reports {
+        if peer.server.id != local.server.id {
             peers.insert(peer.server.id, peer);
-        } else if peer.server.addr != own.server.addr {
-            return Step::Refuse(copied(own, peer));
+        } else if peer.server.addr != local.server.addr {
+            return BootstrapStep::Refuse(duplicate_id_message(local, peer));
         }
     }
-    if let Some(stranger) = peers.values().find(|peer| !understand(own, peer)) {
-        return Step::Refuse(foreign_wire(own, stranger));
+    if let Some(incompatible) = peers.values().find(|peer| !is_wire_compatible(local, peer)) {
+        return BootstrapStep::Refuse(wire_mismatch_message(local, incompatible));
     }
-    if own.formed {
-        let elsewhere = peers.values().find(|peer| are_apart(own.cluster, peer.cluster));
-        return elsewhere.map_or(Step::Rest, |peer| Step::Refuse(apart(own.cluster, peer)));
+    if local.formed {
+        let elsewhere = peers.values().find(|peer| are_different_clusters(local.cluster, peer.cluster));
+        return elsewhere.map_or(BootstrapStep::Done, |peer| {
+            BootstrapStep::Refuse(other_cluster_message(local.cluster, peer))
+        });
     }
-    match &own.promise {
-        Some(Promise::Form(servers)) => form(own, servers, &peers),
-        Some(Promise::Join(cluster)) => join(*cluster, &peers),
-        None => begin(own, &peers, others),
+    match &local.intent {
+        Some(RecordIntent::Form(servers)) => form(local, servers, &peers),
+        Some(RecordIntent::Join(cluster)) => join(*cluster, &peers),
+        None => choose_intent(local, &peers, others),
     }
 }
 
-/// What to do about a server that has asked: `has_log` says that its log names members already.
+/// Decides on a join request. `has_log` is true if the joining server's Raft log already contains a
+/// membership.
 #[must_use]
-pub fn admit(members: &[Server], asks: &Server, has_log: bool) -> Admission {
-    if let Some(member) = members.iter().find(|member| member.id == asks.id) {
-        return moved(members, member, asks);
+pub fn admit(members: &[Server], joiner: &Server, has_log: bool) -> Admission {
+    if let Some(member) = members.iter().find(|member| member.id == joiner.id) {
+        return admit_existing(members, member, joiner);
     }
     if has_log {
         return Admission::Refuse(format!(
-            "server {} was removed from this cluster: to have it again, stop it, empty its data directory and start it",
-            asks.name
+            "server {} was removed from this cluster: to add it again, stop it, empty its data directory and start it",
+            joiner.name
         ));
     }
-    let clash = members.iter().find(|member| member.name == asks.name || member.addr == asks.addr);
+    let clash = members.iter().find(|member| member.name == joiner.name || member.addr == joiner.addr);
     match clash {
         None => Admission::Add,
-        // It answers where the other one was reached, under the same name: the other one has lost its disk.
-        Some(member) if member.name == asks.name && member.addr == asks.addr => Admission::Replace(member.id),
-        Some(member) if member.name == asks.name => Admission::Refuse(format!(
-            "the cluster has a server {} at {}: give this one another --name; or, if that one is gone for good, \
-             `minijob operator raft remove {}`",
+        // A new ID with the same name and address means that the member has lost its disk.
+        Some(member) if member.name == joiner.name && member.addr == joiner.addr => {
+            Admission::Replace(member.id)
+        }
+        Some(member) if member.name == joiner.name => Admission::Refuse(format!(
+            "the cluster already has a server {} at {}: give this server another --name, or, if the old server is \
+             permanently gone, run `minijob operator raft remove {}`",
             member.name, member.addr, member.name
         )),
         Some(member) => Admission::Refuse(format!(
-            "the cluster reaches its server {} at {}: give this one another address; or, if that one is gone for good, \
-             `minijob operator raft remove {}`",
+            "server {} already uses the address {}: give this server another address, or, if the old server is \
+             permanently gone, run `minijob operator raft remove {}`",
             member.name, member.addr, member.name
         )),
     }
 }
 
-/// A member asks: at another address when that has changed.
-fn moved(members: &[Server], member: &Server, asks: &Server) -> Admission {
-    if member.addr == asks.addr {
+/// Handles a join request from an existing member, whose address may have changed.
+fn admit_existing(members: &[Server], member: &Server, joiner: &Server) -> Admission {
+    if member.addr == joiner.addr {
         return Admission::Member;
     }
-    match members.iter().find(|other| other.addr == asks.addr) {
+    match members.iter().find(|other| other.addr == joiner.addr) {
         None => Admission::Move(member.clone()),
         Some(other) => Admission::Refuse(format!(
-            "the cluster reaches its server {} at {}: give server {} another --advertise; or, if {} has moved, start that one first",
+            "server {} already uses the address {}: give server {} another --advertise, or, if {} has moved, start it first",
             other.name, other.addr, member.name, other.name
         )),
     }
 }
 
-/// Whether a server that learns has caught up with a log that ends at `last`: it counts for majorities from then on, and must not
-/// hold them up.
+/// Returns whether a learner is at most `max_lag` entries behind the log index `last`, so that it can become
+/// a voter without stalling commits.
 #[must_use]
-pub fn has_caught_up(matched: Option<u64>, last: u64, within: u64) -> bool {
-    matched.is_some_and(|matched| matched.saturating_add(within) >= last)
+pub fn has_caught_up(matched: Option<u64>, last: u64, max_lag: u64) -> bool {
+    matched.is_some_and(|matched| matched.saturating_add(max_lag) >= last)
 }
 
-/// Whether a voter can be removed so that those that remain can still decide: `voters` are all, with whether each answers at this moment.
+/// Checks that the cluster keeps a quorum after removing a server. `voters` maps each voter to whether it is
+/// reachable.
 ///
 /// # Errors
-/// Why not, for people.
+/// Returns a human-readable reason if the server is the only voter, or if the remaining voters would have no
+/// quorum.
 pub fn may_remove(voters: &BTreeMap<u64, bool>, id: u64) -> Result<(), String> {
     if !voters.contains_key(&id) {
         return Ok(());
     }
     let remain: Vec<bool> =
         voters.iter().filter(|(voter, _)| **voter != id).map(|(_, answers)| *answers).collect();
-    let answer = remain.iter().filter(|answers| **answers).count();
+    let reachable = remain.iter().filter(|answers| **answers).count();
     if remain.is_empty() {
         return Err("it is the only server of this cluster".to_owned());
     }
-    if answer > remain.len() / 2 {
+    if reachable > remain.len() / 2 {
         return Ok(());
     }
     Err(format!(
-        "without it {answer} of {} servers would answer, which is no majority: nothing could be changed any more; bring another one back \
-         first",
+        "without it, only {reachable} of {} servers would be reachable and the cluster would lose its quorum; bring \
+         another server back first",
         remain.len()
     ))
 }
 
-type Peers<'a> = BTreeMap<u64, &'a Greeting>;
+type Peers<'a> = BTreeMap<u64, &'a PeerInfo>;
 
-/// It has promised to make a cluster of these.
-fn form(own: &Greeting, servers: &[Server], peers: &Peers<'_>) -> Step {
+/// Returns the next step of a server that intends to create a cluster of `servers`.
+fn form(local: &PeerInfo, servers: &[Server], peers: &Peers<'_>) -> BootstrapStep {
     let mut missing = Vec::new();
-    for server in servers.iter().filter(|server| server.id != own.server.id) {
-        let heard = peers.get(&server.id);
-        match heard.and_then(|peer| peer.promise.as_ref()) {
-            Some(Promise::Form(theirs)) if theirs == servers => {}
-            Some(_) => return Step::Refuse(promised_otherwise(server)),
+    for server in servers.iter().filter(|server| server.id != local.server.id) {
+        let reports = peers.get(&server.id);
+        match reports.and_then(|peer| peer.intent.as_ref()) {
+            Some(RecordIntent::Form(theirs)) if theirs == servers => {}
+            Some(_) => return BootstrapStep::Refuse(conflicting_intent_message(server)),
             None => missing.push(format!("{} at {}", server.name, server.addr)),
         }
     }
     if missing.is_empty() {
-        return Step::Bootstrap(servers.to_vec());
+        return BootstrapStep::Bootstrap(servers.to_vec());
     }
-    Step::Wait(format!(
-        "this server has agreed to make a cluster with {}, and goes on as soon as it hears from all of them; only where one will never \
-         start again: stop the servers that wait, empty their data directories and start them anew",
+    BootstrapStep::Wait(format!(
+        "waiting for {} to confirm the new cluster; only if one of them will never start again, stop the waiting \
+         servers, empty their data directories and restart them",
         missing.join(" and ")
     ))
 }
 
-/// It has promised to join that cluster.
-fn join(cluster: u64, peers: &Peers<'_>) -> Step {
+/// Returns the next step of a server that intends to join `cluster`.
+fn join(cluster: u64, peers: &Peers<'_>) -> BootstrapStep {
     if let Some(peer) = peers.values().find(|peer| peer.formed && peer.cluster == cluster) {
-        return Step::Ask(peer.server.clone());
+        return BootstrapStep::RequestJoin(peer.server.clone());
     }
-    match peers.values().find(|peer| are_apart(cluster, peer.cluster)) {
-        Some(peer) => Step::Refuse(apart(cluster, peer)),
-        None => Step::Wait(format!("no server of cluster {cluster:x}, which this one is to join, answers")),
+    match peers.values().find(|peer| are_different_clusters(cluster, peer.cluster)) {
+        Some(peer) => BootstrapStep::Refuse(other_cluster_message(cluster, peer)),
+        None => BootstrapStep::Wait(format!(
+            "waiting to join cluster {cluster:x}: none of its servers is reachable"
+        )),
     }
 }
 
-/// It has promised nothing yet.
-fn begin(own: &Greeting, peers: &Peers<'_>, others: usize) -> Step {
+/// Returns the next step of a server that has recorded no intent yet.
+fn choose_intent(local: &PeerInfo, peers: &Peers<'_>, others: usize) -> BootstrapStep {
     let formed: Vec<_> = peers.values().filter(|peer| peer.formed).collect();
     if let Some(first) = formed.iter().find(|peer| peer.cluster != 0) {
-        if let Some(other) = formed.iter().find(|peer| are_apart(first.cluster, peer.cluster)) {
-            return Step::Refuse(two_clusters(first, other));
+        if let Some(other) = formed.iter().find(|peer| are_different_clusters(first.cluster, peer.cluster)) {
+            return BootstrapStep::Refuse(two_clusters_message(first, other));
         }
-        if own.state < first.state {
-            return Step::Refuse(old_state(own, first));
+        if local.state < first.state {
+            return BootstrapStep::Refuse(state_too_new_message(local, first));
         }
-        return Step::Promise(Promise::Join(first.cluster));
+        return BootstrapStep::RecordIntent(RecordIntent::Join(first.cluster));
     }
     if let Some(peer) = formed.first() {
-        return Step::Wait(format!("server {} makes a cluster at this moment", peer.server.name));
+        return BootstrapStep::Wait(format!("server {} is creating a cluster", peer.server.name));
     }
-    if own.expect < 2 {
-        let next = "start the first servers with --bootstrap-expect and their number";
-        return Step::Wait(format!("no server of a cluster answers yet; to make a new one, {next}"));
+    if local.expect < 2 {
+        let next = "start the first servers with --bootstrap-expect set to their number";
+        return BootstrapStep::Wait(format!("no existing cluster found yet; to create a new one, {next}"));
     }
-    new_cluster(own, peers, others)
+    new_cluster(local, peers, others)
 }
 
-/// There is no cluster, and one is to be made.
-fn new_cluster(own: &Greeting, peers: &Peers<'_>, others: usize) -> Step {
-    let expect = own.expect as usize;
+/// Returns the next step of a bootstrapping server that has found no existing cluster.
+fn new_cluster(local: &PeerInfo, peers: &Peers<'_>, others: usize) -> BootstrapStep {
+    let expect = local.expect as usize;
     if others + 1 > expect {
-        return Step::Refuse(format!(
-            "--bootstrap-expect is {expect}, and {} servers are named or want to make the cluster: say {} on all of them, or start those \
-             that come later without it",
+        return BootstrapStep::Refuse(format!(
+            "--bootstrap-expect is {expect}, but {} servers are configured or bootstrapping: set it to {} on all of them, \
+             or start the additional servers without it",
             others + 1,
             others + 1
         ));
     }
     let candidates: Peers<'_> =
         peers.iter().filter(|(_, peer)| peer.expect > 1).map(|(id, peer)| (*id, *peer)).collect();
-    if let Some(why) = candidates.values().find_map(|peer| unfit(own, peer)) {
-        return Step::Refuse(why);
+    if let Some(reason) = candidates.values().find_map(|peer| incompatibility(local, peer)) {
+        return BootstrapStep::Refuse(reason);
     }
-    let all: BTreeMap<u64, &Greeting> =
-        candidates.iter().map(|(id, peer)| (*id, *peer)).chain([(own.server.id, own)]).collect();
-    if let Some(why) = clash(&all) {
-        return Step::Refuse(why);
+    let all: BTreeMap<u64, &PeerInfo> =
+        candidates.iter().map(|(id, peer)| (*id, *peer)).chain([(local.server.id, local)]).collect();
+    if let Some(reason) = find_duplicate(&all) {
+        return BootstrapStep::Refuse(reason);
     }
-    let proposed = candidates.values().filter_map(|peer| match &peer.promise {
-        Some(Promise::Form(servers)) => Some(servers),
+    let proposed = candidates.values().filter_map(|peer| match &peer.intent {
+        Some(RecordIntent::Form(servers)) => Some(servers),
         _ => None,
     });
     let mut proposed: Vec<_> = proposed.collect();
     proposed.sort_unstable();
-    if let Some(servers) = proposed.iter().find(|servers| servers.contains(&own.server)) {
+    if let Some(servers) = proposed.iter().find(|servers| servers.contains(&local.server)) {
         return agree(expect, servers, &all);
     }
     if let Some(servers) = proposed.first() {
-        return Step::Wait(format!(
-            "{} make a cluster; this server asks to be added then",
+        return BootstrapStep::Wait(format!(
+            "{} are creating a cluster; this server will join it afterwards",
             names(servers.iter())
         ));
     }
-    propose(own, expect, &all)
+    propose(local, expect, &all)
 }
 
-/// Another server has promised a set that this one belongs to.
-fn agree(expect: usize, servers: &[Server], all: &Peers<'_>) -> Step {
+/// Accepts a member set that a peer has proposed, once all its servers are reachable.
+fn agree(expect: usize, servers: &[Server], all: &Peers<'_>) -> BootstrapStep {
     if servers.len() != expect {
-        return Step::Wait(format!("{} servers were proposed, {expect} are expected", servers.len()));
+        return BootstrapStep::Wait(format!(
+            "{} servers were proposed, {expect} are expected",
+            servers.len()
+        ));
     }
     let absent: Vec<_> = servers
         .iter()
         .filter(|server| all.get(&server.id).is_none_or(|peer| peer.server != **server))
         .collect();
     if absent.is_empty() {
-        return Step::Promise(Promise::Form(servers.to_vec()));
+        return BootstrapStep::RecordIntent(RecordIntent::Form(servers.to_vec()));
     }
-    Step::Wait(format!("waiting for {} to answer", names(absent.into_iter())))
+    BootstrapStep::Wait(format!("waiting for {} to answer", names(absent.into_iter())))
 }
 
-/// Nobody has promised anything: the lowest id of enough that see each other proposes.
-fn propose(own: &Greeting, expect: usize, all: &Peers<'_>) -> Step {
-    let fresh: Peers<'_> =
-        all.iter().filter(|(_, peer)| peer.promise.is_none()).map(|(id, peer)| (*id, *peer)).collect();
-    if fresh.len() < expect {
-        let seen = names(fresh.values().map(|peer| &peer.server));
-        return Step::Wait(format!("{} of {expect} servers are here: {seen}", fresh.len()));
+/// Proposes a member set if no server has done so. Once the expected servers all see each other, the one with
+/// the lowest ID proposes.
+fn propose(local: &PeerInfo, expect: usize, all: &Peers<'_>) -> BootstrapStep {
+    let undecided: Peers<'_> =
+        all.iter().filter(|(_, peer)| peer.intent.is_none()).map(|(id, peer)| (*id, *peer)).collect();
+    if undecided.len() < expect {
+        let seen = names(undecided.values().map(|peer| &peer.server));
+        return BootstrapStep::Wait(format!("found {} of {expect} servers: {seen}", undecided.len()));
     }
-    let ids: BTreeSet<u64> = fresh.keys().copied().collect();
-    let blind = fresh.values().find(|peer| peer.server.id != own.server.id && peer.sees != ids);
-    if let Some(peer) = blind {
-        return Step::Wait(format!("server {} does not see the same servers yet", peer.server.name));
+    let ids: BTreeSet<u64> = undecided.keys().copied().collect();
+    let disagreeing =
+        undecided.values().find(|peer| peer.server.id != local.server.id && peer.visible_peers != ids);
+    if let Some(peer) = disagreeing {
+        return BootstrapStep::Wait(format!("server {} does not see the same servers yet", peer.server.name));
     }
-    let chosen: Vec<Server> = fresh.values().take(expect).map(|peer| peer.server.clone()).collect();
+    let chosen: Vec<Server> = undecided.values().take(expect).map(|peer| peer.server.clone()).collect();
     match chosen.first() {
-        Some(first) if first.id == own.server.id => Step::Promise(Promise::Form(chosen)),
-        Some(first) => Step::Wait(format!("server {} proposes the cluster", first.name)),
-        None => Step::Wait("nobody is here".to_owned()),
+        Some(first) if first.id == local.server.id => BootstrapStep::RecordIntent(RecordIntent::Form(chosen)),
+        Some(first) => {
+            BootstrapStep::Wait(format!("waiting for server {} to propose the cluster", first.name))
+        }
+        None => BootstrapStep::Wait("no servers found".to_owned()),
     }
 }
 
-/// Why these two cannot be in one new cluster.
-fn unfit(own: &Greeting, peer: &Greeting) -> Option<String> {
-    if peer.expect != own.expect {
+/// Returns the reason why two servers cannot bootstrap a cluster together, if any.
+fn incompatibility(local: &PeerInfo, peer: &PeerInfo) -> Option<String> {
+    if peer.expect != local.expect {
         return Some(format!(
-            "server {} expects {} servers (--bootstrap-expect), this one {}: say the same number on all of them",
-            peer.server.name, peer.expect, own.expect
+            "server {} has --bootstrap-expect {}, but this server has {}: use the same number on all servers",
+            peer.server.name, peer.expect, local.expect
         ));
     }
-    (peer.state != own.state).then(|| {
+    (peer.state != local.state).then(|| {
         format!(
-            "server {} is minijob {}, this one {}, and they keep the state differently: start the same version everywhere",
-            peer.server.name, peer.version, own.version
+            "server {} runs minijob {} and this server runs {}, which have different state formats: run the same version on all servers",
+            peer.server.name, peer.version, local.version
         )
     })
 }
 
-/// Two servers of one name, or at one address.
-fn clash(all: &Peers<'_>) -> Option<String> {
+/// Returns an error message if two servers have the same name or address.
+fn find_duplicate(all: &Peers<'_>) -> Option<String> {
     let (mut by_name, mut by_addr) = (BTreeMap::new(), BTreeMap::new());
-    for Greeting { server, .. } in all.values() {
+    for PeerInfo { server, .. } in all.values() {
         if let Some(other) = by_name.insert(&server.name, &server.addr) {
             return Some(format!(
-                "the servers at {other} and {} are both named {}: give each a --name of its own",
+                "the servers at {other} and {} are both named {}: give each a unique --name",
                 server.addr, server.name
             ));
         }
         if let Some(other) = by_addr.insert(&server.addr, &server.name) {
             return Some(format!(
-                "the servers {other} and {} both say that they are reached at {}: give each an --advertise of its own",
+                "servers {other} and {} both advertise the address {}: give each a unique --advertise",
                 server.name, server.addr
             ));
         }
@@ -364,54 +378,54 @@ fn clash(all: &Peers<'_>) -> Option<String> {
     None
 }
 
-fn understand(own: &Greeting, peer: &Greeting) -> bool {
-    peer.wire >= own.wire_least && peer.wire_least <= own.wire
+fn is_wire_compatible(local: &PeerInfo, peer: &PeerInfo) -> bool {
+    peer.wire >= local.min_wire && peer.min_wire <= local.wire
 }
 
-fn are_apart(one: u64, other: u64) -> bool {
+fn are_different_clusters(one: u64, other: u64) -> bool {
     one != 0 && other != 0 && one != other
 }
 
-fn copied(own: &Greeting, peer: &Greeting) -> String {
+fn duplicate_id_message(local: &PeerInfo, peer: &PeerInfo) -> String {
     format!(
-        "the server at {} has the id of this one, {}: its data directory is a copy; stop it, empty its data directory and start it",
-        peer.server.addr, own.server.name
+        "the server at {} has the same ID as this server ({}), so its data directory is a copy: stop it, empty its data directory and start it",
+        peer.server.addr, local.server.name
     )
 }
 
-fn foreign_wire(own: &Greeting, peer: &Greeting) -> String {
+fn wire_mismatch_message(local: &PeerInfo, peer: &PeerInfo) -> String {
     format!(
-        "server {} at {} is minijob {} and speaks wire version {}, this one is minijob {} and speaks {}: update the older one",
-        peer.server.name, peer.server.addr, peer.version, peer.wire, own.version, own.wire
+        "server {} at {} runs minijob {} with wire version {}, but this server runs minijob {} with wire version {}: upgrade the older one",
+        peer.server.name, peer.server.addr, peer.version, peer.wire, local.version, local.wire
     )
 }
 
-fn old_state(own: &Greeting, peer: &Greeting) -> String {
+fn state_too_new_message(local: &PeerInfo, peer: &PeerInfo) -> String {
     format!(
-        "the cluster of server {} keeps state of version {}, this minijob {} reads {} at most: start minijob {} here",
-        peer.server.name, peer.state, own.version, own.state, peer.version
+        "the cluster of server {} uses state version {}, but minijob {} on this server supports at most version {}: upgrade this server to minijob {}",
+        peer.server.name, peer.state, local.version, local.state, peer.version
     )
 }
 
-fn apart(cluster: u64, peer: &Greeting) -> String {
+fn other_cluster_message(cluster: u64, peer: &PeerInfo) -> String {
     format!(
-        "this server belongs to cluster {cluster:x}, server {} at {} to cluster {:x}: take one of them out of --join; to move this one \
-         over, stop it and empty its data directory",
+        "this server belongs to cluster {cluster:x}, but server {} at {} belongs to cluster {:x}: remove one of them \
+         from --join, or stop this server and empty its data directory to move it to that cluster",
         peer.server.name, peer.server.addr, peer.cluster
     )
 }
 
-fn two_clusters(one: &Greeting, other: &Greeting) -> String {
+fn two_clusters_message(one: &PeerInfo, other: &PeerInfo) -> String {
     format!(
-        "server {} belongs to cluster {:x} and server {} to cluster {:x}: name servers of one cluster in --join",
+        "server {} belongs to cluster {:x} and server {} to cluster {:x}: list only servers of one cluster in --join",
         one.server.name, one.cluster, other.server.name, other.cluster
     )
 }
 
-fn promised_otherwise(server: &Server) -> String {
+fn conflicting_intent_message(server: &Server) -> String {
     format!(
-        "this server has agreed to make a cluster with {} at {}, which has agreed to something else: stop this one, empty its data \
-         directory and start it again",
+        "this server agreed to create a cluster with {} at {}, but that server has committed to a different cluster: \
+         stop this server, empty its data directory and start it again",
         server.name, server.addr
     )
 }

@@ -12,66 +12,72 @@ use proto::units::{show_cpu, show_size};
 use super::holder_of;
 use super::volumes;
 use crate::scheduler::capacity::ProposedCapacity;
-use crate::scheduler::dependencies::is_held;
+use crate::scheduler::dependencies::has_unmet_dependency;
 use crate::scheduler::filter::cache::FeasibilityCache;
-use crate::scheduler::filter::constraints::Against;
-use crate::scheduler::filter::{FilterReason, Request, others};
+use crate::scheduler::filter::constraints::ConstraintViolation;
+use crate::scheduler::filter::{FilterReason, Request, group_allocs};
 use crate::state::{JobRecord, NodeRecord, Row, State};
 
-/// Work that has no place.
+/// The allocations of a group that cannot be placed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// How many allocations.
+    /// The number of unplaced allocations.
     pub count: u32,
-    /// Why, per cause with counts of nodes; the same as long as the causes are.
-    pub why: String,
-    /// What would help now, or empty.
+    /// The causes, each with its number of nodes. The text changes only when the causes do.
+    pub message: String,
+    /// A suggested fix, or empty.
     pub advice: String,
 }
 
-/// Says what would help one more allocation of a group find a place; empty where nothing is known to stand in its way, and where
-/// it waits for other work.
+/// Suggests how to make one more allocation of a group fit. Returns an empty string if there is no known
+/// obstacle or the group is waiting for a dependency.
 ///
-/// Cost: one look at every node.
+/// Scans all nodes.
 #[must_use]
 pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
-    if is_held(state, record, group) {
+    if has_unmet_dependency(state, record, group) {
         return String::new();
     }
-    let Some(ask) = Request::of(state, record, group, &mut FeasibilityCache::default()) else {
+    let Some(request) = Request::new(state, record, group, &mut FeasibilityCache::default()) else {
         return String::new();
     };
-    let room = ProposedCapacity::of(state);
-    volumes::advice(state, record, &ask, &room)
-        .unwrap_or_else(|| Advisor::of(state, record, &ask, &room).advice())
+    let capacity = ProposedCapacity::new(state);
+    volumes::advice(state, record, &request, &capacity)
+        .unwrap_or_else(|| Advisor::new(state, record, &request, &capacity).advice())
 }
 
-/// What is known of the nodes that cannot take it. Of each obstacle the node of the lowest id, or the closest to fit, is named.
+/// Collects the reasons why nodes do not fit. For each reason it keeps one example: the node with the lowest
+/// id, or the one closest to fitting.
 struct Advisor<'a> {
     state: &'a State,
     record: &'a JobRecord,
-    ask: &'a Request,
+    request: &'a Request,
     port: Option<(u16, NodeId)>,
-    /// Cordoned, and nothing else stands in the way.
+    /// A node that would fit if it were not cordoned.
     cordoned: Option<NodeId>,
-    /// Lacks room and nothing else: how much of what is asked, in thousandths, and where.
+    /// The node with the smallest CPU or memory shortfall, with that shortfall in thousandths of the request.
     closest: Option<(u64, Row)>,
-    /// Of those the one with most in all of what is lacking.
+    /// Among the nodes that lack CPU or memory, the one whose total capacity is closest to the request.
     largest: Option<Row>,
-    rules: BTreeSet<Against>,
+    rules: BTreeSet<ConstraintViolation>,
     cannot_start: bool,
     full: bool,
     no_dynamic_ports: bool,
-    /// Down, and nothing else stands in the way; and down whatever else does.
+    /// A down node that would otherwise fit, and a down node that would not.
     down: (Option<NodeId>, Option<NodeId>),
 }
 
 impl<'a> Advisor<'a> {
-    fn of(state: &'a State, record: &'a JobRecord, ask: &'a Request, room: &ProposedCapacity<'_>) -> Self {
+    fn new(
+        state: &'a State,
+        record: &'a JobRecord,
+        request: &'a Request,
+        capacity: &ProposedCapacity<'_>,
+    ) -> Self {
         let mut advisor = Self {
             state,
             record,
-            ask,
+            request,
             port: None,
             cordoned: None,
             closest: None,
@@ -82,37 +88,37 @@ impl<'a> Advisor<'a> {
             no_dynamic_ports: false,
             down: (None, None),
         };
-        for (seat, row) in room.fleet.all() {
-            let Some(obstacle) = ask.obstacle(state, seat, &row, room) else { continue };
-            let beyond = ask.obstacle_once_open(state, seat, &row, room);
-            advisor.note(obstacle, beyond.is_none(), &row);
+        for (row_index, row) in capacity.table.all() {
+            let Some(reason) = request.filter_reason(state, row_index, &row, capacity) else { continue };
+            let other_reason = request.filter_reason_if_schedulable(state, row_index, &row, capacity);
+            advisor.record(reason, other_reason.is_none(), &row);
         }
         advisor
     }
 
-    fn note(&mut self, obstacle: FilterReason, alone: bool, row: &Row) {
+    fn record(&mut self, reason: FilterReason, is_only_reason: bool, row: &Row) {
         let least = |known: Option<NodeId>| Some(known.map_or(row.node, |known| known.min(row.node)));
-        match obstacle {
-            FilterReason::Down if alone => self.down.0 = least(self.down.0),
+        match reason {
+            FilterReason::Down if is_only_reason => self.down.0 = least(self.down.0),
             FilterReason::Down => self.down.1 = least(self.down.1),
-            FilterReason::Cordoned if alone => self.cordoned = least(self.cordoned),
+            FilterReason::Cordoned if is_only_reason => self.cordoned = least(self.cordoned),
             FilterReason::Cordoned => {}
             FilterReason::Constraint(rule) => drop(self.rules.insert(rule)),
             FilterReason::CannotStart => self.cannot_start = true,
             FilterReason::Full => self.full = true,
-            FilterReason::Cpu | FilterReason::Memory => self.note_room(row),
+            FilterReason::Cpu | FilterReason::Memory => self.record_shortfall(row),
             FilterReason::Port(port) => {
                 let node = least(self.port.map(|(_, node)| node));
                 self.port = node.map(|node| (port, node));
             }
             FilterReason::DynamicPorts => self.no_dynamic_ports = true,
-            // It passes by itself.
+            // A reservation ends without any action.
             FilterReason::Reserved => {}
         }
     }
 
-    fn note_room(&mut self, row: &Row) {
-        let need = self.ask.need;
+    fn record_shortfall(&mut self, row: &Row) {
+        let need = self.request.need;
         let lacks = |need: u64, free: u64| need.saturating_sub(free).saturating_mul(1000) / need.max(1);
         let lack =
             lacks(need.cpu_millis, row.cpu_millis.free) + lacks(need.memory_bytes, row.memory_bytes.free);
@@ -121,7 +127,8 @@ impl<'a> Advisor<'a> {
         }
         let size = |row: &Row| {
             (
-                lacks(need.cpu_millis, row.cpu_millis.all) + lacks(need.memory_bytes, row.memory_bytes.all),
+                lacks(need.cpu_millis, row.cpu_millis.total)
+                    + lacks(need.memory_bytes, row.memory_bytes.total),
                 row.node,
             )
         };
@@ -130,145 +137,148 @@ impl<'a> Advisor<'a> {
         }
     }
 
-    /// The closest comes first: what one command mends, then what needs room, then what needs other nodes or another job.
+    /// Returns the easiest fix: first a single command, then more capacity, then changes to the nodes or the
+    /// job.
     fn advice(&self) -> String {
         if self.state.nodes.is_empty() {
-            return "`minijob agent` on a machine makes it a node".to_owned();
+            return "add a node by running `minijob agent` on a host".to_owned();
         }
-        let closest = self.of_port().or_else(|| self.of_cordoned()).or_else(|| self.of_room());
-        closest.or_else(|| self.of_the_rest()).unwrap_or_default()
+        let closest = self.port_advice().or_else(|| self.cordon_advice()).or_else(|| self.capacity_advice());
+        closest.or_else(|| self.other_advice()).unwrap_or_default()
     }
 
-    fn of_port(&self) -> Option<String> {
+    fn port_advice(&self) -> Option<String> {
         let (port, node) = self.port?;
         let node = self.state.nodes.get(&node)?;
         let name = &node.identity.name;
         Some(match holder_of(self.state, node, port) {
             Some(holder) if holder.job == self.record.key => {
-                let fewer = self.fewer().map(|fewer| format!("; {fewer}")).unwrap_or_default();
+                let scale_hint =
+                    self.scale_down_hint().map(|scale_hint| format!("; {scale_hint}")).unwrap_or_default();
                 format!(
-                    "a number under `ports` is taken once per node: without the number each gets a port of its own{fewer}"
+                    "a static port can be used only once per node: omit the number under `ports` to get a dynamic port{scale_hint}"
                 )
             }
             Some(holder) => {
-                format!("`minijob stop {}` frees port {port} on {name}, or ask for another port", holder.job)
+                format!("free port {port} on {name} with `minijob stop {}`, or use another port", holder.job)
             }
             None => format!(
-                "ask for another port than {port}; `minijob node status {name}` shows what runs there"
+                "use a port other than {port}; `minijob node status {name}` shows what is running there"
             ),
         })
     }
 
-    fn of_cordoned(&self) -> Option<String> {
+    fn cordon_advice(&self) -> Option<String> {
         let name = self.name_of(self.cordoned?)?;
-        Some(format!("{name} would fit: `minijob node uncordon {name}`"))
+        Some(format!("{name} would fit: run `minijob node uncordon {name}`"))
     }
 
-    fn of_room(&self) -> Option<String> {
+    fn capacity_advice(&self) -> Option<String> {
         let ((_, closest), largest) = (self.closest.as_ref()?, self.largest.as_ref()?);
-        let need = self.ask.need;
-        if need.cpu_millis > largest.cpu_millis.all || need.memory_bytes > largest.memory_bytes.all {
-            let has = of_what(
-                need.cpu_millis > largest.cpu_millis.all,
-                need.memory_bytes > largest.memory_bytes.all,
-                largest.cpu_millis.all,
-                largest.memory_bytes.all,
+        let need = self.request.need;
+        if need.cpu_millis > largest.cpu_millis.total || need.memory_bytes > largest.memory_bytes.total {
+            let has = format_resources(
+                need.cpu_millis > largest.cpu_millis.total,
+                need.memory_bytes > largest.memory_bytes.total,
+                largest.cpu_millis.total,
+                largest.memory_bytes.total,
             );
             let name = self.name_of(largest.node)?;
             return Some(format!(
-                "no node is large enough: {name} has {has} in all; ask for less under `resources`, or add a larger node"
+                "no node is large enough: {name} has {has} in total; request less under `resources`, or add a larger node"
             ));
         }
         let name = self.name_of(closest.node)?;
-        let free = of_what(
+        let free = format_resources(
             need.cpu_millis > closest.cpu_millis.free,
             need.memory_bytes > closest.memory_bytes.free,
             closest.cpu_millis.free,
             closest.memory_bytes.free,
         );
-        let fewer = self.fewer().map(|fewer| format!(", {fewer}")).unwrap_or_default();
+        let scale_hint =
+            self.scale_down_hint().map(|scale_hint| format!(", {scale_hint}")).unwrap_or_default();
         Some(format!(
-            "{name} is closest with {free} free: `minijob node status {name}` shows what takes the rest; ask for less under `resources`, add a node{fewer}"
+            "{name} is closest with {free} free (see `minijob node status {name}`); request less under `resources`, or add a node{scale_hint}"
         ))
     }
 
-    fn of_the_rest(&self) -> Option<String> {
+    fn other_advice(&self) -> Option<String> {
         let job = &self.record.key;
         if self.cannot_start {
-            return Some(format!("mend the cause, then `minijob restart {job}`"));
+            return Some(format!("fix the cause, then run `minijob restart {job}`"));
         }
         if let Some(node) = self.down.0 {
-            return self.of_down(node);
+            return self.down_advice(node);
         }
         if let Some(rule) = self.rules.first() {
-            return Some(self.of_rule(*rule));
+            return Some(self.constraint_advice(*rule));
         }
         if self.full || self.no_dynamic_ports {
-            return Some("add a node: `minijob node status` lists what there is".to_owned());
+            return Some("add a node; `minijob node status` lists the current nodes".to_owned());
         }
-        self.of_down(self.down.1?)
+        self.down_advice(self.down.1?)
     }
 
-    fn of_down(&self, node: NodeId) -> Option<String> {
+    fn down_advice(&self, node: NodeId) -> Option<String> {
         let name = self.name_of(node)?;
         Some(format!(
-            "start the agent of {name} again; `minijob node status {name}` shows since when it is silent"
+            "restart the agent on {name}; `minijob node status {name}` shows when the node went down"
         ))
     }
 
-    fn of_rule(&self, rule: Against) -> String {
+    fn constraint_advice(&self, rule: ConstraintViolation) -> String {
         match rule {
-            Against::Pin => {
-                let pin = self.ask.spec().placement.node.as_deref().unwrap_or_default();
+            ConstraintViolation::Pin => {
+                let pin = self.request.spec().placement.node.as_deref().unwrap_or_default();
                 format!(
-                    "`minijob node status {pin}` shows that node, `minijob node status` all that there are"
+                    "check the node with `minijob node status {pin}`, or list all nodes with `minijob node status`"
                 )
             }
-            Against::NoVolume => {
+            ConstraintViolation::NoVolume => {
                 let (paths, names): (Vec<&str>, Vec<&str>) =
-                    self.ask.spec().given_volumes().partition(|volume| volume.starts_with('/'));
+                    self.request.spec().host_volumes().partition(|volume| volume.starts_with('/'));
                 let volumes = (!names.is_empty()).then(|| format!("`volumes: {{{}: DIR}}`", names.join(": DIR, ")));
                 let allowed = (!paths.is_empty()).then(|| format!("`allow_paths: [{}]`", paths.join(", ")));
                 let lines: Vec<String> = volumes.into_iter().chain(allowed).collect();
-                format!("agent.yml of a node gives it, once its agent is reloaded: {}", lines.join(" and "))
+                format!("add this to a node's agent.yml and reload its agent: {}", lines.join(" and "))
             }
-            Against::Constraint(number)
-                if self.ask.spec().conditions().nth(number) == Some(Group::NEEDS_ENGINE) =>
+            ConstraintViolation::Constraint(number)
+                if self.request.spec().all_constraints().nth(number) == Some(Group::DOCKER_CONSTRAINT) =>
             {
-                "install one, such as Debian's docker.io; `minijob node status NODE` says why it does not answer".to_owned()
+                "install Docker (for example Debian's docker.io); `minijob node status NODE` shows why the daemon is unreachable".to_owned()
             }
-            Against::Constraint(_) => {
-                let facts = "`minijob node status NODE` shows the facts of a node";
-                let constraints: Vec<&str> = self.ask.spec().conditions().collect();
-                // Where there is one, the cause has its count.
+            ConstraintViolation::Constraint(_) => {
+                let hint = "`minijob node status NODE` shows a node's attributes";
+                let constraints: Vec<&str> = self.request.spec().all_constraints().collect();
+                // With a single constraint, the cause already includes the node count.
                 if constraints.len() < 2 {
-                    return facts.to_owned();
+                    return hint.to_owned();
                 }
                 let nodes = self.state.nodes.len();
-                let each = constraints.iter().zip(self.ask.demands.passes(self.state));
+                let each = constraints.iter().zip(self.request.constraints.match_counts(self.state));
                 let counts: Vec<String> =
-                    each.map(|(text, count)| format!("`{text}` holds on {count} of {nodes} nodes")).collect();
-                format!("{}; {facts}", counts.join(", "))
+                    each.map(|(text, count)| format!("`{text}` matches {count} of {nodes} nodes")).collect();
+                format!("{}; {hint}", counts.join(", "))
             }
-            Against::NoValue | Against::SameValue => match self.fewer() {
-                Some(fewer) => format!("add a node with another value, {fewer}"),
+            ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
+                Some(scale_hint) => format!("add a node with another value, {scale_hint}"),
                 None => "add a node with another value".to_owned(),
             },
         }
     }
 
-    /// `or settle for what runs: minijob scale web 2`.
-    fn fewer(&self) -> Option<String> {
-        let there =
-            others(self.state, self.record, &self.ask.group).filter(|alloc| alloc.is_active()).count();
+    /// Suggests scaling the group down to the number of allocations that are already placed.
+    fn scale_down_hint(&self) -> Option<String> {
+        let placed = group_allocs(self.state, self.record, &self.request.group)
+            .filter(|alloc| alloc.is_active())
+            .count();
         let job = &self.record.current().job;
         let key = &self.record.key;
         let alone = job.groups.len() == 1 && key.namespace == DEFAULT_NAMESPACE;
-        let target = if alone { key.to_string() } else { format!("{key}/{}", self.ask.group) };
-        // What runs once per node has no count.
-        let counts = !self.ask.spec().kind.is_per_node();
-        (there > 0 && counts)
-            .then(|| format!("or settle for what there is: `minijob scale {target} {there}`"))
+        let target = if alone { key.to_string() } else { format!("{key}/{}", self.request.group) };
+        // A system group cannot be scaled.
+        let counts = !self.request.spec().kind.is_per_node();
+        (placed > 0 && counts).then(|| format!("or scale down with `minijob scale {target} {placed}`"))
     }
 
     fn name_of(&self, id: NodeId) -> Option<&str> {
@@ -276,10 +286,10 @@ impl<'a> Advisor<'a> {
     }
 }
 
-/// `300MiB of memory`, `500m of cpu`, or both.
-fn of_what(cpu: bool, memory: bool, cpu_millis: u64, memory_bytes: u64) -> String {
+/// Formats the selected resources, such as `300MiB of memory`, `500m of cpu`, or both.
+fn format_resources(cpu: bool, memory: bool, cpu_millis: u64, memory_bytes: u64) -> String {
     let cpu = cpu.then(|| format!("{} of cpu", show_cpu(u32::try_from(cpu_millis).unwrap_or(u32::MAX))));
-    // A machine's memory is no round number.
+    // Round down to whole MiB, because a host's memory is rarely a round number.
     let memory = memory.then(|| format!("{} of memory", show_size(memory_bytes >> 20 << 20)));
     cpu.into_iter().chain(memory).collect::<Vec<_>>().join(" and ")
 }

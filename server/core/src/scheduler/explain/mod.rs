@@ -14,141 +14,155 @@ use proto::model::Group;
 use proto::units::{show_cpu, show_size};
 
 use super::capacity::ProposedCapacity;
-use super::filter::constraints::Against;
+use super::filter::constraints::ConstraintViolation;
 use super::filter::{FilterReason, Request};
 use crate::state::{ALLOCS_PER_NODE, Alloc, NodeRecord, State};
 
-/// Returns the causes, the most frequent first.
-pub(super) fn why_not(state: &State, ask: &Request, room: &ProposedCapacity<'_>) -> String {
-    why_not_on(state, ask, room, |_| true)
+/// Explains why no node fits, listing the most frequent cause first.
+pub(super) fn explain_unplaced(state: &State, request: &Request, capacity: &ProposedCapacity<'_>) -> String {
+    explain_unplaced_on(state, request, capacity, |_| true)
 }
 
-/// Returns the causes on certain nodes.
-pub(super) fn why_not_on(
+/// Like `explain_unplaced`, but considers only the selected nodes.
+pub(super) fn explain_unplaced_on(
     state: &State,
-    ask: &Request,
-    room: &ProposedCapacity<'_>,
-    is_meant: impl Fn(NodeId) -> bool,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    is_selected: impl Fn(NodeId) -> bool,
 ) -> String {
     let all = state.nodes.len();
     if all == 0 {
         return "there are no nodes: start an agent".to_owned();
     }
-    // The first node of each cause is the one of the lowest id: where nodes sit says nothing.
+    // Use the lowest node id as the example for each cause, because the row order is arbitrary.
     let mut causes: BTreeMap<FilterReason, (usize, NodeId)> = BTreeMap::new();
-    for (seat, row) in room.fleet.all().filter(|(_, row)| is_meant(row.node)) {
-        if let Some(obstacle) = ask.obstacle(state, seat, &row, room) {
-            let (count, first) = causes.entry(obstacle).or_insert((0, row.node));
+    for (row_index, row) in capacity.table.all().filter(|(_, row)| is_selected(row.node)) {
+        if let Some(reason) = request.filter_reason(state, row_index, &row, capacity) {
+            let (count, first) = causes.entry(reason).or_insert((0, row.node));
             *count += 1;
             *first = row.node.min(*first);
         }
     }
     let mut causes: Vec<_> = causes.into_iter().collect();
-    causes.sort_by_key(|(obstacle, (count, _))| (std::cmp::Reverse(*count), *obstacle));
+    causes.sort_by_key(|(reason, (count, _))| (std::cmp::Reverse(*count), *reason));
     let lines: Vec<String> = causes
         .iter()
-        .map(|(obstacle, (count, first))| {
+        .map(|(reason, (count, first))| {
             let nodes = if all == 1 { "the only node".to_owned() } else { format!("{count} of {all} nodes") };
-            say((state, room), ask, *obstacle, (&nodes, *count), *first)
+            describe_reason((state, capacity), request, *reason, (&nodes, *count), *first)
         })
         .collect();
     lines.join(", ")
 }
 
-/// Says what stands in the way on `nodes`, which are so many; `first` is one of them.
-pub(super) fn say(
-    (state, room): (&State, &ProposedCapacity<'_>),
-    ask: &Request,
-    obstacle: FilterReason,
+/// Describes one filter reason. `nodes` is the subject of the sentence, `count` is the number of nodes, and
+/// `first` is an example node.
+pub(super) fn describe_reason(
+    (state, capacity): (&State, &ProposedCapacity<'_>),
+    request: &Request,
+    reason: FilterReason,
     (nodes, count): (&str, usize),
     first: NodeId,
 ) -> String {
     let s = if count == 1 { "s" } else { "" };
-    match obstacle {
+    match reason {
         FilterReason::Down if count == 1 => format!("{nodes} is down"),
         FilterReason::Down => format!("{nodes} are down"),
         FilterReason::Cordoned if count == 1 => format!("{nodes} is cordoned"),
         FilterReason::Cordoned => format!("{nodes} are cordoned"),
-        FilterReason::Constraint(rule) => against(ask, rule, nodes, count),
-        FilterReason::CannotStart => format!("{nodes} cannot start it{}", start_error(state, ask)),
+        FilterReason::Constraint(rule) => describe_constraint(request, rule, nodes, count),
+        FilterReason::CannotStart => format!("{nodes} cannot start it{}", start_error(state, request)),
         FilterReason::Full if count == 1 => {
-            format!("{nodes} has {ALLOCS_PER_NODE} allocations, the most there can be")
+            format!("{nodes} has reached the limit of {ALLOCS_PER_NODE} allocations")
         }
-        FilterReason::Full => format!("{nodes} have {ALLOCS_PER_NODE} allocations, the most there can be"),
+        FilterReason::Full => format!("{nodes} have reached the limit of {ALLOCS_PER_NODE} allocations"),
         FilterReason::Cpu => {
-            let asked = u32::try_from(ask.need.cpu_millis).map_or_else(|_| "too much".to_owned(), show_cpu);
-            format!("{nodes} lack{s} cpu ({asked} asked)")
+            let requested =
+                u32::try_from(request.need.cpu_millis).map_or_else(|_| "too much".to_owned(), show_cpu);
+            format!("{nodes} lack{s} cpu ({requested} requested)")
         }
         FilterReason::Memory => {
-            format!("{nodes} lack{s} memory ({} asked)", show_size(ask.need.memory_bytes))
+            format!("{nodes} lack{s} memory ({} requested)", show_size(request.need.memory_bytes))
         }
         FilterReason::Port(port) => {
             let verb = if count == 1 { "has" } else { "have" };
             format!(
                 "{nodes} {verb} port {port} in use{}",
-                state.nodes.get(&first).map_or_else(String::new, |node| holder(state, node, port))
+                state
+                    .nodes
+                    .get(&first)
+                    .map_or_else(String::new, |node| port_holder_suffix(state, node, port))
             )
         }
         FilterReason::DynamicPorts => format!("{nodes} lack{s} dynamic ports"),
         FilterReason::Reserved => {
             let is = if count == 1 { "is" } else { "are" };
-            let keeper = room.kept_from(first, ask).map_or_else(String::new, |job| format!(" `{job}`"));
-            format!("{nodes} {is} kept for the job{keeper}, which comes first")
+            let job_name = capacity
+                .blocking_reservation(first, request)
+                .map_or_else(String::new, |job| format!(" `{job}`"));
+            format!("{nodes} {is} reserved for job{job_name}, which takes precedence")
         }
     }
 }
 
-/// Says which rule of the job keeps nodes out.
-fn against(ask: &Request, rule: Against, nodes: &str, count: usize) -> String {
+/// Describes the constraint that excludes the nodes.
+fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str, count: usize) -> String {
     let (is, has, does) = if count == 1 { ("is", "has", "does") } else { ("are", "have", "do") };
-    let placement = &ask.spec().placement;
+    let placement = &request.spec().placement;
     let distinct = placement.distinct.as_deref().unwrap_or_default();
     match rule {
-        Against::Pin => format!(
-            "{nodes} {is} not `{}`, the one that the job wants",
+        ConstraintViolation::Pin => format!(
+            "{nodes} {is} not `{}`, the node that the job is pinned to",
             placement.node.as_deref().unwrap_or_default()
         ),
-        Against::NoVolume => {
+        ConstraintViolation::NoVolume => {
             let (paths, names): (Vec<&str>, Vec<&str>) =
-                ask.spec().given_volumes().partition(|volume| volume.starts_with('/'));
+                request.spec().host_volumes().partition(|volume| volume.starts_with('/'));
             match (names.is_empty(), paths.is_empty()) {
-                (true, _) => format!("{nodes} {does} not give jobs {}", paths.join(", ")),
-                (false, true) => format!("{nodes} {has} not all of the volumes {}", names.join(", ")),
+                (true, _) => format!("{nodes} {does} not allow mounting {}", paths.join(", ")),
+                (false, true) => format!("{nodes} {does} not have all of the volumes {}", names.join(", ")),
                 (false, false) => {
                     let (names, paths) = (names.join(", "), paths.join(", "));
-                    format!("{nodes} {has} not all of the volumes {names}, or {does} not give jobs {paths}")
+                    format!(
+                        "{nodes} {does} not have all of the volumes {names}, or {does} not allow mounting {paths}"
+                    )
                 }
             }
         }
-        Against::Constraint(number) => match ask.spec().conditions().nth(number) {
-            Some(Group::NEEDS_ENGINE) => format!("{nodes} {has} no container engine that answers"),
-            text => format!("{nodes} {is} ruled out by `{}`", text.unwrap_or_default()),
+        ConstraintViolation::Constraint(number) => match request.spec().all_constraints().nth(number) {
+            Some(Group::DOCKER_CONSTRAINT) => format!("{nodes} {has} no reachable Docker daemon"),
+            text => format!("{nodes} {is} excluded by `{}`", text.unwrap_or_default()),
         },
-        Against::NoValue => format!("{nodes} {has} no `{distinct}`, which must be distinct"),
-        Against::SameValue if distinct == "node" => format!("{nodes} {has} one of the group already"),
-        Against::SameValue => format!("{nodes} {has} the `{distinct}` of another of the group"),
+        ConstraintViolation::NoValue => format!("{nodes} {has} no `{distinct}`, which must be distinct"),
+        ConstraintViolation::SameValue if distinct == "node" => {
+            format!("{nodes} already {has} an allocation of the group")
+        }
+        ConstraintViolation::SameValue => {
+            format!("{nodes} {has} the same `{distinct}` as another allocation of the group")
+        }
     }
 }
 
-/// Returns the reason that the node gave, from the last failure of the group.
-fn start_error(state: &State, ask: &Request) -> String {
-    let Some(group) = state.jobs.get(ask.job.as_ref()).and_then(|record| record.group(&ask.group)) else {
+/// Returns the exit reason of the group's latest failure in parentheses, or an empty string.
+fn start_error(state: &State, request: &Request) -> String {
+    let Some(group) = state.jobs.get(request.job.as_ref()).and_then(|record| record.group(&request.group))
+    else {
         return String::new();
     };
     let last = group.failed.values().max_by_key(|slot| (slot.failed_at, slot.last));
     let alloc = last.and_then(|slot| state.allocs.get(slot.last));
-    let end = alloc.and_then(|alloc| alloc.tasks.iter().find_map(|task| task.last_end.as_ref()));
+    let end = alloc.and_then(|alloc| alloc.tasks.iter().find_map(|task| task.last_exit.as_ref()));
     end.map(|end| format!(" ({})", end.reason)).unwrap_or_default()
 }
 
-/// Returns who holds a static port on a node.
+/// Returns the allocation that holds a port on a node.
 pub(super) fn holder_of<'s>(state: &'s State, node: &NodeRecord, port: u16) -> Option<&'s Alloc> {
-    let holds = |alloc: &&Alloc| alloc.counted && alloc.ports.iter().any(|(_, taken)| *taken == port);
+    let holds = |alloc: &&Alloc| alloc.holds_resources && alloc.ports.iter().any(|(_, taken)| *taken == port);
     node.allocs.iter().filter_map(|id| state.allocs.get(*id)).find(holds)
 }
 
-/// Names who holds a static port on a node.
-fn holder(state: &State, node: &NodeRecord, port: u16) -> String {
+/// Formats the holder of a port and its node as a message suffix.
+fn port_holder_suffix(state: &State, node: &NodeRecord, port: u16) -> String {
     let holder = holder_of(state, node, port);
     let name = holder.map(|alloc| format!(" by {}", alloc.name())).unwrap_or_default();
     if name.is_empty() {

@@ -6,67 +6,79 @@ use proto::ids::NodeId;
 
 use crate::scheduler::capacity::ProposedCapacity;
 use crate::scheduler::filter::{FilterReason, Request};
-use crate::scheduler::reconcile::Want;
+use crate::scheduler::reconcile::SlotRequest;
 use crate::state::{JobRecord, State};
 
-/// Nodes that a cause names.
+/// The maximum number of nodes named in one message.
 const NODES_NAMED: usize = 3;
 
-/// Returns why these found no place: of what has its data somewhere what is the matter there.
-pub(crate) fn why_lost(state: &State, ask: &Request, room: &ProposedCapacity<'_>, lost: &[Want]) -> String {
-    let homes: BTreeSet<NodeId> = lost.iter().filter_map(|want| want.only).collect();
-    let at_home = homes.iter().filter_map(|home| {
-        let (name, obstacle) = in_the_way(state, ask, room, *home)?;
-        let which = match obstacle {
-            FilterReason::Cordoned if state.nodes.is_draining(*home) => "which is drained".to_owned(),
-            _ => super::say((state, room), ask, obstacle, ("which", 1), *home),
+/// Explains why slots are unplaced. For a slot with bound volumes, it names the problem on the bound node.
+pub(crate) fn explain_unplaced_slots(
+    state: &State,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    unplaced: &[SlotRequest],
+) -> String {
+    let bound_nodes: BTreeSet<NodeId> =
+        unplaced.iter().filter_map(|slot_request| slot_request.only).collect();
+    let bound_causes = bound_nodes.iter().filter_map(|bound_node| {
+        let (name, reason) = bound_node_problem(state, request, capacity, *bound_node)?;
+        let which = match reason {
+            FilterReason::Cordoned if state.nodes.is_draining(*bound_node) => "which is draining".to_owned(),
+            _ => super::describe_reason((state, capacity), request, reason, ("which", 1), *bound_node),
         };
-        Some(format!("its data is on {name}, {which}"))
+        Some(format!("its volumes are on {name}, {which}"))
     });
-    let mut causes: Vec<String> = at_home.take(NODES_NAMED).collect();
-    if homes.len() > NODES_NAMED {
-        causes.push(format!("and so on {} more nodes", homes.len() - NODES_NAMED));
+    let mut causes: Vec<String> = bound_causes.take(NODES_NAMED).collect();
+    if bound_nodes.len() > NODES_NAMED {
+        causes.push(format!("and {} more nodes", bound_nodes.len() - NODES_NAMED));
     }
-    if lost.iter().any(|want| want.only.is_none()) {
-        causes.push(super::why_not(state, ask, room));
+    if unplaced.iter().any(|slot_request| slot_request.only.is_none()) {
+        causes.push(super::explain_unplaced(state, request, capacity));
     }
     causes.join("; ")
 }
 
-/// Says what would help a slot that waits for its data; none where no slot does.
+/// Suggests a fix for a slot that cannot start on its bound node. Returns `None` if there is no such slot.
 pub(crate) fn advice(
     state: &State,
     record: &JobRecord,
-    ask: &Request,
-    room: &ProposedCapacity<'_>,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
 ) -> Option<String> {
-    let is_free = |index: &u32| record.filler_of(&ask.group, *index).is_none();
-    let free = (0..ask.spec().count).filter(is_free);
-    let mut homes = free.filter_map(|index| record.home_of(&ask.group, index));
-    let (home, (name, obstacle)) =
-        homes.find_map(|home| Some((home, in_the_way(state, ask, room, home)?)))?;
-    let first = match obstacle {
-        FilterReason::Down => format!("start the agent of {name} again"),
-        FilterReason::Cordoned if state.nodes.is_draining(home) => {
-            format!("`minijob node drain {name} --cancel` lets it begin there")
+    let is_free = |index: &u32| record.occupant_of(&request.group, *index).is_none();
+    let free = (0..request.spec().count).filter(is_free);
+    let mut bound_nodes = free.filter_map(|index| record.bound_node(&request.group, index));
+    let (bound_node, (name, reason)) = bound_nodes.find_map(|bound_node| {
+        Some((bound_node, bound_node_problem(state, request, capacity, bound_node)?))
+    })?;
+    let first = match reason {
+        FilterReason::Down => format!("restart the agent on {name}"),
+        FilterReason::Cordoned if state.nodes.is_draining(bound_node) => {
+            format!("run `minijob node drain {name} --cancel` to let it start there")
         }
-        FilterReason::Cordoned => format!("`minijob node uncordon {name}` lets it begin there"),
-        FilterReason::CannotStart => format!("mend the cause, then `minijob restart {}`", record.key),
-        FilterReason::Constraint(_) => format!("`minijob node status {name}` shows what that node is"),
-        _ => format!("`minijob node status {name}` shows what takes its room"),
+        FilterReason::Cordoned => format!("run `minijob node uncordon {name}` to let it start there"),
+        FilterReason::CannotStart => format!("fix the cause, then run `minijob restart {}`", record.key),
+        FilterReason::Constraint(_) => {
+            format!("check the node's attributes with `minijob node status {name}`")
+        }
+        _ => format!("check the node's resource usage with `minijob node status {name}`"),
     };
-    Some(format!("{first}; `minijob volume forget {}` lets it begin elsewhere, without its data", record.key))
+    Some(format!(
+        "{first}; or run `minijob volume release {}` to start it on another node without its data",
+        record.key
+    ))
 }
 
-/// Returns the name of the node that has the data, and what stands in the way there.
-fn in_the_way<'s>(
+/// Returns the name of the bound node and the reason why the request does not fit there.
+fn bound_node_problem<'s>(
     state: &'s State,
-    ask: &Request,
-    room: &ProposedCapacity<'_>,
-    home: NodeId,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    bound_node: NodeId,
 ) -> Option<(&'s str, FilterReason)> {
-    let node = state.nodes.get(&home)?;
-    let seat = room.fleet.seat(home)?;
-    let obstacle = ask.obstacle(state, seat, &room.fleet.row(seat), room)?;
-    Some((node.identity.name.as_str(), obstacle))
+    let node = state.nodes.get(&bound_node)?;
+    let row_index = capacity.table.index_of(bound_node)?;
+    let reason = request.filter_reason(state, row_index, &capacity.table.row(row_index), capacity)?;
+    Some((node.identity.name.as_str(), reason))
 }

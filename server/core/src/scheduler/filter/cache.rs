@@ -7,17 +7,18 @@ use jobspec::expr::Expr;
 
 use crate::state::Classes;
 
-/// Expressions remembered: more than a cluster's jobs have, and a bound for those that come and go.
-const KEPT: usize = 4096;
+/// The maximum number of cached expressions. It exceeds what a cluster normally uses, and bounds growth as
+/// jobs come and go.
+const MAX_ENTRIES: usize = 4096;
 
-/// What is remembered of expressions. Forgetting it changes no decision.
+/// Parsed expressions and their results per node class. Clearing the cache does not change any decision.
 #[derive(Clone, Debug, Default)]
 pub struct FeasibilityCache {
-    known: BTreeMap<String, Known>,
+    entry: BTreeMap<String, CachedExpr>,
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CachedExpr {
     /// `None` if the text is not a valid expression. Validation rejects such jobs at submission.
     expr: Option<Arc<Expr>>,
     epoch: u64,
@@ -25,29 +26,30 @@ struct Known {
 }
 
 impl FeasibilityCache {
-    /// Returns an expression with what it says of each kind, by the number of the kind. What is no expression holds nowhere.
-    pub(crate) fn of(&mut self, text: &str, classes: &Classes) -> (Option<Arc<Expr>>, Arc<Vec<bool>>) {
-        if self.known.len() >= KEPT && !self.known.contains_key(text) {
-            self.known.clear();
+    /// Returns the parsed expression and its result for each class, by class index. An invalid expression
+    /// matches no class.
+    pub(crate) fn get(&mut self, text: &str, classes: &Classes) -> (Option<Arc<Expr>>, Arc<Vec<bool>>) {
+        if self.entry.len() >= MAX_ENTRIES && !self.entry.contains_key(text) {
+            self.entry.clear();
         }
-        let known = self.known.entry(text.to_owned()).or_insert_with(|| Known {
+        let entry = self.entry.entry(text.to_owned()).or_insert_with(|| CachedExpr {
             expr: Expr::parse(text).ok().map(Arc::new),
             epoch: u64::MAX,
             by_class: Arc::default(),
         });
-        if known.epoch != classes.epoch() || known.by_class.len() != classes.numbers() {
-            known.epoch = classes.epoch();
-            known.by_class = Arc::new(answer(known.expr.as_deref(), classes));
+        if entry.epoch != classes.epoch() || entry.by_class.len() != classes.index_bound() {
+            entry.epoch = classes.epoch();
+            entry.by_class = Arc::new(evaluate(entry.expr.as_deref(), classes));
         }
-        (known.expr.clone(), known.by_class.clone())
+        (entry.expr.clone(), entry.by_class.clone())
     }
 }
 
-fn answer(expr: Option<&Expr>, classes: &Classes) -> Vec<bool> {
-    let mut answers = vec![false; classes.numbers()];
-    let Some(expr) = expr.filter(|expr| !expr.is_of_one_node()) else { return answers };
-    for (class, facts) in classes.iter() {
-        answers[class.index()] = expr.holds(facts);
+fn evaluate(expr: Option<&Expr>, classes: &Classes) -> Vec<bool> {
+    let mut results = vec![false; classes.index_bound()];
+    let Some(expr) = expr.filter(|expr| !expr.is_node_specific()) else { return results };
+    for (class, attributes) in classes.iter() {
+        results[class.index()] = expr.matches(attributes);
     }
-    answers
+    results
 }

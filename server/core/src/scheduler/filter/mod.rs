@@ -14,34 +14,34 @@ use super::explain::holder_of;
 use super::precedence::Precedence;
 use super::score::spread::Spreads;
 use crate::state::{
-    Alloc, Class, Fit, JobRecord, Load, Need, NodeTable, Row, RowIndex, State, VersionRecord,
+    Alloc, Class, FittingNode, JobRecord, Load, NodeTable, ResourceRequest, Row, RowIndex, State,
+    VersionRecord,
 };
 use cache::FeasibilityCache;
-use constraints::{Against, Constraints};
+use constraints::{ConstraintViolation, Constraints};
 
-/// What one allocation of a group asks of a node.
+/// The requirements of one allocation of a group.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) job: Arc<JobKey>,
     pub(super) group: String,
-    pub(super) need: Need,
+    pub(super) need: ResourceRequest,
     pub(super) static_ports: Vec<u16>,
-    /// Nodes that cannot start it.
+    /// The nodes on which the group failed to start permanently.
     pub(super) avoid: BTreeSet<NodeId>,
-    /// Who comes before whom.
+    /// The job's position in the scheduling order.
     pub(super) precedence: Precedence,
-    /// The rules of the job.
-    pub(super) demands: Constraints,
+    pub(super) constraints: Constraints,
     version: Arc<VersionRecord>,
 }
 
 impl Request {
-    /// Reads what a group of the present version asks.
-    pub(super) fn of(
+    /// Builds the request for a group of the current version. Returns `None` if the group does not exist.
+    pub(super) fn new(
         state: &State,
         record: &JobRecord,
         group: &str,
-        answers: &mut FeasibilityCache,
+        cache: &mut FeasibilityCache,
     ) -> Option<Self> {
         let spec = record.current().job.groups.get(group)?;
         let fixed = |port: &Port| port.number;
@@ -51,123 +51,124 @@ impl Request {
         Some(Self {
             job: record.key.clone(),
             group: group.to_owned(),
-            need: Need { cpu_millis, memory_bytes, dynamic_ports },
+            need: ResourceRequest { cpu_millis, memory_bytes, dynamic_ports },
             static_ports,
             avoid: record.group(group).map(|state| state.avoid.clone()).unwrap_or_default(),
             precedence: Precedence::of(record),
-            demands: Constraints::of(state, spec, others(state, record, group), answers),
+            constraints: Constraints::new(state, spec, group_allocs(state, record, group), cache),
             version: record.current().clone(),
         })
     }
 
-    /// Returns whether nothing but room could stand in the way: for most groups, so that no node is looked at twice.
-    pub(super) fn asks_for_room_only(&self) -> bool {
-        self.static_ports.is_empty() && self.avoid.is_empty() && self.demands.is_nothing()
+    /// Returns whether capacity is the only requirement. This is the common case and skips the per-node
+    /// checks.
+    pub(super) fn needs_capacity_only(&self) -> bool {
+        self.static_ports.is_empty() && self.avoid.is_empty() && self.constraints.is_empty()
     }
 
-    /// Returns which kinds of nodes may take it; none where nothing but room is asked, and none is kept.
-    pub(super) fn kinds(&self, state: &State, room: &ProposedCapacity<'_>) -> Option<Kinds> {
+    /// Returns the filter by node class, or `None` if capacity is the only requirement and no node is
+    /// reserved.
+    pub(super) fn class_filter(&self, state: &State, capacity: &ProposedCapacity<'_>) -> Option<ClassFilter> {
         let by_node = !self.static_ports.is_empty()
             || !self.avoid.is_empty()
-            || !room.keeps_nothing()
-            || self.demands.ask_each_node();
-        (!self.asks_for_room_only() || !room.keeps_nothing()).then(|| Kinds {
-            by_class: self.demands.by_class(state),
+            || !capacity.has_no_reservations()
+            || self.constraints.needs_node_check();
+        (!self.needs_capacity_only() || !capacity.has_no_reservations()).then(|| ClassFilter {
+            by_class: self.constraints.by_class(state),
             by_node,
-            all: self.demands.allow_all_kinds(),
+            all: self.constraints.allows_all_classes(),
         })
     }
 
-    /// Returns whether a node that has room and takes work takes this.
-    pub(super) fn is_welcome(
+    /// Returns whether a schedulable node with enough capacity meets the remaining requirements.
+    pub(super) fn is_allowed_on(
         &self,
         state: &State,
         class: Class,
         node: NodeId,
-        room: &ProposedCapacity<'_>,
+        capacity: &ProposedCapacity<'_>,
     ) -> bool {
-        let is_kept = room.kept_from(node, self).is_some();
-        let asks_no_more = self.asks_for_room_only();
-        !is_kept
-            && (asks_no_more
+        let is_reserved = capacity.blocking_reservation(node, self).is_some();
+        let capacity_only = self.needs_capacity_only();
+        !is_reserved
+            && (capacity_only
                 || (!self.avoid.contains(&node)
-                    && self.demands.against(state, class, node).is_none()
-                    && self.held_port(node, room).is_none()))
+                    && self.constraints.violation(state, class, node).is_none()
+                    && self.conflicting_port(node, capacity).is_none()))
     }
 
-    /// Returns whether a node takes one more allocation.
-    pub(super) fn fits(&self, state: &State, seat: RowIndex, room: &ProposedCapacity<'_>) -> bool {
-        let row = room.fleet.row(seat);
-        row.fits(self.need) && self.is_welcome(state, room.fleet.class(seat), row.node, room)
+    /// Returns whether one more allocation fits on a node.
+    pub(super) fn fits(&self, state: &State, row_index: RowIndex, capacity: &ProposedCapacity<'_>) -> bool {
+        let row = capacity.table.row(row_index);
+        row.fits(self.need) && self.is_allowed_on(state, capacity.table.class(row_index), row.node, capacity)
     }
 
-    /// Returns what it is spread over, with the allocations that fill their slots counted.
+    /// Returns the group's spreads, with `others` already counted.
     pub(super) fn spreads<'a>(&self, state: &State, others: impl Iterator<Item = &'a Alloc>) -> Spreads {
         let group = self.spec();
-        Spreads::of(state, &group.placement.spread, group.count, others)
+        Spreads::new(state, &group.placement.spread, group.count, others)
     }
 
-    /// Returns the priority of its job.
     pub(super) fn priority(&self) -> u8 {
         self.version.job.priority
     }
 
-    /// Returns what the group is.
-    ///
-    /// # Panics
-    /// Never: without the group there is no ask.
+    /// Returns the group's specification. The group always exists, because `new` checks it.
     pub(super) fn spec(&self) -> &Group {
         &self.version.job.groups[&self.group]
     }
 
-    fn held_port(&self, node: NodeId, room: &ProposedCapacity<'_>) -> Option<u16> {
-        self.static_ports.iter().copied().find(|port| room.holds(node, *port))
+    fn conflicting_port(&self, node: NodeId, capacity: &ProposedCapacity<'_>) -> Option<u16> {
+        self.static_ports.iter().copied().find(|port| capacity.is_port_taken(node, *port))
     }
 
-    /// Returns whether nobody has a port that it needs on a node but what ends.
-    pub(super) fn ports_come_free(
+    /// Returns whether every required static port on the node is free or held by an allocation for which
+    /// `will_stop` is true.
+    pub(super) fn ports_will_be_free(
         &self,
         state: &State,
         node: NodeId,
-        room: &ProposedCapacity<'_>,
-        ends: impl Fn(&Alloc) -> bool,
+        capacity: &ProposedCapacity<'_>,
+        will_stop: impl Fn(&Alloc) -> bool,
     ) -> bool {
         let Some(record) = state.nodes.get(&node) else { return false };
-        let comes_free =
-            |port: &u16| !room.has_given(node, *port) && holder_of(state, record, *port).is_some_and(&ends);
-        self.static_ports.iter().filter(|port| room.holds(node, **port)).all(comes_free)
+        let comes_free = |port: &u16| {
+            !capacity.is_port_proposed(node, *port) && holder_of(state, record, *port).is_some_and(&will_stop)
+        };
+        self.static_ports.iter().filter(|port| capacity.is_port_taken(node, **port)).all(comes_free)
     }
 
-    /// Returns the first thing that stands in the way of one more allocation on a node.
-    pub(super) fn obstacle(
+    /// Returns the first reason why one more allocation does not fit on a node.
+    pub(super) fn filter_reason(
         &self,
         state: &State,
-        seat: RowIndex,
+        row_index: RowIndex,
         row: &Row,
-        room: &ProposedCapacity<'_>,
+        capacity: &ProposedCapacity<'_>,
     ) -> Option<FilterReason> {
-        if !row.open {
+        if !row.schedulable {
             let is_down = state.nodes.get(&row.node).is_none_or(|node| node.liveness == Liveness::Down);
             return Some(if is_down { FilterReason::Down } else { FilterReason::Cordoned });
         }
-        self.obstacle_once_open(state, seat, row, room)
+        self.filter_reason_if_schedulable(state, row_index, row, capacity)
     }
 
-    /// Returns the same of a node as if it were up and took new work.
-    pub(super) fn obstacle_once_open(
+    /// Like `filter_reason`, but assumes that the node is up and not cordoned.
+    pub(super) fn filter_reason_if_schedulable(
         &self,
         state: &State,
-        seat: RowIndex,
+        row_index: RowIndex,
         row: &Row,
-        room: &ProposedCapacity<'_>,
+        capacity: &ProposedCapacity<'_>,
     ) -> Option<FilterReason> {
-        if let Some(against) = self.demands.against(state, room.fleet.class(seat), row.node) {
-            return Some(FilterReason::Constraint(against));
+        if let Some(violation) = self.constraints.violation(state, capacity.table.class(row_index), row.node)
+        {
+            return Some(FilterReason::Constraint(violation));
         }
         if self.avoid.contains(&row.node) {
             return Some(FilterReason::CannotStart);
         }
-        if row.places == 0 {
+        if row.alloc_slots == 0 {
             return Some(FilterReason::Full);
         }
         if row.cpu_millis.free < self.need.cpu_millis {
@@ -176,18 +177,18 @@ impl Request {
         if row.memory_bytes.free < self.need.memory_bytes {
             return Some(FilterReason::Memory);
         }
-        if let Some(port) = self.held_port(row.node, room) {
+        if let Some(port) = self.conflicting_port(row.node, capacity) {
             return Some(FilterReason::Port(port));
         }
         if row.dynamic_ports < self.need.dynamic_ports {
             return Some(FilterReason::DynamicPorts);
         }
-        room.kept_from(row.node, self).map(|_| FilterReason::Reserved)
+        capacity.blocking_reservation(row.node, self).map(|_| FilterReason::Reserved)
     }
 }
 
-/// Returns the allocations of a group that fill their slots.
-pub(super) fn others<'s>(
+/// Returns a group's live allocations that are not lost.
+pub(super) fn group_allocs<'s>(
     state: &'s State,
     record: &'s JobRecord,
     group: &'s str,
@@ -196,43 +197,43 @@ pub(super) fn others<'s>(
     live.filter(move |alloc| !alloc.lost && *alloc.group == *group)
 }
 
-/// Which nodes may take something, as far as their kind says it.
-pub(super) struct Kinds {
+/// The node classes that may take an allocation.
+pub(super) struct ClassFilter {
     by_class: Vec<bool>,
-    /// Whether those of one kind must be asked one by one.
+    /// Whether nodes of an allowed class must also be checked individually.
     by_node: bool,
-    /// Whether all kinds may.
+    /// Whether all classes are allowed.
     all: bool,
 }
 
-impl Kinds {
-    /// Returns what is in use of all nodes of these kinds together.
-    pub(super) fn load(&self, fleet: &NodeTable) -> Load {
+impl ClassFilter {
+    /// Returns the combined usage of the nodes in the allowed classes.
+    pub(super) fn load(&self, table: &NodeTable) -> Load {
         if self.all {
-            return fleet.load();
+            return table.load();
         }
-        fleet.load_of(|class| self.by_class.get(class.index()).copied().unwrap_or(false))
+        table.load_of(|class| self.by_class.get(class.index()).copied().unwrap_or(false))
     }
 
-    /// Returns whether a node that has room and takes work takes it: the same as [`Request::is_welcome`], for less.
-    pub(super) fn welcome(
+    /// A faster equivalent of [`Request::is_allowed_on`] that checks the node's class first.
+    pub(super) fn allows(
         &self,
-        ask: &Request,
+        request: &Request,
         state: &State,
-        fit: &Fit,
-        room: &ProposedCapacity<'_>,
+        fit: &FittingNode,
+        capacity: &ProposedCapacity<'_>,
     ) -> bool {
         self.by_class.get(fit.class.index()).copied().unwrap_or(false)
-            && (!self.by_node || ask.is_welcome(state, fit.class, fit.node, room))
+            && (!self.by_node || request.is_allowed_on(state, fit.class, fit.node, capacity))
     }
 }
 
-/// What stands in the way.
+/// The reason why a node cannot take an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FilterReason {
     Down,
     Cordoned,
-    Constraint(Against),
+    Constraint(ConstraintViolation),
     CannotStart,
     Full,
     Cpu,

@@ -8,58 +8,61 @@ use proto::model::StopReason;
 use proto::time::Timestamp;
 
 use super::group::GroupView;
-use super::{GroupWork, Want};
+use super::{GroupDiff, SlotRequest};
 use crate::state::{Alloc, State};
 
-/// An index of a group and what fills it.
-type Place = (u32, AllocId);
+/// A slot index and its allocation.
+type FilledSlot = (u32, AllocId);
 
 impl GroupView<'_> {
-    /// Compares a count with what there is.
-    pub(super) fn work(mut self, state: &State, now: Timestamp) -> GroupWork {
-        let mut work = GroupWork { group: self.name.to_owned(), ..GroupWork::default() };
-        self.stop_doubles(&mut work);
-        self.stop_done(&mut work);
-        self.scale_down(state, &mut work);
-        self.end_moves(state, &mut work, now);
-        let waits_for = self.replace_unless_held(state, |_| true, &mut work);
-        self.take_over(&mut work);
-        self.fill(state, &mut work, now);
-        self.keep_home(&mut work);
-        self.hold_back(waits_for, &mut work, state);
-        self.begin_moves(state, &mut work, now);
-        work
+    /// Computes the changes that bring the group to its count.
+    pub(super) fn diff(mut self, state: &State, now: Timestamp) -> GroupDiff {
+        let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
+        self.stop_duplicates(&mut diff);
+        self.stop_done(&mut diff);
+        self.scale_down(state, &mut diff);
+        self.finish_migrations(state, &mut diff, now);
+        let waits_for = self.replace_unless_blocked(state, |_| true, &mut diff);
+        self.update_in_place(&mut diff);
+        self.fill(state, &mut diff, now);
+        self.apply_volume_bindings(&mut diff);
+        self.block_first_starts(waits_for, &mut diff, state);
+        self.start_migrations(state, &mut diff, now);
+        diff
     }
 
-    /// Of two of a slot that moves one has done its work: the other has nothing to do.
-    fn stop_done(&mut self, work: &mut GroupWork) {
-        if self.remembered.done.is_empty() {
+    /// Stops an allocation whose slot has already completed. This happens when one side of a migration
+    /// finishes.
+    fn stop_done(&mut self, diff: &mut GroupDiff) {
+        if self.group_state.done.is_empty() {
             return;
         }
-        let done = self.active.iter().filter(|alloc| self.remembered.done.contains(&alloc.index));
+        let done = self.active.iter().filter(|alloc| self.group_state.done.contains(&alloc.index));
         let done: BTreeSet<AllocId> = done.map(|alloc| alloc.id).collect();
-        self.stop_all(&done, StopReason::ScaledDown, work);
+        self.stop_all(&done, StopReason::ScaledDown, diff);
     }
 
-    /// Unhealthy ones first, then those that would be replaced or moved anyway, then excess on one node; of equals the highest index.
-    fn scale_down(&mut self, state: &State, work: &mut GroupWork) {
+    /// Stops surplus allocations: unhealthy ones first, then outdated or draining ones, then those on the
+    /// node with the most. Ties go to the highest index.
+    fn scale_down(&mut self, state: &State, diff: &mut GroupDiff) {
         let surplus = self.active.len().saturating_sub(self.target);
         if surplus == 0 {
             return;
         }
-        let drained = self.drained(state);
-        let is_outdated = |alloc: &Alloc| alloc.work != self.work || drained.contains(&alloc.id);
+        let drained = self.on_draining_nodes(state);
+        let is_outdated =
+            |alloc: &Alloc| alloc.spec_version != self.spec_version || drained.contains(&alloc.id);
         let mut first: Vec<&Alloc> =
             self.active.iter().copied().filter(|alloc| !alloc.healthy || is_outdated(alloc)).collect();
         first.sort_by_key(|alloc| (alloc.healthy, Reverse(is_outdated(alloc)), Reverse(alloc.index)));
         first.truncate(surplus);
-        // The fullest node gives its highest index, again and again.
-        let mut nodes: BTreeMap<NodeId, Vec<Place>> = BTreeMap::new();
+        // Repeatedly take the highest index from the node with the most allocations.
+        let mut nodes: BTreeMap<NodeId, Vec<FilledSlot>> = BTreeMap::new();
         for alloc in self.active.iter().filter(|alloc| alloc.healthy && !is_outdated(alloc)) {
             nodes.entry(alloc.node).or_default().push((alloc.index, alloc.id));
         }
         nodes.values_mut().for_each(|slots| slots.sort_unstable());
-        let mut fullest: BinaryHeap<(usize, Option<Place>, NodeId)> =
+        let mut fullest: BinaryHeap<(usize, Option<FilledSlot>, NodeId)> =
             nodes.iter().map(|(node, slots)| (slots.len(), slots.last().copied(), *node)).collect();
         let mut victims: BTreeSet<AllocId> = first.into_iter().map(|alloc| alloc.id).collect();
         while victims.len() < surplus
@@ -70,47 +73,50 @@ impl GroupView<'_> {
             slots.pop();
             fullest.push((slots.len(), slots.last().copied(), node));
         }
-        self.stop_all(&victims, StopReason::ScaledDown, work);
+        self.stop_all(&victims, StopReason::ScaledDown, diff);
     }
 
-    /// A slot whose data is on a node begins there again, also after a failure, and waits for that node. It has its turn before those that
-    /// may go elsewhere, which would else take its place.
-    fn keep_home(&self, work: &mut GroupWork) {
-        for want in &mut work.place {
-            if let Some(home) = self.record.home_of(self.name, want.index) {
-                *want = Want { has_data: true, ..Want::only(want.index, home) };
+    /// Ties each slot with bound volumes to its node, even after a failure there. These slots are placed
+    /// first, so that other slots do not use up that node's capacity.
+    fn apply_volume_bindings(&self, diff: &mut GroupDiff) {
+        for slot_request in &mut diff.place {
+            if let Some(bound_node) = self.record.bound_node(self.name, slot_request.index) {
+                *slot_request =
+                    SlotRequest { has_data: true, ..SlotRequest::only(slot_request.index, bound_node) };
             }
         }
-        work.place.sort_by_key(|want| want.only.is_none());
+        diff.place.sort_by_key(|slot_request| slot_request.only.is_none());
     }
 
-    /// Failed slots first, each when it is due; then the lowest free indexes.
-    fn fill(&self, state: &State, work: &mut GroupWork, now: Timestamp) {
-        let mut room = self.target.saturating_sub(self.active.len() + self.stopping.len());
+    /// Requests placements for the missing allocations: failed slots when they are due, then the lowest free
+    /// indexes.
+    fn fill(&self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+        let mut missing = self.target.saturating_sub(self.active.len() + self.stopping.len());
         let mut used: BTreeSet<u32> =
             self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
-        used.extend(self.remembered.done.iter());
-        room -= self.wait_for_fences(state, &mut used, room, work, now);
-        room -= self.wait_for_brake(state, &mut used, room, work);
-        for (index, slot) in &self.remembered.failed {
-            if room == 0 {
+        used.extend(self.group_state.done.iter());
+        missing -= self.wait_for_fences(state, &mut used, missing, diff, now);
+        missing -= self.wait_for_pause(state, &mut used, missing, diff);
+        for (index, slot) in &self.group_state.failed {
+            if missing == 0 {
                 return;
             }
             if !used.insert(*index) {
                 continue;
             }
-            room -= 1;
+            missing -= 1;
             match slot.due {
                 Some(due) if due <= now => {
-                    work.place.push(Want { avoid: Some(slot.node), ..Want::of(*index) });
+                    diff.place.push(SlotRequest { avoid: Some(slot.node), ..SlotRequest::new(*index) });
                 }
-                Some(due) => work.wake_by(due),
+                Some(due) => diff.wake_by(due),
                 None => {}
             }
         }
-        let free = (0u32..).filter(|index| !used.contains(index)).take(room);
-        let restarts = &self.remembered.restarts;
-        let prefer = |index: &u32| restarts.get(index).map(|one| one.node);
-        work.place.extend(free.map(|index| Want { prefer: prefer(&index), ..Want::of(index) }));
+        let free = (0u32..).filter(|index| !used.contains(index)).take(missing);
+        let restarts = &self.group_state.restarts;
+        let prefer = |index: &u32| restarts.get(index).map(|item| item.node);
+        diff.place
+            .extend(free.map(|index| SlotRequest { prefer: prefer(&index), ..SlotRequest::new(index) }));
     }
 }

@@ -7,91 +7,96 @@ use proto::ids::{AllocId, JobVersion};
 use proto::model::{Desired, Group, StopReason};
 use proto::time::Timestamp;
 
-use super::GroupWork;
+use super::GroupDiff;
 use super::fenced::Fenced;
 use crate::scheduler::dependencies;
 use crate::state::{Alloc, GroupState, JobRecord, PlanStop, PlanUpdate, State};
 
-/// How many allocations of an older version may be down at once while a newer one takes their place.
+/// The maximum number of allocations that may be unavailable during a rolling update.
 const MAX_PARALLEL: usize = 1;
 
-/// A group of a running job with its allocations that have not ended.
+/// A group of a running job, with its non-terminal allocations.
 pub(super) struct GroupView<'a> {
     pub(super) record: &'a JobRecord,
     pub(super) group: &'a Group,
     pub(super) name: &'a str,
     version: JobVersion,
-    pub(super) work: JobVersion,
-    /// Older work gives way together.
+    pub(super) spec_version: JobVersion,
+    /// Whether outdated allocations are replaced all at once.
     at_once: bool,
-    pub(super) remembered: &'a GroupState,
-    /// Wanted, in all, less what is done.
+    pub(super) group_state: &'a GroupState,
+    /// The desired count minus the completed slots.
     pub(super) target: usize,
-    /// Fill their slots as they should.
+    /// The slot occupants that should keep running.
     pub(super) active: Vec<&'a Alloc>,
-    /// Told to end, and still there.
+    /// The slot occupants that were asked to stop and have not exited yet.
     pub(super) stopping: Vec<&'a Alloc>,
-    /// Run beside the younger ones that fill their slots, or are told to end by now; see `moves`.
-    pub(super) leaving: Vec<&'a Alloc>,
-    /// Slots of what is on nodes that do not answer.
+    /// The old allocations of migrating slots, including those that are already stopping.
+    pub(super) migrating: Vec<&'a Alloc>,
+    /// The slots of lost allocations.
     pub(super) lost: Vec<u32>,
-    /// Slots of lost ones whose fence may still hold.
+    /// The lost allocations whose fence has not expired.
     pub(super) fences: Vec<Fenced<'a>>,
-    /// Slots of lost ones that the brake holds, and until when.
-    pub(super) brakes: Vec<(u32, Timestamp)>,
+    /// The lost slots that the reschedule pause blocks, each with its release time.
+    pub(super) paused: Vec<(u32, Timestamp)>,
 }
 
-static NOTHING: std::sync::LazyLock<GroupState> = std::sync::LazyLock::new(GroupState::default);
+static EMPTY_GROUP_STATE: std::sync::LazyLock<GroupState> = std::sync::LazyLock::new(GroupState::default);
 
 impl<'a> GroupView<'a> {
     pub(super) fn new(record: &'a JobRecord, name: &'a str, group: &'a Group, allocs: &[&'a Alloc]) -> Self {
         let version = record.current();
-        let remembered = record.group(name).unwrap_or(&NOTHING);
+        let group_state = record.group(name).unwrap_or(&EMPTY_GROUP_STATE);
         let present = allocs.iter().copied().filter(|alloc| !alloc.lost);
-        let (leaving, filling): (Vec<&Alloc>, Vec<&Alloc>) =
-            present.partition(|alloc| !record.leaving.is_empty() && record.is_leaving(alloc));
+        let (migrating, filling): (Vec<&Alloc>, Vec<&Alloc>) =
+            present.partition(|alloc| !record.migrating.is_empty() && record.is_migrating(alloc));
         let (active, stopping) = filling.into_iter().partition(|alloc| alloc.desired == Desired::Run);
         Self {
             record,
             group,
             name,
             version: version.version,
-            work: version.work.get(name).copied().unwrap_or(version.version),
-            at_once: group.kind.has_an_end() || version.at_once,
-            remembered,
-            target: (group.count as usize).saturating_sub(remembered.done.len()),
+            spec_version: version.spec_version.get(name).copied().unwrap_or(version.version),
+            at_once: group.kind.is_batch() || version.at_once,
+            group_state,
+            target: (group.count as usize).saturating_sub(group_state.done.len()),
             active,
             stopping,
-            leaving,
+            migrating,
             lost: allocs.iter().filter(|alloc| alloc.lost).map(|alloc| alloc.index).collect(),
             fences: Vec::new(),
-            brakes: Vec::new(),
+            paused: Vec::new(),
         }
     }
 
-    /// Two of one slot: the younger goes.
-    pub(super) fn stop_doubles(&mut self, work: &mut GroupWork) {
+    /// Stops the newer allocation if two active ones have the same slot.
+    pub(super) fn stop_duplicates(&mut self, diff: &mut GroupDiff) {
         let mut seen = BTreeSet::new();
-        let doubles: BTreeSet<AllocId> =
+        let duplicates: BTreeSet<AllocId> =
             self.active.iter().filter(|alloc| !seen.insert(alloc.index)).map(|alloc| alloc.id).collect();
-        self.stop_all(&doubles, StopReason::ScaledDown, work);
+        self.stop_all(&duplicates, StopReason::ScaledDown, diff);
     }
 
-    /// Takes allocations out of the active ones and orders their end.
-    pub(super) fn stop_all(&mut self, victims: &BTreeSet<AllocId>, reason: StopReason, work: &mut GroupWork) {
+    /// Moves `victims` from the active to the stopping allocations and adds their stops to the diff.
+    pub(super) fn stop_all(&mut self, victims: &BTreeSet<AllocId>, reason: StopReason, diff: &mut GroupDiff) {
         let (gone, active) = self.active.iter().partition(|alloc| victims.contains(&alloc.id));
         self.active = active;
         let gone: Vec<&Alloc> = gone;
-        work.stop.extend(gone.iter().map(|alloc| PlanStop { alloc: alloc.id, reason }));
+        diff.stop.extend(gone.iter().map(|alloc| PlanStop { alloc: alloc.id, reason }));
         self.stopping.extend(gone);
     }
 
-    /// Work of an older version gives way: what is not healthy at once, the rest one by one as replacements get healthy and after
-    /// what is on its way out, also because fewer are wanted, has ended; all of it at once when a person asked for that, and in
-    /// batch jobs, which serve nobody meanwhile. What may not give way stays.
-    pub(super) fn replace_outdated(&mut self, may_go: impl Fn(&Alloc) -> bool, work: &mut GroupWork) {
-        let outdated: Vec<&Alloc> =
-            self.active.iter().copied().filter(|alloc| alloc.work != self.work && may_go(alloc)).collect();
+    /// Stops outdated allocations for which `can_replace` is true.
+    ///
+    /// Unhealthy ones stop immediately. Healthy ones stop one at a time, and only while no other slot is
+    /// unhealthy or stopping. All stop together in batch jobs and when the user requested that.
+    pub(super) fn replace_outdated(&mut self, can_replace: impl Fn(&Alloc) -> bool, diff: &mut GroupDiff) {
+        let outdated: Vec<&Alloc> = self
+            .active
+            .iter()
+            .copied()
+            .filter(|alloc| alloc.spec_version != self.spec_version && can_replace(alloc))
+            .collect();
         let healthy = self.active.iter().filter(|alloc| alloc.healthy).count();
         let down = self.target.saturating_sub(healthy).max(self.stopping.len());
         let mut budget = MAX_PARALLEL.saturating_sub(down);
@@ -103,62 +108,68 @@ impl<'a> GroupView<'a> {
                 victims.insert(alloc.id);
             }
         }
-        self.stop_all(&victims, StopReason::Replaced, work);
+        self.stop_all(&victims, StopReason::Replaced, diff);
     }
 
-    /// Lets older work give way, unless what is to take its place must wait: returns for what.
-    pub(super) fn replace_unless_held(
+    /// Replaces outdated allocations unless a dependency is unmet. Returns the dependency message, or an
+    /// empty string.
+    pub(super) fn replace_unless_blocked(
         &mut self,
         state: &State,
-        may_go: impl Fn(&Alloc) -> bool,
-        work: &mut GroupWork,
+        can_replace: impl Fn(&Alloc) -> bool,
+        diff: &mut GroupDiff,
     ) -> String {
-        let waits_for = self.hold_outdated(state, work);
+        let waits_for = self.block_outdated(state, diff);
         if waits_for.is_empty() {
-            self.replace_outdated(may_go, work);
+            self.replace_outdated(can_replace, diff);
         }
         waits_for
     }
 
-    /// Holds older work back where what is to take its place must wait: returns for what.
-    pub(super) fn hold_outdated(&self, state: &State, work: &mut GroupWork) -> String {
-        let waits_for = self.waits_for(state);
+    /// Counts the outdated allocations as blocked if a dependency is unmet. Returns the dependency message,
+    /// or an empty string.
+    pub(super) fn block_outdated(&self, state: &State, diff: &mut GroupDiff) -> String {
+        let waits_for = self.dependency_wait(state);
         if !waits_for.is_empty() {
-            let outdated = self.active.iter().filter(|alloc| alloc.work != self.work).count();
-            work.held = u32::try_from(outdated).unwrap_or(u32::MAX);
+            let outdated = self.active.iter().filter(|alloc| alloc.spec_version != self.spec_version).count();
+            diff.blocked = u32::try_from(outdated).unwrap_or(u32::MAX);
         }
         waits_for
     }
 
-    /// Says for what new work waits, where there is some to begin; empty when it may.
-    fn waits_for(&self, state: &State) -> String {
-        let is_complete =
-            self.active.len() >= self.target && self.active.iter().all(|alloc| alloc.work == self.work);
+    /// Describes the unmet dependencies. Returns an empty string if there are none or if no allocation needs
+    /// to start.
+    fn dependency_wait(&self, state: &State) -> String {
+        let is_complete = self.active.len() >= self.target
+            && self.active.iter().all(|alloc| alloc.spec_version == self.spec_version);
         if self.group.depends_on.is_empty() || is_complete {
             return String::new();
         }
-        dependencies::wait_of(state, self.record, self.group)
+        dependencies::wait_message(state, self.record, self.group)
     }
 
-    /// Takes back what would be the first of its slot.
-    pub(super) fn hold_back(&self, waits_for: String, work: &mut GroupWork, state: &State) {
+    /// Removes the placements that would be a slot's first start while a dependency is unmet.
+    pub(super) fn block_first_starts(&self, waits_for: String, diff: &mut GroupDiff, state: &State) {
         if waits_for.is_empty() {
             return;
         }
-        let begun = dependencies::begun(state, self.record, self.name, self.work);
-        let before = work.place.len();
-        work.place
-            .retain(|want| self.remembered.failed.contains_key(&want.index) || begun.contains(&want.index));
-        work.held += u32::try_from(before - work.place.len()).unwrap_or(u32::MAX);
-        if work.held > 0 {
-            work.waits_for = waits_for;
+        let begun = dependencies::started_slots(state, self.record, self.name, self.spec_version);
+        let before = diff.place.len();
+        diff.place.retain(|slot_request| {
+            self.group_state.failed.contains_key(&slot_request.index) || begun.contains(&slot_request.index)
+        });
+        diff.blocked += u32::try_from(before - diff.place.len()).unwrap_or(u32::MAX);
+        if diff.blocked > 0 {
+            diff.dependency_wait = waits_for;
         }
     }
 
-    /// Same work, newer version: the running allocation takes it over.
-    pub(super) fn take_over(&self, work: &mut GroupWork) {
-        let running = self.active.iter().chain(self.leaving.iter().filter(|old| old.desired == Desired::Run));
-        let older = running.filter(|alloc| alloc.work == self.work && alloc.version < self.version);
-        work.update.extend(older.map(|alloc| PlanUpdate { alloc: alloc.id, version: self.version }));
+    /// Updates allocations in place if the job version changed but their spec version did not.
+    pub(super) fn update_in_place(&self, diff: &mut GroupDiff) {
+        let running =
+            self.active.iter().chain(self.migrating.iter().filter(|old| old.desired == Desired::Run));
+        let older =
+            running.filter(|alloc| alloc.spec_version == self.spec_version && alloc.version < self.version);
+        diff.update.extend(older.map(|alloc| PlanUpdate { alloc: alloc.id, version: self.version }));
     }
 }

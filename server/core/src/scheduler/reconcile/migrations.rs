@@ -11,108 +11,114 @@ use proto::model::{Desired, StopReason};
 use proto::time::Timestamp;
 
 use super::group::GroupView;
-use super::{GroupWork, Want};
+use super::{GroupDiff, SlotRequest};
 use crate::state::{Alloc, PlanStop, State};
 
-/// What becomes of a slot that moves.
-enum Next {
-    /// The old one ends.
-    Leave,
-    /// The new one ends, and the old one stays.
-    Stay,
-    /// Nothing before then.
+/// The next step for a migrating slot.
+enum MigrationStep {
+    /// Stop the old allocation.
+    Finish,
+    /// Stop the replacement and keep the old allocation.
+    Abort,
+    /// Do nothing until this time.
     Wait(Timestamp),
 }
 
-/// Returns whether what fills a slot ends because the slot is not wanted any more, whoever fills it; else the old one has it again, and is
-/// looked at as any other. What is told so only by this decision, before moves are looked at, is not wanted either.
-fn is_unwanted(new: &Alloc) -> bool {
+/// Returns whether a stopping replacement means that its whole slot is being removed. Otherwise the old
+/// allocation takes the slot back. `Desired::Run` here means that the current decision has just stopped it.
+fn is_slot_removed(new: &Alloc) -> bool {
     matches!(new.desired, Desired::Run | Desired::Stop(StopReason::ScaledDown))
 }
 
 impl GroupView<'_> {
-    /// Looks at what moves: old ones end whose replacement is well, replacements end that are not in time or not needed any more.
-    pub(super) fn end_moves(&mut self, state: &State, work: &mut GroupWork, now: Timestamp) {
-        let moving = self.leaving.iter().copied().filter(|old| old.desired == Desired::Run);
+    /// Finishes the migrations whose replacement is healthy, and aborts those that missed their deadline or
+    /// are no longer needed.
+    pub(super) fn finish_migrations(&mut self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+        let moving = self.migrating.iter().copied().filter(|old| old.desired == Desired::Run);
         let moving: Vec<&Alloc> = moving.collect();
-        let mut stay = BTreeSet::new();
+        let mut aborted = BTreeSet::new();
         for old in moving {
             let fills = |new: &&Alloc| new.index == old.index;
             if let Some(new) = self.active.iter().copied().find(fills) {
-                match self.next_of(new, state.nodes.is_draining(old.node), now) {
-                    Next::Leave => work.stop.push(PlanStop { alloc: old.id, reason: StopReason::Drained }),
-                    Next::Stay => drop(stay.insert(new.id)),
-                    Next::Wait(at) => work.wake_by(at),
+                match self.migration_step(new, state.nodes.is_draining(old.node), now) {
+                    MigrationStep::Finish => {
+                        diff.stop.push(PlanStop { alloc: old.id, reason: StopReason::Drained })
+                    }
+                    MigrationStep::Abort => drop(aborted.insert(new.id)),
+                    MigrationStep::Wait(at) => diff.wake_by(at),
                 }
-            } else if self.stopping.iter().copied().find(fills).is_some_and(is_unwanted) {
-                work.stop.push(PlanStop { alloc: old.id, reason: StopReason::ScaledDown });
+            } else if self.stopping.iter().copied().find(fills).is_some_and(is_slot_removed) {
+                diff.stop.push(PlanStop { alloc: old.id, reason: StopReason::ScaledDown });
             }
         }
-        self.stop_all(&stay, StopReason::NotMoved, work);
+        self.stop_all(&aborted, StopReason::MigrationAborted, diff);
     }
 
-    fn next_of(&self, new: &Alloc, is_draining: bool, now: Timestamp) -> Next {
-        let pace = &self.group.migrate;
-        let well_at = new.well_since.filter(|_| new.healthy).map(|at| at.plus(pace.min_healthy_time));
-        match well_at {
-            Some(at) if at <= now => return Next::Leave,
-            Some(at) => return Next::Wait(at),
-            None if !is_draining => return Next::Stay,
+    fn migration_step(&self, new: &Alloc, is_draining: bool, now: Timestamp) -> MigrationStep {
+        let policy = &self.group.migrate;
+        let stable_at = new.passing_since.filter(|_| new.healthy).map(|at| at.plus(policy.min_healthy_time));
+        match stable_at {
+            Some(at) if at <= now => return MigrationStep::Finish,
+            Some(at) => return MigrationStep::Wait(at),
+            None if !is_draining => return MigrationStep::Abort,
             None => {}
         }
-        let in_time = new.created_at.plus(pace.healthy_deadline);
-        if in_time <= now { Next::Stay } else { Next::Wait(in_time) }
+        let deadline = new.created_at.plus(policy.healthy_deadline);
+        if deadline <= now { MigrationStep::Abort } else { MigrationStep::Wait(deadline) }
     }
 
-    /// Begins to move what is on nodes that are drained, the oldest drain first. What ends by itself may do so; what is of older
-    /// work gives way to newer work as it would anywhere; what has data on its node stays, and goes last.
-    pub(super) fn begin_moves(&self, state: &State, work: &mut GroupWork, now: Timestamp) {
-        let may_move = !self.group.kind.has_an_end() && !self.group.keeps_data();
+    /// Starts migrations off draining nodes, oldest drain first. Batch allocations may finish where they are,
+    /// outdated ones are left to the rolling update, and those with local volumes stop last.
+    pub(super) fn start_migrations(&self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+        let may_move = !self.group.kind.is_batch() && !self.group.has_local_data();
         if state.nodes.draining().is_empty() || !may_move {
             return;
         }
-        // What is more than wanted ends first: beside that apply lets nothing begin.
+        // Surplus allocations must stop first, because `apply` rejects placements in a full group.
         if self.active.len() + self.stopping.len() > self.group.count as usize {
             return;
         }
-        // Of what ends first, what is on its way out moves too.
-        let moving = self.leaving.len() + if self.group.has_fence() { self.stopping.len() } else { 0 };
+        // A fenced allocation stops before its replacement starts, so stopping ones count as migrating.
+        let moving = self.migrating.len() + if self.group.has_fence() { self.stopping.len() } else { 0 };
         let budget = (self.group.migrate.max_parallel as usize).saturating_sub(moving);
-        let is_moving = |alloc: &Alloc| self.leaving.iter().any(|old| old.index == alloc.index);
+        let is_moving = |alloc: &Alloc| self.migrating.iter().any(|old| old.index == alloc.index);
         let here = |alloc: &&Alloc| {
-            alloc.work == self.work && state.nodes.is_draining(alloc.node) && !is_moving(alloc)
+            alloc.spec_version == self.spec_version
+                && state.nodes.is_draining(alloc.node)
+                && !is_moving(alloc)
         };
         let mut order: Vec<&Alloc> = self.active.iter().copied().filter(here).collect();
         let begun = |alloc: &Alloc| {
             let node = state.nodes.get(&alloc.node);
-            node.and_then(|node| node.drain.as_ref()).map(|drain| drain.begun)
+            node.and_then(|node| node.drain.as_ref()).map(|drain| drain.started_at)
         };
         order.sort_by_key(|alloc| (begun(alloc), alloc.node, alloc.id));
-        let before = work.place.len();
+        let before = diff.place.len();
         for alloc in order {
-            if work.place.len() - before >= budget {
+            if diff.place.len() - before >= budget {
                 break;
             }
-            // A replacement that failed is followed by another when that is due; after the last of them the old one stays until the
-            // deadline.
-            match self.remembered.failed.get(&alloc.index).map(|slot| (slot.due, slot.node)) {
-                None => work.place.push(Want::of(alloc.index)),
+            // A failed replacement is retried when it is due. Once the attempts are exhausted, the old
+            // allocation stays until the drain deadline.
+            match self.group_state.failed.get(&alloc.index).map(|slot| (slot.due, slot.node)) {
+                None => diff.place.push(SlotRequest::new(alloc.index)),
                 Some((Some(due), node)) if due <= now => {
-                    work.place.push(Want { avoid: Some(node), ..Want::of(alloc.index) });
+                    diff.place.push(SlotRequest { avoid: Some(node), ..SlotRequest::new(alloc.index) });
                 }
-                Some((Some(due), _)) => work.wake_by(due),
+                Some((Some(due), _)) => diff.wake_by(due),
                 Some((None, _)) => {}
             }
         }
-        work.moves = work.place.len() - before;
-        let moving: BTreeSet<u32> = work.place[before..].iter().map(|want| want.index).collect();
+        diff.migrations = diff.place.len() - before;
+        let moving: BTreeSet<u32> =
+            diff.place[before..].iter().map(|slot_request| slot_request.index).collect();
         let fenced = self.active.iter().filter(|alloc| alloc.fence.is_some() || self.group.has_fence());
         let fenced = fenced.filter(|alloc| moving.contains(&alloc.index));
-        work.leave_first = fenced.map(|alloc| (alloc.index, alloc.id)).collect();
+        diff.stop_first = fenced.map(|alloc| (alloc.index, alloc.id)).collect();
     }
 
-    /// The allocations whose node is drained.
-    pub(super) fn drained(&self, state: &State) -> BTreeSet<AllocId> {
+    /// Returns the active allocations on draining nodes.
+    pub(super) fn on_draining_nodes(&self, state: &State) -> BTreeSet<AllocId> {
         let drained = self.active.iter().filter(|alloc| state.nodes.is_draining(alloc.node));
         drained.map(|alloc| alloc.id).collect()
     }

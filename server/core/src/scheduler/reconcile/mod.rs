@@ -19,119 +19,123 @@ use proto::model::{Desired, StopReason};
 use proto::time::Timestamp;
 
 use super::filter::cache::FeasibilityCache;
-use super::system::Everywhere;
+use super::system::SystemGroup;
 use crate::fence::Fences;
 use crate::state::{Alloc, JobRecord, PlanStop, PlanUpdate, State};
 use group::GroupView;
 
-/// What a group needs.
+/// The changes that one group needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct GroupWork {
+pub(super) struct GroupDiff {
     pub(super) group: String,
-    pub(super) place: Vec<Want>,
-    /// How many of these, the last ones, are for slots whose allocation leaves a drained node.
-    pub(super) moves: usize,
+    pub(super) place: Vec<SlotRequest>,
+    /// How many entries at the end of `place` are migrations off draining nodes.
+    pub(super) migrations: usize,
     pub(super) stop: Vec<PlanStop>,
     pub(super) update: Vec<PlanUpdate>,
-    /// When a failed slot is due.
+    /// When the group must be reevaluated, for example because a failed slot is due.
     pub(super) wake_at: Option<Timestamp>,
-    /// How many allocations must not begin yet, those that would replace older work included.
-    pub(super) held: u32,
-    /// For what they wait.
-    pub(super) waits_for: String,
-    /// For which fences of lost allocations; empty when for none. These are counted as held, too.
-    pub(super) fenced: String,
-    /// Why the brake holds lost ones; empty when it holds none. These are counted as held, too.
-    pub(super) braked: String,
-    /// What ends before its slot, which moves, begins anew, by slot: it has a fence.
-    pub(super) leave_first: BTreeMap<u32, AllocId>,
-    /// It runs once per node, and older work gives way when it is known how many nodes that lack it have no room: see [`go_on`].
-    pub(super) goes_on_later: bool,
-    /// It runs once per node, and no node is right for it or takes work.
-    pub(super) is_nowhere: bool,
+    /// The number of allocations that may not start yet, including replacements of outdated ones.
+    pub(super) blocked: u32,
+    /// The message about unmet dependencies, or empty.
+    pub(super) dependency_wait: String,
+    /// The message about unexpired fences, or empty. Those slots count toward `blocked`.
+    pub(super) fence_wait: String,
+    /// The message about the reschedule pause, or empty. Those slots count toward `blocked`.
+    pub(super) pause_wait: String,
+    /// The fenced allocations, by slot, that must stop before their migration can place a replacement.
+    pub(super) stop_first: BTreeMap<u32, AllocId>,
+    /// The rolling update of this system group is decided after placement, when the number of full nodes is
+    /// known. See [`continue_system_update`].
+    pub(super) update_deferred: bool,
+    /// This system group has no eligible node.
+    pub(super) has_no_nodes: bool,
 }
 
-impl GroupWork {
+impl GroupDiff {
     fn wake_by(&mut self, due: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(due, |at| at.min(due)));
     }
 }
 
-/// A slot that wants an allocation.
+/// A slot that needs an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Want {
+pub(super) struct SlotRequest {
     pub(super) index: u32,
-    /// The node where it failed: another is better.
+    /// The node on which the slot failed. It is used only if no other node fits.
     pub(super) avoid: Option<NodeId>,
-    /// The node where a person asked for a restart: no other is better.
+    /// The node on which a user restarted the slot. It is used if it fits.
     pub(super) prefer: Option<NodeId>,
-    /// The only node that it is for.
+    /// The only node that the slot may use.
     pub(super) only: Option<NodeId>,
-    /// Because its data is there.
+    /// Whether `only` is set because of a volume binding.
     pub(super) has_data: bool,
 }
 
-/// Returns the nodes that wants are for; none: at least one of them may go anywhere.
-pub(super) fn only_nodes(wants: &[Want]) -> Option<BTreeSet<NodeId>> {
-    wants.iter().map(|want| want.only).collect()
+/// Returns the nodes that the slots are tied to, or `None` if any slot can run anywhere.
+pub(super) fn only_nodes(slot_requests: &[SlotRequest]) -> Option<BTreeSet<NodeId>> {
+    slot_requests.iter().map(|slot_request| slot_request.only).collect()
 }
 
-impl Want {
-    const fn of(index: u32) -> Self {
+impl SlotRequest {
+    const fn new(index: u32) -> Self {
         Self { index, avoid: None, prefer: None, only: None, has_data: false }
     }
 
     const fn only(index: u32, node: NodeId) -> Self {
-        Self { only: Some(node), ..Self::of(index) }
+        Self { only: Some(node), ..Self::new(index) }
     }
 }
 
-/// Compares what a job wants with what it has.
+/// Compares a job's specification with its allocations and returns the changes for each group.
 pub(super) fn reconcile(
     state: &State,
     record: &JobRecord,
     now: Timestamp,
     fences: &Fences,
-    answers: &mut FeasibilityCache,
-) -> Vec<GroupWork> {
+    cache: &mut FeasibilityCache,
+) -> Vec<GroupDiff> {
     let live: Vec<&Alloc> = record.live.iter().filter_map(|id| state.allocs.get(*id)).collect();
     let job = &record.current().job;
     let mut groups: BTreeSet<&str> = live.iter().map(|alloc| alloc.group.as_ref()).collect();
     groups.extend(job.groups.keys().map(String::as_str));
-    let mut work = |name: &str| {
+    let mut diff_group = |name: &str| {
         let allocs: Vec<&Alloc> = live.iter().copied().filter(|alloc| alloc.group.as_ref() == name).collect();
         match job.groups.get(name) {
             Some(group) if !record.stopped => {
                 let view = GroupView::new(record, name, group, &allocs);
                 match group.kind.is_per_node() {
-                    true => view.work_per_node(state, &Everywhere::of(state, group, answers), now),
-                    false => view.fenced(&allocs, fences).braked(&allocs, state, now).work(state, now),
+                    true => view.diff_system(state, &SystemGroup::new(state, group, cache), now),
+                    false => {
+                        view.with_fences(&allocs, fences).with_pause(&allocs, state, now).diff(state, now)
+                    }
                 }
             }
             Some(_) => stop_all(name, &allocs, StopReason::JobStopped),
             None => stop_all(name, &allocs, StopReason::ScaledDown),
         }
     };
-    groups.into_iter().map(&mut work).collect()
+    groups.into_iter().map(&mut diff_group).collect()
 }
 
-/// Returns which older work of a group that runs once per node gives way when so many nodes that lack it have no room.
-pub(super) fn go_on(
+/// Returns the outdated allocations of a system group to stop, given that `unplaced_count` nodes have no
+/// capacity for the group.
+pub(super) fn continue_system_update(
     state: &State,
     record: &JobRecord,
     name: &str,
-    without_room: usize,
-    answers: &mut FeasibilityCache,
+    unplaced_count: usize,
+    cache: &mut FeasibilityCache,
 ) -> Vec<PlanStop> {
     let Some(group) = record.current().job.groups.get(name) else { return Vec::new() };
     let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
     let allocs: Vec<&Alloc> = live.filter(|alloc| alloc.group.as_ref() == name).collect();
-    let everywhere = Everywhere::of(state, group, answers);
-    GroupView::new(record, name, group, &allocs).go_on_per_node(state, &everywhere, without_room)
+    let system_group = SystemGroup::new(state, group, cache);
+    GroupView::new(record, name, group, &allocs).system_update_stops(state, &system_group, unplaced_count)
 }
 
-fn stop_all(name: &str, allocs: &[&Alloc], reason: StopReason) -> GroupWork {
-    let wanted = allocs.iter().filter(|alloc| alloc.desired == Desired::Run);
-    let stop = wanted.map(|alloc| PlanStop { alloc: alloc.id, reason }).collect();
-    GroupWork { group: name.to_owned(), stop, ..GroupWork::default() }
+fn stop_all(name: &str, allocs: &[&Alloc], reason: StopReason) -> GroupDiff {
+    let running = allocs.iter().filter(|alloc| alloc.desired == Desired::Run);
+    let stop = running.map(|alloc| PlanStop { alloc: alloc.id, reason }).collect();
+    GroupDiff { group: name.to_owned(), stop, ..GroupDiff::default() }
 }

@@ -4,42 +4,42 @@ use std::collections::BTreeSet;
 
 use proto::time::Timestamp;
 
-use super::GroupWork;
+use super::GroupDiff;
 use super::group::GroupView;
 use crate::state::{Alloc, State};
 
 impl<'a> GroupView<'a> {
-    /// Looks up which of the group's lost allocations are held, and until when.
-    pub(super) fn braked(mut self, allocs: &[&'a Alloc], state: &State, now: Timestamp) -> Self {
-        let Some(brake) = &state.brake else { return self };
-        let held = |alloc: &&'a Alloc| {
-            let until = brake.lets_go_at(alloc.node, state.settings.brake_pause)?;
+    /// Finds the lost allocations that the reschedule pause blocks, with their release times.
+    pub(super) fn with_pause(mut self, allocs: &[&'a Alloc], state: &State, now: Timestamp) -> Self {
+        let Some(pause) = &state.reschedule_pause else { return self };
+        let paused_slot = |alloc: &&'a Alloc| {
+            let until = pause.resumes_at(alloc.node, state.settings.reschedule_pause)?;
             Some((alloc.index, until)).filter(|_| alloc.lost && until > now)
         };
-        self.brakes = allocs.iter().filter_map(held).collect();
+        self.paused = allocs.iter().filter_map(paused_slot).collect();
         self
     }
 
-    /// Lets their slots wait: marks them as used, and returns how many of the `room` they take.
-    pub(super) fn wait_for_brake(
+    /// Marks the paused slots as used, and returns how many of the `missing` allocations they account for.
+    pub(super) fn wait_for_pause(
         &self,
         state: &State,
         used: &mut BTreeSet<u32>,
-        room: usize,
-        work: &mut GroupWork,
+        missing: usize,
+        diff: &mut GroupDiff,
     ) -> usize {
         let mut waiting = 0;
-        // A slot that is not wanted any more takes nobody's room.
-        for (index, until) in self.brakes.iter().filter(|(index, _)| self.group.has_slot(*index)) {
-            work.wake_by(*until);
+        // A slot that was removed by a scale-down does not count.
+        for (index, until) in self.paused.iter().filter(|(index, _)| self.group.has_slot(*index)) {
+            diff.wake_by(*until);
             waiting += usize::from(used.insert(*index));
         }
-        let taken = waiting.min(room);
+        let taken = waiting.min(missing);
         if taken > 0 {
-            work.held += u32::try_from(taken).unwrap_or(u32::MAX);
-            let lost = state.brake.as_ref().map_or(0, |brake| brake.nodes.len());
-            work.braked = format!(
-                "its node was lost together with {} others: it is replaced after a pause, node by node, or at once by `minijob operator brake release`",
+            diff.blocked += u32::try_from(taken).unwrap_or(u32::MAX);
+            let lost = state.reschedule_pause.as_ref().map_or(0, |pause| pause.nodes.len());
+            diff.pause_wait = format!(
+                "its node was lost together with {} others: rescheduling is paused; resume it with `minijob operator reschedule resume`",
                 lost.saturating_sub(1)
             );
         }

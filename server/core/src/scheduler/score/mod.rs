@@ -11,168 +11,204 @@ use std::cmp::{Ordering, Reverse};
 use proto::ids::NodeId;
 
 use super::capacity::ProposedCapacity;
-use super::decision::Scored;
+use super::decision::NodeScore;
 use super::filter::Request;
-use super::reconcile::Want;
+use super::reconcile::SlotRequest;
 use crate::state::{Alloc, DecidingScore, RowIndex, RunnerUp, State};
-use binpack::Waste;
+use binpack::BinPack;
 use domain::{Domain, Domains};
 use spread::Spreads;
 
-/// Nodes that fit, by domains.
+/// The feasible nodes for a group, grouped by spread values.
 pub(super) struct Candidates<'s> {
     state: &'s State,
     domains: Vec<Domain>,
     spreads: Spreads,
-    /// How many of the group each seat had before, where any has.
-    copies: Vec<u32>,
-    waste: Waste,
+    /// The number of the group's existing allocations, by row index. Empty if there are none.
+    alloc_counts: Vec<u32>,
+    binpack: BinPack,
     feasible: usize,
 }
 
-/// A node that fits. The order is the rank: the least is the best.
+/// A feasible node. The derived order is its rank within a domain; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Choice {
-    /// How little the job likes it, without what its domain costs.
-    dislike: i64,
-    pub(super) copies: u32,
-    waste: u32,
+    /// The negated affinity score, without the spread cost.
+    affinity_cost: i64,
+    pub(super) anti_affinity: u32,
+    binpack: u32,
     pub(super) node: NodeId,
-    seat: RowIndex,
+    row_index: RowIndex,
 }
 
-/// A node beside its competitors. The order is the rank, over all domains: what one is liked less and another is spread worse counts
-/// alike, so that of the cost only the sum is compared.
+/// A candidate that can be compared across domains. Affinity and spread are compared only by their sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ranked {
-    /// How little the job likes it, what its domain costs included.
+    /// The affinity cost plus the spread cost.
     cost: i64,
-    /// How many of the group are in its failure domain; on the node where it names none.
-    shared: u32,
+    /// The number of the group's allocations in the node's failure domain, or on the node if it has no
+    /// domain.
+    in_domain: u32,
     choice: Choice,
 }
 
-/// What was taken, and what would have been next.
-pub(super) struct Taken {
+/// The chosen node and the runner-up.
+pub(super) struct Selection {
     pub(super) choice: Choice,
     pub(super) runner_up: Option<RunnerUp>,
 }
 
-/// Candidates of which scores are told.
-const SCORES_TOLD: usize = 3;
+/// The number of candidates whose scores are reported.
+const REPORTED_SCORES: usize = 3;
 
-/// An affinity's weight in the unit of what a spread costs.
+/// Converts an affinity weight to the unit of the spread cost.
 const WEIGHT: i64 = 1000;
 
 impl<'s> Candidates<'s> {
-    /// Collects what may be taken for `wants` allocations. `others` are the allocations of the group that fill their slots.
+    /// Collects the best candidates for `slot_count` placements. `others` are the group's existing
+    /// allocations.
     pub(super) fn collect<'a>(
         state: &'s State,
-        ask: &Request,
-        room: &ProposedCapacity<'_>,
+        request: &Request,
+        capacity: &ProposedCapacity<'_>,
         others: impl Iterator<Item = &'a Alloc> + Clone,
-        wants: usize,
+        slot_count: usize,
     ) -> Self {
-        let mut spreads = ask.spreads(state, others.clone());
-        let copies = copies(others, room);
-        // Each allocation takes one, and one may have to be passed over: what is worse than so many others is never looked at, unless
-        // a placement can rule others out.
-        // One more is the runner-up of the last.
-        let most = if ask.demands.is_exclusive() { usize::MAX } else { wants + 2 };
-        let (kinds, is_alone) = (ask.kinds(state, room), spreads.is_nothing());
-        let mut domains = Domains::new(&spreads, most);
-        let waste =
-            Waste::of(kinds.as_ref().map_or_else(|| room.fleet.load(), |kinds| kinds.load(&room.fleet)));
-        let mut welcome = 0;
-        let (simple, is_liked) = (kinds.is_none(), ask.demands.has_likings());
-        let fitting = room.fleet.each_fitting(ask.need, &waste, |fit| {
-            if kinds.as_ref().is_some_and(|kinds| !kinds.welcome(ask, state, &fit, room)) {
+        let mut spreads = request.spreads(state, others.clone());
+        let alloc_counts = count_by_row(others, capacity);
+        // Keep one node per placement, one extra in case a node is avoided, and one for the last runner-up.
+        // With `distinct`, a placement can rule out other nodes, so keep them all.
+        let limit = if request.constraints.is_exclusive() { usize::MAX } else { slot_count + 2 };
+        let (class_filter, has_no_spread) = (request.class_filter(state, capacity), spreads.is_empty());
+        let mut domains = Domains::new(&spreads, limit);
+        let binpack = BinPack::new(
+            class_filter
+                .as_ref()
+                .map_or_else(|| capacity.table.load(), |class_filter| class_filter.load(&capacity.table)),
+        );
+        let mut allowed = 0;
+        let (simple, has_affinities) = (class_filter.is_none(), request.constraints.has_affinities());
+        let fitting = capacity.table.each_fitting(request.need, &binpack, |fit| {
+            if class_filter
+                .as_ref()
+                .is_some_and(|class_filter| !class_filter.allows(request, state, &fit, capacity))
+            {
                 return None;
             }
-            welcome += 1;
-            let dislike = if is_liked { -WEIGHT * ask.demands.liking(state, fit.class, fit.node) } else { 0 };
-            let copies = copies.get(fit.seat.index()).copied().unwrap_or(0);
-            let choice = Choice { dislike, copies, waste: fit.score, node: fit.node, seat: fit.seat };
-            let best = domains.of(state, fit.class, fit.node);
+            allowed += 1;
+            let affinity_cost = if has_affinities {
+                -WEIGHT * request.constraints.affinity(state, fit.class, fit.node)
+            } else {
+                0
+            };
+            let anti_affinity = alloc_counts.get(fit.row_index.index()).copied().unwrap_or(0);
+            let choice = Choice {
+                affinity_cost,
+                anti_affinity,
+                binpack: fit.score,
+                node: fit.node,
+                row_index: fit.row_index,
+            };
+            let best = domains.domain_for(state, fit.class, fit.node);
             best.push(choice);
-            // Any node may be the better one where more than its room counts, and those that fit must be counted one by one.
-            let rival = best.worst().filter(|worst| simple && !is_liked && is_alone && worst.copies == 0)?;
-            Some((rival.waste, rival.node))
+            // Nodes can be skipped only if bin packing alone decides. Otherwise any node may win, and
+            // feasible nodes must be counted one by one.
+            let threshold = best
+                .worst()
+                .filter(|worst| simple && !has_affinities && has_no_spread && worst.anti_affinity == 0)?;
+            Some((threshold.binpack, threshold.node))
         });
         let domains: Vec<Domain> = domains.into_heaps().collect();
-        domains.iter().for_each(|domain| spreads.offer(&domain.values));
-        let feasible = if simple { fitting } else { welcome };
-        Self { state, domains, spreads, copies, waste, feasible }
+        domains.iter().for_each(|domain| spreads.add_feasible(&domain.values));
+        let feasible = if simple { fitting } else { allowed };
+        Self { state, domains, spreads, alloc_counts, binpack, feasible }
     }
 
-    /// Returns how many nodes could have taken the first one.
+    /// Returns the number of nodes that were feasible for the first placement.
     pub(super) fn feasible(&self) -> usize {
         self.feasible
     }
 
-    /// Takes the best place for one allocation, and its room: the only node that it is for, or the one that it prefers if that fits; the
-    /// one that it avoids only if no other does.
+    /// Chooses the best node for one slot and subtracts its resources. A required or preferred node is tried
+    /// first, and the avoided node is used only as a last resort.
     pub(super) fn take_best(
         &mut self,
-        ask: &mut Request,
-        room: &mut ProposedCapacity<'_>,
-        want: &Want,
-    ) -> Option<Taken> {
-        let wished = want.only.or(want.prefer).and_then(|node| self.take_node(ask, room, node));
-        let (domain, best, runner_up) = match wished {
-            Some((domain, wished)) => (domain, wished, None),
-            None if want.only.is_some() => return None,
-            None => self.take_top(ask, room, want.avoid)?,
+        request: &mut Request,
+        capacity: &mut ProposedCapacity<'_>,
+        slot_request: &SlotRequest,
+    ) -> Option<Selection> {
+        let requested = slot_request
+            .only
+            .or(slot_request.prefer)
+            .and_then(|node| self.take_node(request, capacity, node));
+        let (domain, best, runner_up) = match requested {
+            Some((domain, requested)) => (domain, requested, None),
+            None if slot_request.only.is_some() => return None,
+            None => self.take_top(request, capacity, slot_request.avoid)?,
         };
-        room.take(best.seat, best.node, ask);
-        ask.demands.note_taken(self.state, best.node);
+        capacity.take(best.row_index, best.node, request);
+        request.constraints.record_placement(self.state, best.node);
         let values = self.domains[domain].values.clone();
         self.spreads.take(&values);
-        if ask.fits(self.state, best.seat, room) {
-            let waste = room.fleet.score(best.seat, ask.need, &self.waste);
-            self.domains[domain].heap.push(Reverse(Choice { copies: best.copies + 1, waste, ..best }));
+        if request.fits(self.state, best.row_index, capacity) {
+            let binpack = capacity.table.score(best.row_index, request.need, &self.binpack);
+            self.domains[domain].heap.push(Reverse(Choice {
+                anti_affinity: best.anti_affinity + 1,
+                binpack,
+                ..best
+            }));
         }
-        Some(Taken { choice: best, runner_up })
+        Some(Selection { choice: best, runner_up })
     }
 
-    /// Returns the best few for the next allocation with their scores, the best first. Cost: one look at every candidate.
-    pub(super) fn scores(&self, ask: &Request, room: &ProposedCapacity<'_>, want: &Want) -> Vec<Scored> {
-        let welcome = |choice: &Choice| {
-            Some(choice.node) != want.avoid
-                && want.only.is_none_or(|only| only == choice.node)
-                && (!ask.demands.is_exclusive()
-                    || ask.is_welcome(self.state, room.fleet.class(choice.seat), choice.node, room))
+    /// Returns the scores of the best few candidates for the next slot, best first. Scans all candidates.
+    pub(super) fn scores(
+        &self,
+        request: &Request,
+        capacity: &ProposedCapacity<'_>,
+        slot_request: &SlotRequest,
+    ) -> Vec<NodeScore> {
+        let is_allowed = |choice: &Choice| {
+            Some(choice.node) != slot_request.avoid
+                && slot_request.only.is_none_or(|only| only == choice.node)
+                && (!request.constraints.is_exclusive()
+                    || request.is_allowed_on(
+                        self.state,
+                        capacity.table.class(choice.row_index),
+                        choice.node,
+                        capacity,
+                    ))
         };
         let of_domain = |domain: &Domain| {
-            let standing = self.standing(domain);
-            let fit = domain.heap.iter().map(|Reverse(choice)| *choice).filter(welcome);
-            fit.map(|choice| standing.rank(choice)).collect::<Vec<_>>()
+            let domain_cost = self.domain_cost(domain);
+            let fit = domain.heap.iter().map(|Reverse(choice)| *choice).filter(is_allowed);
+            fit.map(|choice| domain_cost.rank(choice)).collect::<Vec<_>>()
         };
         let mut all: Vec<Ranked> = self.domains.iter().flat_map(of_domain).collect();
-        all.sort_unstable_by_key(|one| (Some(one.choice.node) != want.prefer, *one));
-        all.truncate(SCORES_TOLD);
+        all.sort_unstable_by_key(|item| (Some(item.choice.node) != slot_request.prefer, *item));
+        all.truncate(REPORTED_SCORES);
         let best = all.first().copied();
-        let beside = |one: &Ranked| best.filter(|best| best != one);
-        all.iter().map(|one| one.scored(beside(one).as_ref(), ask, room)).collect()
+        let better = |item: &Ranked| best.filter(|best| best != item);
+        all.iter().map(|item| item.scored(better(item).as_ref(), request, capacity)).collect()
     }
 
-    fn standing(&self, domain: &Domain) -> Standing {
-        let (cost, shared) = (self.spreads.cost(&domain.values), self.spreads.in_domain(&domain.values));
-        Standing { cost, shared }
+    fn domain_cost(&self, domain: &Domain) -> DomainCost {
+        let (cost, in_domain) = (self.spreads.cost(&domain.values), self.spreads.in_domain(&domain.values));
+        DomainCost { cost, in_domain }
     }
 
-    /// Takes a certain node, whether it is among the best or not.
+    /// Takes a specific node if it fits, even if it is not among the collected candidates.
     fn take_node(
         &mut self,
-        ask: &Request,
-        room: &ProposedCapacity<'_>,
+        request: &Request,
+        capacity: &ProposedCapacity<'_>,
         node: NodeId,
     ) -> Option<(usize, Choice)> {
-        let seat = room.fleet.seat(node)?;
-        if !ask.fits(self.state, seat, room) {
+        let row_index = capacity.table.index_of(node)?;
+        if !request.fits(self.state, row_index, capacity) {
             return None;
         }
-        let class = room.fleet.class(seat);
+        let class = capacity.table.class(row_index);
         for (number, domain) in self.domains.iter_mut().enumerate() {
             if let Some(found) = domain.heap.iter().find(|choice| choice.0.node == node).map(|found| found.0)
             {
@@ -182,62 +218,65 @@ impl<'s> Candidates<'s> {
         }
         let values = self.spreads.values(self.state, class, node);
         let number = self.domains.iter().position(|domain| domain.values == values)?;
-        let dislike = -WEIGHT * ask.demands.liking(self.state, class, node);
-        let copies = self.copies.get(seat.index()).copied().unwrap_or(0);
-        let waste = room.fleet.score(seat, ask.need, &self.waste);
-        Some((number, Choice { dislike, copies, waste, node, seat }))
+        let affinity_cost = -WEIGHT * request.constraints.affinity(self.state, class, node);
+        let anti_affinity = self.alloc_counts.get(row_index.index()).copied().unwrap_or(0);
+        let binpack = capacity.table.score(row_index, request.need, &self.binpack);
+        Some((number, Choice { affinity_cost, anti_affinity, binpack, node, row_index }))
     }
 
-    /// Takes the best of all domains but that node, or that node where there is no other.
+    /// Takes the best node across all domains, using `avoid` only if no other node is left.
     fn take_top(
         &mut self,
-        ask: &Request,
-        room: &ProposedCapacity<'_>,
+        request: &Request,
+        capacity: &ProposedCapacity<'_>,
         avoid: Option<NodeId>,
     ) -> Option<(usize, Choice, Option<RunnerUp>)> {
-        let mut aside = None;
+        let mut avoided_choice = None;
         for number in 0..self.domains.len() {
-            self.drop_unwelcome(ask, room, number);
+            self.drop_excluded(request, capacity, number);
             let heap = &mut self.domains[number].heap;
             if heap.peek().is_some_and(|top| Some(top.0.node) == avoid)
                 && let Some(Reverse(avoided)) = heap.pop()
             {
-                aside = Some((number, avoided));
-                self.drop_unwelcome(ask, room, number);
+                avoided_choice = Some((number, avoided));
+                self.drop_excluded(request, capacity, number);
             }
         }
-        let (mut best, mut next): (Option<(Ranked, usize, Standing)>, Option<Ranked>) = (None, None);
+        let (mut best, mut next): (Option<(Ranked, usize, DomainCost)>, Option<Ranked>) = (None, None);
         for (number, domain) in self.domains.iter().enumerate() {
             let Some(Reverse(top)) = domain.heap.peek() else { continue };
-            let standing = self.standing(domain);
-            let ranked = standing.rank(*top);
+            let domain_cost = self.domain_cost(domain);
+            let ranked = domain_cost.rank(*top);
             if best.as_ref().is_none_or(|(best, _, _)| ranked < *best) {
-                next = best.replace((ranked, number, standing)).map(|(before, _, _)| before);
+                next = best.replace((ranked, number, domain_cost)).map(|(before, _, _)| before);
             } else if next.is_none_or(|next| ranked < next) {
                 next = Some(ranked);
             }
         }
-        let Some((ranked, best, standing)) = best else {
-            return aside.map(|(number, avoided)| (number, avoided, None));
+        let Some((ranked, best, domain_cost)) = best else {
+            return avoided_choice.map(|(number, avoided)| (number, avoided, None));
         };
         self.domains[best].heap.pop();
-        let beside = self.domains[best].heap.peek().map(|Reverse(choice)| standing.rank(*choice));
-        // Of what must differ the next one may have been ruled out meanwhile: only tops are looked at again.
-        let known = next.into_iter().chain(beside).min().filter(|_| !ask.demands.is_exclusive());
-        let runner_up = known.map(|next| RunnerUp { node: next.choice.node, edge: ranked.edge_over(&next) });
-        if let Some((number, avoided)) = aside {
+        let next_in_domain = self.domains[best].heap.peek().map(|Reverse(choice)| domain_cost.rank(*choice));
+        // With `distinct`, the runner-up may already be ruled out, because only the top of each heap is
+        // rechecked.
+        let second =
+            next.into_iter().chain(next_in_domain).min().filter(|_| !request.constraints.is_exclusive());
+        let runner_up = second
+            .map(|next| RunnerUp { node: next.choice.node, deciding_score: ranked.deciding_score(&next) });
+        if let Some((number, avoided)) = avoided_choice {
             self.domains[number].heap.push(Reverse(avoided));
         }
         Some((best, ranked.choice, runner_up))
     }
 
-    /// Lets go of what was ruled out by what was placed since.
-    fn drop_unwelcome(&mut self, ask: &Request, room: &ProposedCapacity<'_>, number: usize) {
-        if !ask.demands.is_exclusive() {
+    /// Pops the candidates that earlier placements have ruled out from the top of a domain's heap.
+    fn drop_excluded(&mut self, request: &Request, capacity: &ProposedCapacity<'_>, number: usize) {
+        if !request.constraints.is_exclusive() {
             return;
         }
         while let Some(Reverse(top)) = self.domains[number].heap.peek().copied() {
-            if ask.is_welcome(self.state, room.fleet.class(top.seat), top.node, room) {
+            if request.is_allowed_on(self.state, capacity.table.class(top.row_index), top.node, capacity) {
                 return;
             }
             self.domains[number].heap.pop();
@@ -245,26 +284,26 @@ impl<'s> Candidates<'s> {
     }
 }
 
-/// What all nodes of a domain have in common.
+/// The part of the score that all nodes of a domain share.
 #[derive(Clone, Copy)]
-struct Standing {
+struct DomainCost {
     cost: i64,
-    shared: Option<u32>,
+    in_domain: Option<u32>,
 }
 
-impl Standing {
+impl DomainCost {
     fn rank(self, choice: Choice) -> Ranked {
-        let cost = choice.dislike.saturating_add(self.cost);
-        Ranked { cost, shared: self.shared.unwrap_or(choice.copies), choice }
+        let cost = choice.affinity_cost.saturating_add(self.cost);
+        Ranked { cost, in_domain: self.in_domain.unwrap_or(choice.anti_affinity), choice }
     }
 }
 
 impl Ord for Ranked {
     fn cmp(&self, other: &Self) -> Ordering {
-        let Choice { copies, waste, node, .. } = self.choice;
+        let Choice { anti_affinity, binpack, node, .. } = self.choice;
         let others = &other.choice;
-        let rank = (self.cost, self.shared, copies, waste, node);
-        rank.cmp(&(other.cost, other.shared, others.copies, others.waste, others.node))
+        let rank = (self.cost, self.in_domain, anti_affinity, binpack, node);
+        rank.cmp(&(other.cost, other.in_domain, others.anti_affinity, others.binpack, others.node))
     }
 }
 
@@ -275,58 +314,61 @@ impl PartialOrd for Ranked {
 }
 
 impl Ranked {
-    /// Returns in what this one is better than another.
-    fn edge_over(&self, other: &Self) -> DecidingScore {
+    /// Returns the first score on which this candidate beats `other`.
+    fn deciding_score(&self, other: &Self) -> DecidingScore {
         let (own, others) = (&self.choice, &other.choice);
-        // Without a domain its count is that of the node.
-        let of_nodes = self.shared == own.copies && other.shared == others.copies;
+        // Without a failure domain, the domain count equals the node count.
+        let of_nodes = self.in_domain == own.anti_affinity && other.in_domain == others.anti_affinity;
         match () {
-            () if self.cost != other.cost && own.dislike < others.dislike => DecidingScore::Affinity,
+            () if self.cost != other.cost && own.affinity_cost < others.affinity_cost => {
+                DecidingScore::Affinity
+            }
             () if self.cost != other.cost => DecidingScore::Spread,
-            () if self.shared != other.shared && of_nodes => DecidingScore::AntiAffinity,
-            () if self.shared != other.shared => DecidingScore::Domain,
-            () if own.copies != others.copies => DecidingScore::AntiAffinity,
-            () if own.waste != others.waste => DecidingScore::BinPack,
+            () if self.in_domain != other.in_domain && of_nodes => DecidingScore::AntiAffinity,
+            () if self.in_domain != other.in_domain => DecidingScore::Domain,
+            () if own.anti_affinity != others.anti_affinity => DecidingScore::AntiAffinity,
+            () if own.binpack != others.binpack => DecidingScore::BinPack,
             () => DecidingScore::Id,
         }
     }
 
-    /// Returns it as it is told: `before` is the best one, unless this is.
-    fn scored(&self, before: Option<&Self>, ask: &Request, room: &ProposedCapacity<'_>) -> Scored {
-        let row = room.fleet.row(self.choice.seat);
-        Scored {
+    /// Converts the candidate to its reported scores. `best` is the winner, or `None` if this candidate is
+    /// the winner.
+    fn scored(&self, best: Option<&Self>, request: &Request, capacity: &ProposedCapacity<'_>) -> NodeScore {
+        let row = capacity.table.row(self.choice.row_index);
+        NodeScore {
             node: self.choice.node,
-            liking: -self.choice.dislike / WEIGHT,
-            spread_cost: self.cost.saturating_sub(self.choice.dislike),
-            in_domain: self.shared,
-            copies: self.choice.copies,
-            cpu_permille: row.cpu_millis.used_permille(ask.need.cpu_millis),
-            memory_permille: row.memory_bytes.used_permille(ask.need.memory_bytes),
-            behind: before.map(|best| best.edge_over(self)),
+            affinity: -self.choice.affinity_cost / WEIGHT,
+            spread_cost: self.cost.saturating_sub(self.choice.affinity_cost),
+            in_domain: self.in_domain,
+            anti_affinity: self.choice.anti_affinity,
+            cpu_permille: row.cpu_millis.used_permille(request.need.cpu_millis),
+            memory_permille: row.memory_bytes.used_permille(request.need.memory_bytes),
+            lost_on: best.map(|best| best.deciding_score(self)),
         }
     }
 }
 
 impl Choice {
-    /// The only node there is to choose.
-    pub(super) const fn only(node: NodeId, seat: RowIndex) -> Self {
-        Self { dislike: 0, copies: 0, waste: 0, node, seat }
+    /// Returns the choice for a slot that has a fixed node.
+    pub(super) const fn only(node: NodeId, row_index: RowIndex) -> Self {
+        Self { affinity_cost: 0, anti_affinity: 0, binpack: 0, node, row_index }
     }
 
-    /// Returns how full its node is now, in thousandths of its cpu and memory.
-    pub(super) fn use_permille(&self, room: &ProposedCapacity<'_>) -> (u32, u32) {
-        let row = room.fleet.row(self.seat);
+    /// Returns the node's current CPU and memory utilization in thousandths.
+    pub(super) fn utilization_permille(&self, capacity: &ProposedCapacity<'_>) -> (u32, u32) {
+        let row = capacity.table.row(self.row_index);
         (row.cpu_millis.used_permille(0), row.memory_bytes.used_permille(0))
     }
 }
 
-/// Returns how many of the group each seat has already; empty where there are none.
-fn copies<'a>(others: impl Iterator<Item = &'a Alloc>, room: &ProposedCapacity<'_>) -> Vec<u32> {
+/// Counts the group's allocations by row index. Returns an empty vector if there are none.
+fn count_by_row<'a>(others: impl Iterator<Item = &'a Alloc>, capacity: &ProposedCapacity<'_>) -> Vec<u32> {
     let mut copies = Vec::new();
     for alloc in others {
-        if let Some(seat) = room.fleet.seat(alloc.node) {
-            copies.resize(room.fleet.seats(), 0);
-            copies[seat.index()] += 1;
+        if let Some(row_index) = capacity.table.index_of(alloc.node) {
+            copies.resize(capacity.table.index_bound(), 0);
+            copies[row_index.index()] += 1;
         }
     }
     copies

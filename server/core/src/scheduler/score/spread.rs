@@ -8,21 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::expr::Path;
 use proto::ids::NodeId;
-use proto::model::Spread as Asked;
+use proto::model::Spread as SpreadSpec;
 
-use crate::scheduler::filter::constraints::value;
+use crate::scheduler::filter::constraints::attribute_value;
 use crate::state::{Alloc, Class, State};
 
-/// All of a spread, in the unit of its costs: what a value costs that holds just its share and gets no more.
-const WHOLE: u64 = 1000;
+/// The cost, per unit of weight, of the allocation that brings a value exactly to its target.
+const COST_AT_TARGET: u64 = 1000;
 
-/// What a group asks to be spread over.
+/// The spreads of a group, with the current allocation counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spreads {
     each: Vec<Spread>,
-    /// Allocations wanted.
+    /// The desired number of allocations.
     count: u64,
-    /// Nothing is asked: the fact of the failure domains, and how many of the group each has.
+    /// The default spread if the group has no explicit one: the failure-domain attribute and the allocation
+    /// count per domain.
     domains: Option<(Path, BTreeMap<String, u32>)>,
 }
 
@@ -32,40 +33,41 @@ struct Spread {
     weight: u64,
     targets: BTreeMap<String, u8>,
     used: BTreeMap<String, u64>,
-    /// Values that nodes have: those that no target names share what the targets leave.
+    /// The values seen on feasible nodes. Values without a target share the remaining percentage equally.
     values: BTreeSet<String>,
 }
 
-/// A place by its values, one for each spread; none: the node has no such fact.
+/// A node's value for each spread. `None` if the node lacks the attribute.
 pub(crate) type Values = Vec<Option<String>>;
 
 impl Spreads {
-    /// Reads what is asked, and counts the allocations that fill their slots.
-    pub(crate) fn of<'a>(
+    /// Builds the spreads from their specifications and counts the existing allocations.
+    pub(crate) fn new<'a>(
         state: &State,
-        asked: &[Asked],
+        specs: &[SpreadSpec],
         count: u32,
         others: impl Iterator<Item = &'a Alloc>,
     ) -> Self {
-        let spread = |one: &Asked| {
+        let spread = |item: &SpreadSpec| {
             Some(Spread {
-                path: one.over.parse().ok()?,
-                weight: u64::from(one.weight),
-                targets: one.targets.clone(),
+                path: item.over.parse().ok()?,
+                weight: u64::from(item.weight),
+                targets: item.targets.clone(),
                 used: BTreeMap::new(),
                 values: BTreeSet::new(),
             })
         };
-        let by_domain = asked.is_empty() && count > 1 && state.nodes.has_domains();
+        let by_domain = specs.is_empty() && count > 1 && state.nodes.has_domains();
         let mut spreads = Self {
-            each: asked.iter().filter_map(spread).collect(),
+            each: specs.iter().filter_map(spread).collect(),
             count: u64::from(count.max(1)),
             domains: by_domain.then(|| (Path::failure_domain(), BTreeMap::new())),
         };
-        if !spreads.is_nothing() {
-            let fleet = state.nodes.fleet();
-            let seated = others.filter_map(|alloc| Some((alloc.node, fleet.class(fleet.seat(alloc.node)?))));
-            for (node, class) in seated {
+        if !spreads.is_empty() {
+            let table = state.nodes.table();
+            let located =
+                others.filter_map(|alloc| Some((alloc.node, table.class(table.index_of(alloc.node)?))));
+            for (node, class) in located {
                 let values = spreads.values(state, class, node);
                 spreads.take(&values);
             }
@@ -73,41 +75,41 @@ impl Spreads {
         spreads
     }
 
-    /// Returns where a node stands.
+    /// Returns a node's value for each spread.
     pub(crate) fn values(&self, state: &State, class: Class, node: NodeId) -> Values {
-        self.paths().map(|path| value(state, path, class, node)).collect()
+        self.paths().map(|path| attribute_value(state, path, class, node)).collect()
     }
 
     fn paths(&self) -> impl Iterator<Item = &Path> {
         self.each.iter().map(|spread| &spread.path).chain(self.domains.iter().map(|(path, _)| path))
     }
 
-    /// Returns whether all nodes of a kind have the same values.
-    pub(crate) fn is_of_kinds(&self) -> bool {
-        !self.paths().any(Path::is_of_one_node)
+    /// Returns whether all nodes of a class have the same values.
+    pub(crate) fn is_class_level(&self) -> bool {
+        !self.paths().any(Path::is_node_specific)
     }
 
     /// Returns whether there is nothing to spread over.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.each.is_empty() && self.domains.is_none()
     }
 
-    /// Returns how many of the group are in the failure domain of these values; none: groups are not spread over those, or it has
-    /// no name and is the node alone.
+    /// Returns the number of the group's allocations in the failure domain. Returns `None` if the default
+    /// spread is not in use or the node has no domain.
     pub(crate) fn in_domain(&self, values: &Values) -> Option<u32> {
         let (_, used) = self.domains.as_ref()?;
         let domain = values.last()?.as_deref()?;
         Some(used.get(domain).copied().unwrap_or(0))
     }
 
-    /// Says that nodes with these values could take an allocation.
-    pub(crate) fn offer(&mut self, values: &Values) {
+    /// Records that a feasible node has these values.
+    pub(crate) fn add_feasible(&mut self, values: &Values) {
         for (spread, value) in self.each.iter_mut().zip(values) {
             spread.values.extend(value.clone());
         }
     }
 
-    /// Counts an allocation.
+    /// Counts one allocation at these values.
     pub(crate) fn take(&mut self, values: &Values) {
         for (spread, value) in self.each.iter_mut().zip(values) {
             if let Some(value) = value {
@@ -119,8 +121,11 @@ impl Spreads {
         }
     }
 
-    /// Returns what one more allocation costs at these values: with each spread its weight once a value holds just its share of all,
-    /// less before, more beyond. Always taking the least gives every value its share, as voters their seats (D'Hondt).
+    /// Returns the cost of one more allocation at these values.
+    ///
+    /// Each spread costs its weight when the allocation brings the value exactly to its target, less below
+    /// the target and more above it. Always choosing the lowest cost distributes allocations proportionally
+    /// (the D'Hondt method).
     pub(crate) fn cost(&self, values: &Values) -> i64 {
         let costs =
             self.each.iter().zip(values).map(|(spread, value)| spread.cost(value.as_deref(), self.count));
@@ -139,19 +144,19 @@ impl Spread {
         self.cost_of(used + 1, share, count)
     }
 
-    /// What has no such fact is as good as a value that is full. Where there are more values than allocations one is a full one, so
-    /// that nothing goes where there is no value while values are left.
+    /// Returns the cost of a node that lacks the attribute. It exceeds the cost of a value at its target and
+    /// of an unused value, so such nodes are chosen last.
     fn cost_without(&self, count: u64) -> u64 {
         let first = self.cost_of(1, self.share_of_others(), count);
-        first.max(self.weight * WHOLE).saturating_mul(2)
+        first.max(self.weight * COST_AT_TARGET).saturating_mul(2)
     }
 
-    /// Returns what it costs that a value has so many of its share of all.
+    /// Returns the cost of a value that has `has` allocations and a target fraction of `share / of`.
     fn cost_of(&self, has: u64, (share, of): (u64, u64), count: u64) -> u64 {
-        (self.weight * WHOLE * has).saturating_mul(of) / (share.max(1) * count)
+        (self.weight * COST_AT_TARGET * has).saturating_mul(of) / (share.max(1) * count)
     }
 
-    /// Returns the share of each value that no target names, as a fraction.
+    /// Returns the target fraction of each value that has no explicit target.
     fn share_of_others(&self) -> (u64, u64) {
         let named: u64 = self.targets.values().map(|percent| u64::from(*percent)).sum();
         let others =
@@ -175,8 +180,8 @@ mod tests {
         Spreads { each: vec![spread], count: 10, domains: None }
     }
 
-    /// Places ten, each where it costs least.
-    fn ten(mut spreads: Spreads, values: &[&str]) -> Vec<u64> {
+    /// Places ten allocations, each at the cheapest value.
+    fn place_ten(mut spreads: Spreads, values: &[&str]) -> Vec<u64> {
         for _ in 0..10 {
             let cheapest = values.iter().min_by_key(|value| spreads.cost(&vec![Some((**value).to_owned())]));
             spreads.take(&vec![cheapest.map(|value| (*value).to_owned())]);
@@ -188,9 +193,9 @@ mod tests {
     #[test]
     fn values_get_their_shares() {
         let racks = ["r1", "r2", "r3"];
-        assert_eq!(ten(spread(&[], &racks), &racks), [4, 3, 3]);
-        assert_eq!(ten(spread(&[("r1", 50), ("r2", 30)], &racks), &racks), [5, 3, 2]);
-        assert_eq!(ten(spread(&[("r1", 100)], &racks), &racks), [10, 0, 0]);
+        assert_eq!(place_ten(spread(&[], &racks), &racks), [4, 3, 3]);
+        assert_eq!(place_ten(spread(&[("r1", 50), ("r2", 30)], &racks), &racks), [5, 3, 2]);
+        assert_eq!(place_ten(spread(&[("r1", 100)], &racks), &racks), [10, 0, 0]);
     }
 
     #[test]
@@ -200,11 +205,11 @@ mod tests {
             spreads.take(&vec![Some("r1".to_owned())]);
         }
         assert_eq!(spreads.cost(&vec![Some("r1".to_owned())]), 50_000);
-        assert_eq!(spreads.cost(&vec![None]), 100_000, "without the fact");
+        assert_eq!(spreads.cost(&vec![None]), 100_000, "the node lacks the attribute");
     }
 
     #[test]
-    fn where_there_are_more_values_than_allocations_none_goes_where_there_is_no_value() {
+    fn node_without_attribute_costs_more_than_unused_values() {
         let mut spreads = Spreads { count: 2, ..spread(&[], &["r1", "r2", "r3", "r4", "r5"]) };
         let none = spreads.cost(&vec![None]);
         for value in ["r1", "r2"] {

@@ -3,61 +3,61 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// From so many on it costs less to sort out from time to time than to keep the best in order.
-const FEW: usize = 8;
+/// Up to this limit the items are kept sorted. Above it, occasional pruning is cheaper.
+const SORTED_MAX: usize = 8;
 
-/// Collects the least of what it is given, at least as many as were asked for.
-pub(crate) struct Best<T> {
-    most: usize,
-    /// While only a few are wanted in ascending order.
-    kept: Vec<T>,
-    /// What can only be too many: nothing that is not less is kept.
+/// Collects the `limit` smallest items of a stream.
+pub(crate) struct TopK<T> {
+    limit: usize,
+    /// Sorted in ascending order if `limit` is at most `SORTED_MAX`.
+    items: Vec<T>,
+    /// Items that are not smaller than this are discarded.
     worst: Option<T>,
 }
 
-impl<T: Ord + Copy> Best<T> {
-    pub(crate) fn new(most: usize) -> Self {
-        Self { most, kept: Vec::new(), worst: None }
+impl<T: Ord + Copy> TopK<T> {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { limit, items: Vec::new(), worst: None }
     }
 
-    pub(crate) fn push(&mut self, one: T) {
-        if self.worst.is_some_and(|worst| one >= worst) {
+    pub(crate) fn push(&mut self, item: T) {
+        if self.worst.is_some_and(|worst| item >= worst) {
             return;
         }
-        if self.most > FEW {
-            self.kept.push(one);
-            if self.kept.len() / 2 > self.most {
-                self.sort_out();
+        if self.limit > SORTED_MAX {
+            self.items.push(item);
+            if self.items.len() / 2 > self.limit {
+                self.prune();
             }
             return;
         }
-        if self.kept.len() == self.most {
-            self.kept.pop();
+        if self.items.len() == self.limit {
+            self.items.pop();
         }
-        let at = self.kept.partition_point(|kept| *kept < one);
-        self.kept.insert(at, one);
-        if self.kept.len() == self.most {
-            self.worst = self.kept.last().copied();
+        let at = self.items.partition_point(|kept| *kept < item);
+        self.items.insert(at, item);
+        if self.items.len() == self.limit {
+            self.worst = self.items.last().copied();
         }
     }
 
-    /// Returns what others must be less than to be kept; none: anything is.
+    /// Returns the value that an item must be smaller than to be kept, or `None` if any item is kept.
     pub(crate) fn worst(&self) -> Option<&T> {
         self.worst.as_ref()
     }
 
-    /// Returns them with the least on top.
+    /// Returns the items as a min-heap.
     pub(crate) fn into_heap(mut self) -> BinaryHeap<Reverse<T>> {
-        if self.kept.len() > self.most {
-            self.sort_out();
+        if self.items.len() > self.limit {
+            self.prune();
         }
-        self.kept.into_iter().map(Reverse).collect()
+        self.items.into_iter().map(Reverse).collect()
     }
 
-    fn sort_out(&mut self) {
-        let (_, worst, _) = self.kept.select_nth_unstable(self.most - 1);
+    fn prune(&mut self) {
+        let (_, worst, _) = self.items.select_nth_unstable(self.limit - 1);
         self.worst = Some(*worst);
-        self.kept.truncate(self.most);
+        self.items.truncate(self.limit);
     }
 }
 
@@ -69,14 +69,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_least_come_first_however_many_are_wanted(all in proptest::collection::vec(any::<u32>(), 0..200), most in 1usize..40) {
-            let mut best = Best::new(most);
-            all.iter().for_each(|one| best.push(*one));
+        fn smallest_items_come_first_for_any_limit(all in proptest::collection::vec(any::<u32>(), 0..200), limit in 1usize..40) {
+            let mut best = TopK::new(limit);
+            all.iter().for_each(|item| best.push(*item));
             let mut heap = best.into_heap();
-            let taken: Vec<u32> = std::iter::from_fn(|| heap.pop().map(|one| one.0)).take(most).collect();
+            let taken: Vec<u32> = std::iter::from_fn(|| heap.pop().map(|item| item.0)).take(limit).collect();
             let mut sorted = all;
             sorted.sort_unstable();
-            sorted.truncate(most);
+            sorted.truncate(limit);
             prop_assert_eq!(taken, sorted);
         }
     }

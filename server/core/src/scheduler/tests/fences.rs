@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, AllocStatus, Desired, EndReason, Job, StopReason, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Desired, ExitReason, Job, StopReason, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::BootTime;
 
 use crate::fence::Fences;
-use crate::scheduler::{Decision, Memory, schedule_with};
+use crate::scheduler::{Decision, SchedulerState, schedule_with};
 use crate::state::{Gc, Kind, Outcome};
 use crate::testing::{World, job};
 
 const FENCE: Duration = Duration::from_secs(10);
-const HEARD: u64 = 50_000;
-/// 1.02 times the fence and 1 s later.
-const OVER: u64 = HEARD + 11_200;
+const LAST_HEARTBEAT: u64 = 50_000;
+/// The time at which the fence has certainly expired: 1.02 times the fence plus 1 s after the last heartbeat.
+const FENCE_EXPIRED: u64 = LAST_HEARTBEAT + 11_200;
 
 fn fenced(name: &str, count: u32) -> Job {
     let mut job = job(name, count);
@@ -33,187 +33,196 @@ fn running(nodes: u64, job: Job) -> World {
     world
 }
 
-/// Decides at that time of the leader's clock, by which all nodes were heard last at [`HEARD`].
+/// Schedules at time `now` on the leader's clock. All nodes sent their last heartbeat at [`LAST_HEARTBEAT`].
 fn decide_at(world: &World, now: u64) -> Decision {
     let jobs: Vec<JobKey> = world.state.jobs.iter().map(|(key, _)| key.clone()).collect();
-    let heard = (0..9).map(|number| (world.node(number), BootTime(HEARD))).collect();
-    let fences = Fences { begun: BootTime(1), heard, now: Some(BootTime(now)) };
-    let mut memory = Memory { fences, ..Memory::default() };
+    let last_heartbeat = (0..9).map(|number| (world.node(number), BootTime(LAST_HEARTBEAT))).collect();
+    let fences = Fences { epoch_start: BootTime(1), last_heartbeat, now: Some(BootTime(now)) };
+    let mut memory = SchedulerState { fences, ..SchedulerState::default() };
     schedule_with(&world.state, &jobs, world.state.now, &mut memory)
 }
 
-/// The world in which the node of the first allocation of `web` is lost, and that node.
-fn bereft(job: Job) -> (World, u64) {
+/// Runs the job, then loses the node of its first allocation. Returns the world and that node's index.
+fn with_lost_node(job: Job) -> (World, u64) {
     let mut world = running(3, job);
-    let home = world.index_of(world.alloc(world.live("web")[0]).node);
-    world.lose(world.node(home));
-    (world, home)
+    let original_node = world.index_of(world.alloc(world.live("web")[0]).node);
+    world.lose(world.node(original_node));
+    (world, original_node)
 }
 
-/// The agent tells that an allocation was ended by its fence.
-fn end_by_fence(world: &mut World, id: AllocId) {
-    let end = TaskEnd { reason: EndReason::Lease, at: world.state.now, ran: FENCE, tail: String::new() };
+/// Reports that an allocation was killed because its fence expired.
+fn report_fenced(world: &mut World, id: AllocId) {
+    let end = TaskExit { reason: ExitReason::Lease, at: world.state.now, ran: FENCE, tail: String::new() };
     let task = TaskStatus {
         name: "web".into(),
         phase: TaskPhase::Ended,
         attempt: 1,
-        window_try: 1,
-        window_tries: Some(4),
+        restart_attempt: 1,
+        max_attempts: Some(4),
         pid: 0,
         started_at: None,
-        last_end: Some(end),
-        checked: None,
+        last_exit: Some(end),
+        health: None,
     };
     let node = world.alloc(id).node;
     world.report_on(node, AllocStatus { id, seq: 99, state: AllocState::Failed, tasks: vec![task] });
 }
 
 #[test]
-fn a_lost_allocation_is_replaced_when_its_fence_has_certainly_run_out() {
-    let (mut world, home) = bereft(fenced("web", 1));
-    let decision = decide_at(&world, OVER - 1);
-    assert!(decision.placed.is_empty());
+fn lost_allocation_is_replaced_after_its_fence_expires() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
+    let decision = decide_at(&world, FENCE_EXPIRED - 1);
+    assert!(decision.placements.is_empty());
     let wait = decision.plan.waits[0].clone();
     assert_eq!(
-        (wait.count, wait.why),
+        (wait.count, wait.message),
         (
             1,
             format!(
-                "web.web.0 may still run on n{home}, which does not answer: it is replaced when its fence (10s) has certainly run out, 11200ms after n{home} was heard last"
+                "web.web.0 may still be running on unreachable node n{original_node}: it is replaced when its fence (10s) has expired, 11200ms after the node's last heartbeat"
             )
         )
     );
-    let key = world.state.jobs.iter().next().expect("it is there").0.clone();
+    let key = world.state.jobs.iter().next().expect("the job exists").0.clone();
     assert_eq!(decision.wake_at[&key], world.state.now.plus(Duration::from_millis(1)));
     world.plan(decision.plan);
-    assert!(decide_at(&world, OVER - 1).plan.is_empty(), "deciding again on the same facts");
-    let decision = decide_at(&world, OVER);
-    assert_eq!(decision.placed.len(), 1);
+    assert!(
+        decide_at(&world, FENCE_EXPIRED - 1).plan.is_empty(),
+        "a second decision on the same state is empty"
+    );
+    let decision = decide_at(&world, FENCE_EXPIRED);
+    assert_eq!(decision.placements.len(), 1);
     world.plan(decision.plan);
     world.check();
 }
 
-/// Found by the simulation: the node of the first is back while that of its replacement is lost.
+/// Found by the simulation: the original node returns while the replacement's node is lost.
 #[test]
-fn who_comes_back_does_not_take_the_place_of_a_younger_one_that_may_still_run() {
-    let (mut world, home) = bereft(fenced("web", 1));
+fn returning_allocation_does_not_displace_its_lost_replacement() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
     let first = world.live("web")[0];
-    let decision = decide_at(&world, OVER);
+    let decision = decide_at(&world, FENCE_EXPIRED);
     world.plan(decision.plan);
-    let second = world.live("web").into_iter().find(|id| *id != first).expect("it was replaced");
+    let second = world.live("web").into_iter().find(|id| *id != first).expect("a replacement was placed");
     world.lose(world.alloc(second).node);
     let status = AllocStatus { id: first, seq: 9, state: AllocState::Starting, tasks: vec![] };
-    world.register(home, vec![(crate::testing::INCARNATION, status)]);
+    world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
-    assert!(decide_at(&world, OVER - 1).placed.is_empty(), "the slot waits for the fence of the younger one");
+    assert!(
+        decide_at(&world, FENCE_EXPIRED - 1).placements.is_empty(),
+        "the slot waits for the replacement's fence"
+    );
     world.check();
 }
 
-/// Found under random faults: the power of the first node is back when the fence of its replacement has ended that, too. A storage that has seen the
-/// replacement's token would refuse the first one for ever.
+/// Found by fault injection: the original node returns after the replacement was also killed by its fence.
+/// Storage that has seen the replacement's token would reject the original allocation forever.
 #[test]
-fn who_comes_back_does_not_follow_a_younger_one_that_has_ended() {
-    let (mut world, home) = bereft(fenced("web", 1));
+fn returning_allocation_does_not_resume_after_its_replacement_exited() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
     let first = world.live("web")[0];
-    let decision = decide_at(&world, OVER);
+    let decision = decide_at(&world, FENCE_EXPIRED);
     world.plan(decision.plan);
-    let second = world.live("web").into_iter().find(|id| *id != first).expect("it was replaced");
-    end_by_fence(&mut world, second);
+    let second = world.live("web").into_iter().find(|id| *id != first).expect("a replacement was placed");
+    report_fenced(&mut world, second);
     let status = AllocStatus { id: first, seq: 9, state: AllocState::Starting, tasks: vec![] };
-    world.register(home, vec![(crate::testing::INCARNATION, status)]);
+    world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
-    let decision = decide_at(&world, OVER);
-    assert_eq!(decision.placed.len(), 1, "a third one has a higher token than both");
+    let decision = decide_at(&world, FENCE_EXPIRED);
+    assert_eq!(decision.placements.len(), 1, "a third allocation gets a higher token than both");
     world.check();
 }
 
 #[test]
-fn what_has_no_fence_is_replaced_at_once() {
-    let (world, _) = bereft(job("web", 1));
-    assert_eq!(decide_at(&world, HEARD).placed.len(), 1);
+fn unfenced_allocation_is_replaced_immediately() {
+    let (world, _) = with_lost_node(job("web", 1));
+    assert_eq!(decide_at(&world, LAST_HEARTBEAT).placements.len(), 1);
 }
 
 #[test]
-fn a_slot_that_waits_is_not_begun_at_another_index() {
-    let (world, home) = bereft(fenced("web", 6));
-    let lost = world.on(home).len();
+fn fenced_slot_is_not_replaced_under_another_index() {
+    let (world, original_node) = with_lost_node(fenced("web", 6));
+    let lost = world.allocs_on(original_node).len();
     assert_eq!(lost, 2);
-    let decision = decide_at(&world, HEARD);
-    assert!(decision.placed.is_empty(), "{:?}", decision.plan.items);
+    let decision = decide_at(&world, LAST_HEARTBEAT);
+    assert!(decision.placements.is_empty(), "{:?}", decision.plan.items);
     assert_eq!(decision.plan.waits[0].count, 2);
-    assert_eq!(decide_at(&world, OVER).placed.len(), 2);
+    assert_eq!(decide_at(&world, FENCE_EXPIRED).placements.len(), 2);
 }
 
 #[test]
-fn a_slot_that_is_not_wanted_any_more_keeps_no_other_waiting() {
+fn removed_slot_does_not_block_other_slots() {
     let mut world = running(3, fenced("web", 3));
     let last = *world.live("web").last().expect("three");
     assert_eq!(world.alloc(last).index, 2);
     world.lose(world.alloc(last).node);
     world.put(fenced("web", 2));
     let first = world.live("web")[0];
-    end_by_fence(&mut world, first);
-    let decision = decide_at(&world, HEARD);
-    assert_eq!(decision.placed.len(), 1, "{:?}", decision.plan.waits);
+    report_fenced(&mut world, first);
+    let decision = decide_at(&world, LAST_HEARTBEAT);
+    assert_eq!(decision.placements.len(), 1, "{:?}", decision.plan.waits);
 }
 
 #[test]
-fn a_fence_outlives_the_job_file_that_said_it_and_a_stop_and_start_of_the_job() {
-    let (mut world, _) = bereft(fenced("web", 1));
+fn fence_survives_job_update_and_purge() {
+    let (mut world, _) = with_lost_node(fenced("web", 1));
     world.put(job("web", 1));
-    assert!(decide_at(&world, HEARD).placed.is_empty(), "the lost one has the fence that it was placed with");
+    assert!(
+        decide_at(&world, LAST_HEARTBEAT).placements.is_empty(),
+        "the lost allocation keeps the fence it was placed with"
+    );
     let key = JobKey::new("default", "web");
     world.apply(Kind::StopJob { key: key.clone(), purge: true });
     world.put(fenced("web", 1));
     assert!(
-        decide_at(&world, HEARD).placed.is_empty(),
-        "a purged job whose work may still run is not forgotten"
+        decide_at(&world, LAST_HEARTBEAT).placements.is_empty(),
+        "a purged job is retained while its allocations may still run"
     );
-    assert_eq!(decide_at(&world, OVER).placed.len(), 1);
+    assert_eq!(decide_at(&world, FENCE_EXPIRED).placements.len(), 1);
 }
 
 #[test]
-fn a_node_that_returns_in_time_keeps_what_it_has() {
-    let (mut world, home) = bereft(fenced("web", 1));
-    let decision = decide_at(&world, HEARD);
+fn node_that_returns_in_time_keeps_its_allocation() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
+    let decision = decide_at(&world, LAST_HEARTBEAT);
     world.plan(decision.plan);
     let id = world.live("web")[0];
     let status = AllocStatus { id, seq: 9, state: AllocState::Running, tasks: Vec::new() };
-    world.register(home, vec![(crate::testing::INCARNATION, status)]);
+    world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert!(!world.alloc(id).lost);
-    assert!(decide_at(&world, OVER).placed.is_empty());
+    assert!(decide_at(&world, FENCE_EXPIRED).placements.is_empty());
 }
 
 #[test]
-fn what_its_fence_has_ended_begins_anew_at_once_and_uses_up_no_attempt() {
+fn fenced_exit_reschedules_immediately_without_using_an_attempt() {
     let mut world = running(1, fenced("web", 1));
     let id = world.live("web")[0];
-    end_by_fence(&mut world, id);
-    let decision = decide_at(&world, OVER);
-    assert_eq!(decision.placed.len(), 1);
+    report_fenced(&mut world, id);
+    let decision = decide_at(&world, FENCE_EXPIRED);
+    assert_eq!(decision.placements.len(), 1);
     world.plan(decision.plan);
     assert_eq!(world.alloc(world.live("web")[0]).replacements, 0);
 }
 
 #[test]
-fn what_has_a_fence_ends_on_a_drained_node_before_it_begins_elsewhere() {
+fn drain_stops_fenced_allocation_before_replacing_it() {
     let mut world = running(2, fenced("web", 1));
     let old = world.live("web")[0];
-    let home = world.index_of(world.alloc(old).node);
-    world.drain(home, None);
+    let original_node = world.index_of(world.alloc(old).node);
+    world.drain(original_node, None);
     world.settle();
     assert_eq!(world.alloc(old).desired, Desired::Stop(StopReason::Drained));
-    assert_eq!(world.live("web"), [old], "nothing runs beside it");
+    assert_eq!(world.live("web"), [old], "no replacement runs at the same time");
     for _ in 0..4 {
         world.settle_healthy();
         assert!(world.live("web").len() <= 1);
     }
     let new = world.live("web")[0];
-    assert_ne!((new, world.alloc(new).node), (old, world.node(home)));
+    assert_ne!((new, world.alloc(new).node), (old, world.node(original_node)));
 }
 
 #[test]
-fn what_has_a_fence_and_no_other_node_stays_on_the_drained_one() {
+fn fenced_allocation_stays_on_draining_node_without_alternative() {
     let mut world = running(1, fenced("web", 1));
     world.drain(0, None);
     world.settle();
@@ -221,33 +230,34 @@ fn what_has_a_fence_and_no_other_node_stays_on_the_drained_one() {
 }
 
 #[test]
-fn a_node_is_not_forgotten_before_the_fences_of_its_work_have_run_out() {
-    let (mut world, home) = bereft(fenced("web", 1));
-    let node = world.node(home);
+fn node_cannot_be_purged_before_its_fences_expire() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
+    let node = world.node(original_node);
     let refused = world.apply(Kind::PurgeNode { node }).outcome;
-    assert!(matches!(refused, Outcome::Refused(_)), "{refused:?}");
-    world.pass(OVER - HEARD);
+    assert!(matches!(refused, Outcome::Rejected(_)), "{refused:?}");
+    world.advance(FENCE_EXPIRED - LAST_HEARTBEAT);
     let done = world.apply(Kind::PurgeNode { node }).outcome;
     assert!(matches!(done, Outcome::Written { changed: true, .. }), "{done:?}");
 }
 
 #[test]
-fn the_fence_of_a_singleton_is_the_lease_as_it_was_when_it_was_placed() {
+fn singleton_fence_is_the_node_timeout_at_placement() {
     let mut single = job("web", 1);
     single.groups.values_mut().for_each(|group| group.singleton = true);
     let mut world = running(1, single);
     assert_eq!(world.alloc(world.live("web")[0]).fence, Some(world.state.settings.node_timeout));
     let scale = Kind::ScaleJob { key: JobKey::new("default", "web"), group: String::new(), count: 2 };
-    assert!(matches!(world.apply(scale).outcome, Outcome::Refused(_)), "it is one");
+    assert!(matches!(world.apply(scale).outcome, Outcome::Rejected(_)), "a singleton cannot be scaled up");
 }
 
-/// Found by the simulation: the node never came back, and a day later what it had was forgotten, but not its job.
+/// Found by the simulation: the node never returned, and its allocations were garbage collected a day later,
+/// but their job was not.
 #[test]
-fn a_purged_job_goes_with_the_last_that_was_lost_of_it() {
-    let (mut world, _) = bereft(fenced("web", 1));
+fn purged_job_is_removed_with_its_last_lost_allocation() {
+    let (mut world, _) = with_lost_node(fenced("web", 1));
     let (key, lost) = (JobKey::new("default", "web"), world.live("web"));
     world.apply(Kind::StopJob { key: key.clone(), purge: true });
-    assert!(world.state.jobs.get(&key).is_some(), "it may still run");
+    assert!(world.state.jobs.get(&key).is_some(), "the allocation may still run");
     world.apply(Kind::Gc(Gc { allocs: lost }));
     assert!(world.state.jobs.get(&key).is_none());
     world.check();

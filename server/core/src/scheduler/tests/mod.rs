@@ -15,7 +15,7 @@ mod volumes;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, AllocStatus, Eligibility, EndReason, Job, Port, Resources, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Eligibility, ExitReason, Job, Port, Resources, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 
@@ -28,22 +28,22 @@ fn decide(state: &State) -> Decision {
     schedule(state, &jobs, state.now)
 }
 
-/// A decision in words. Nodes have their names, since ids mean nothing to people.
-fn tell(state: &State, decision: &Decision) -> String {
-    let mut lines: Vec<String> = decision.placed.iter().map(ToString::to_string).collect();
+/// Formats a decision as text, with node names in place of node IDs.
+fn summarize(state: &State, decision: &Decision) -> String {
+    let mut lines: Vec<String> = decision.placements.iter().map(ToString::to_string).collect();
     for stop in &decision.plan.stops {
         let name = state.allocs.get(stop.alloc).map(|alloc| alloc.name()).unwrap_or_default();
-        lines.push(format!("stop {name}: {}", crate::state::stop_word(stop.reason)));
+        lines.push(format!("stop {name}: {}", crate::state::stop_reason_code(stop.reason)));
     }
     for update in &decision.plan.updates {
         let name = state.allocs.get(update.alloc).map(|alloc| alloc.name()).unwrap_or_default();
         lines.push(format!("update {name} to version {}", update.version));
     }
     for wait in &decision.plan.waits {
-        lines.push(format!("{} of {}.{} wait: {}", wait.count, wait.job, wait.group, wait.why));
+        lines.push(format!("{} of {}.{} wait: {}", wait.count, wait.job, wait.group, wait.message));
     }
     for (job, at) in &decision.wake_at {
-        lines.push(format!("look at {job} again at {}", at.0));
+        lines.push(format!("reevaluate {job} at {}", at.0));
     }
     let mut text = lines.join("\n");
     for (id, node) in state.nodes.iter() {
@@ -54,12 +54,12 @@ fn tell(state: &State, decision: &Decision) -> String {
 
 #[track_caller]
 fn check(world: &World, expected: &str) {
-    let told = tell(&world.state, &decide(&world.state));
+    let actual = summarize(&world.state, &decide(&world.state));
     let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    assert_eq!(told, expected.join("\n"), "\n{told}\n");
+    assert_eq!(actual, expected.join("\n"), "\n{actual}\n");
 }
 
-fn taking(mut job: Job, cpu_millis: u64, memory_bytes: u64) -> Job {
+fn with_resources(mut job: Job, cpu_millis: u64, memory_bytes: u64) -> Job {
     for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
         task.resources = Resources { cpu_millis, memory_bytes };
     }
@@ -78,90 +78,92 @@ fn cordon(world: &mut World, node: u64) {
     world.apply(Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned });
 }
 
-/// The one allocation of a job ends.
-fn end(world: &mut World, id: AllocId, reason: EndReason) {
+/// Reports that an allocation's task exited for the given reason.
+fn report_exit(world: &mut World, id: AllocId, reason: ExitReason) {
     let alloc = world.alloc(id).clone();
     let state = if reason.is_success() { AllocState::Complete } else { AllocState::Failed };
-    let last_end = Some(TaskEnd { reason, at: Timestamp(1), ran: Default::default(), tail: String::new() });
+    let last_exit = Some(TaskExit { reason, at: Timestamp(1), ran: Default::default(), tail: String::new() });
     let task = TaskStatus {
         name: alloc.group.to_string(),
         phase: TaskPhase::Ended,
         attempt: 1,
-        window_try: 1,
-        window_tries: None,
+        restart_attempt: 1,
+        max_attempts: None,
         pid: 0,
         started_at: None,
-        last_end,
-        checked: None,
+        last_exit,
+        health: None,
     };
     world.report_on(alloc.node, AllocStatus { id, seq: 99, state, tasks: vec![task] });
 }
 
-/// What an agent that has the allocation says of it.
+/// The status that an agent reports for a running allocation.
 fn running(id: AllocId) -> AllocStatus {
     AllocStatus { id, seq: 99, state: AllocState::Running, tasks: Vec::new() }
 }
 
 #[test]
-fn a_group_spreads_over_nodes_and_then_fills_them() {
+fn group_spreads_over_nodes_before_sharing_one() {
     let mut world = World::new(2);
-    world.put(taking(job("web", 3), 1000, 1 << 30));
+    world.put(with_resources(job("web", 3), 1000, 1 << 30));
     check(
         &world,
         "
-        place web.web.0 on n0: best of 2 that fit; 0 of the group there before; then 25% cpu, 12% memory in use
-        place web.web.1 on n1: best of 2 that fit; 0 of the group there before; then 25% cpu, 12% memory in use
-        place web.web.2 on n0: best of 2 that fit; 1 of the group there before; then 50% cpu, 25% memory in use
+        place web.web.0 on n0: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
+        place web.web.1 on n1: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
+        place web.web.2 on n0: best of 2 feasible nodes; 1 of the group already there; 50% cpu and 25% memory in use afterwards
         ",
     );
 }
 
 #[test]
-fn different_jobs_fill_a_node_before_they_begin_another() {
+fn different_jobs_are_bin_packed() {
     let mut world = World::new(3);
     for name in ["a", "b", "c"] {
-        world.put(taking(job(name, 1), 1000, 2 << 30));
+        world.put(with_resources(job(name, 1), 1000, 2 << 30));
     }
     check(
         &world,
         "
-        place a.a.0 on n0: best of 3 that fit; 0 of the group there before; then 25% cpu, 25% memory in use
-        place b.b.0 on n0: best of 3 that fit; 0 of the group there before; then 50% cpu, 50% memory in use
-        place c.c.0 on n0: best of 3 that fit; 0 of the group there before; then 75% cpu, 75% memory in use
+        place a.a.0 on n0: best of 3 feasible nodes; 0 of the group already there; 25% cpu and 25% memory in use afterwards
+        place b.b.0 on n0: best of 3 feasible nodes; 0 of the group already there; 50% cpu and 50% memory in use afterwards
+        place c.c.0 on n0: best of 3 feasible nodes; 0 of the group already there; 75% cpu and 75% memory in use afterwards
         ",
     );
 }
 
 #[test]
-fn many_jobs_of_one_decision_do_not_take_the_same_room() {
+fn jobs_in_one_decision_do_not_overcommit_a_node() {
     let mut world = World::new(1);
     for name in ["a", "b", "c"] {
-        world.put(taking(job(name, 1), 2000, 1 << 20));
+        world.put(with_resources(job(name, 1), 2000, 1 << 20));
     }
     let decision = decide(&world.state);
-    assert_eq!(decision.placed.len(), 2);
-    assert_eq!(decision.waiting, [JobKey::new("default", "c")].into());
-    assert!(tell(&world.state, &decision).ends_with("1 of c.c wait: the only node lacks cpu (2 asked)"));
+    assert_eq!(decision.placements.len(), 2);
+    assert_eq!(decision.blocked, [JobKey::new("default", "c")].into());
+    assert!(
+        summarize(&world.state, &decision).ends_with("1 of c.c wait: the only node lacks cpu (2 requested)")
+    );
 }
 
 #[test]
-fn what_has_no_place_says_why_with_counts() {
+fn unplaced_group_reports_node_counts_per_reason() {
     let mut world = World::new(4);
     world.lose(world.node(3));
     cordon(&mut world, 2);
-    world.put(taking(job("cpu", 1), 4001, 1));
-    world.put(taking(job("memory", 2), 1, 9 << 30));
+    world.put(with_resources(job("cpu", 1), 4001, 1));
+    world.put(with_resources(job("memory", 2), 1, 9 << 30));
     check(
         &world,
         "
-        1 of cpu.cpu wait: 2 of 4 nodes lack cpu (4001m asked), 1 of 4 nodes is down, 1 of 4 nodes is cordoned
-        2 of memory.memory wait: 2 of 4 nodes lack memory (9GiB asked), 1 of 4 nodes is down, 1 of 4 nodes is cordoned
+        1 of cpu.cpu wait: 2 of 4 nodes lack cpu (4001m requested), 1 of 4 nodes is down, 1 of 4 nodes is cordoned
+        2 of memory.memory wait: 2 of 4 nodes lack memory (9GiB requested), 1 of 4 nodes is down, 1 of 4 nodes is cordoned
         ",
     );
 }
 
 #[test]
-fn who_holds_a_static_port_is_named() {
+fn static_port_conflict_names_the_holder() {
     let mut world = World::new(1);
     world.put(on_port(job("first", 1), 8080));
     world.settle();
@@ -170,60 +172,60 @@ fn who_holds_a_static_port_is_named() {
 }
 
 #[test]
-fn two_of_a_group_with_a_static_port_need_two_nodes() {
+fn static_port_allows_one_allocation_per_node() {
     let mut world = World::new(2);
     world.put(on_port(job("web", 3), 80));
     let decision = decide(&world.state);
-    assert_eq!(decision.placed.len(), 2);
+    assert_eq!(decision.placements.len(), 2);
     assert_eq!(decision.plan.waits[0].count, 1);
-    assert!(decision.plan.waits[0].why.contains("port 80 in use"), "{:?}", decision.plan.waits);
+    assert!(decision.plan.waits[0].message.contains("port 80 in use"), "{:?}", decision.plan.waits);
 }
 
 #[test]
-fn without_nodes_the_wait_says_what_to_do() {
+fn empty_cluster_suggests_starting_an_agent() {
     let mut world = World::new(0);
     world.put(job("web", 1));
     check(&world, "1 of web.web wait: there are no nodes: start an agent");
 }
 
 #[test]
-fn what_failed_goes_elsewhere_when_it_is_due() {
+fn failed_allocation_is_rescheduled_elsewhere_after_delay() {
     let mut world = World::new(2);
     world.put(job("web", 1));
     world.settle_healthy();
     let id = world.live("web")[0];
-    end(&mut world, id, EndReason::Exit(1));
-    check(&world, &format!("look at web again at {}", world.state.now.0 + 5000));
-    world.pass(5000);
+    report_exit(&mut world, id, ExitReason::Exit(1));
+    check(&world, &format!("reevaluate web at {}", world.state.now.0 + 5000));
+    world.advance(5000);
     check(
         &world,
-        "place web.web.0 on n1: best of 2 that fit; 0 of the group there before; then 2% cpu, 0% memory in use",
+        "place web.web.0 on n1: best of 2 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
     );
 }
 
 #[test]
-fn what_failed_returns_to_its_node_only_when_no_other_fits() {
+fn failed_allocation_reuses_node_only_as_last_resort() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle_healthy();
     let id = world.live("web")[0];
-    end(&mut world, id, EndReason::Exit(1));
-    world.pass(5000);
+    report_exit(&mut world, id, ExitReason::Exit(1));
+    world.advance(5000);
     check(
         &world,
-        "place web.web.0 on n0: best of 1 that fit; 0 of the group there before; then 2% cpu, 0% memory in use; it failed there, and no other node fits",
+        "place web.web.0 on n0: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards; it failed on this node, but no other node fits",
     );
 }
 
 #[test]
-fn what_can_never_start_on_a_node_is_not_tried_there_again() {
+fn permanent_start_failure_excludes_the_node() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle_healthy();
     let id = world.live("web")[0];
     let message = "/opt/web: no such file".to_owned();
-    end(&mut world, id, EndReason::StartFailed { step: "exec".into(), errno: 2, message });
-    world.pass(5000);
+    report_exit(&mut world, id, ExitReason::StartFailed { step: "exec".into(), errno: 2, message });
+    world.advance(5000);
     check(
         &world,
         "1 of web.web wait: the only node cannot start it (could not start: /opt/web: no such file)",
@@ -231,20 +233,20 @@ fn what_can_never_start_on_a_node_is_not_tried_there_again() {
 }
 
 #[test]
-fn batch_work_that_is_done_is_not_done_again() {
+fn completed_batch_allocations_are_not_rerun() {
     let mut world = World::new(2);
     world.put(batch("sum", 2));
     world.settle();
     let ids = world.live("sum");
-    end(&mut world, ids[0], EndReason::Exit(0));
+    report_exit(&mut world, ids[0], ExitReason::Exit(0));
     check(&world, "");
-    end(&mut world, ids[1], EndReason::Exit(0));
+    report_exit(&mut world, ids[1], ExitReason::Exit(0));
     check(&world, "");
     assert_eq!(world.live("sum"), []);
 }
 
 #[test]
-fn fewer_are_wanted_and_the_highest_index_goes() {
+fn scale_down_stops_the_highest_index() {
     let mut world = World::new(2);
     world.put(job("web", 3));
     world.settle_healthy();
@@ -260,25 +262,25 @@ fn fewer_are_wanted_and_the_highest_index_goes() {
 }
 
 #[test]
-fn other_work_takes_the_place_of_the_old_one_by_one() {
+fn destructive_update_replaces_one_allocation_at_a_time() {
     let mut world = World::new(2);
     world.put(job("web", 2));
     world.settle_healthy();
-    world.put(taking(job("web", 2), 200, 1 << 20));
+    world.put(with_resources(job("web", 2), 200, 1 << 20));
     check(&world, "stop web.web.0: replaced");
 }
 
 #[test]
-fn fewer_are_wanted_of_other_work_and_the_highest_index_goes_before_the_rest_is_replaced_one_by_one() {
+fn update_with_scale_down_stops_highest_index_first() {
     let mut world = World::new(1);
     world.put(job("web", 3));
     world.settle_healthy();
-    // Index 0 is now the youngest.
+    // Make index 0 the newest allocation.
     let first = world.live("web")[0];
-    end(&mut world, first, EndReason::Exit(1));
-    world.pass(5000);
+    report_exit(&mut world, first, ExitReason::Exit(1));
+    world.advance(5000);
     world.settle_healthy();
-    world.put(taking(job("web", 2), 200, 1 << 20));
+    world.put(with_resources(job("web", 2), 200, 1 << 20));
     check(&world, "stop web.web.2: scaled_down");
     let plan = decide(&world.state).plan;
     world.plan(plan);
@@ -286,7 +288,7 @@ fn fewer_are_wanted_of_other_work_and_the_highest_index_goes_before_the_rest_is_
     let mut replaced = Vec::new();
     for _ in 0..20 {
         let stops = decide(&world.state).plan.stops;
-        assert!(stops.len() <= 1, "one by one: {stops:?}");
+        assert!(stops.len() <= 1, "expected at most one stop at a time: {stops:?}");
         replaced.extend(stops.iter().map(|stop| world.alloc(stop.alloc).index));
         world.settle_healthy();
     }
@@ -296,7 +298,7 @@ fn fewer_are_wanted_of_other_work_and_the_highest_index_goes_before_the_rest_is_
 }
 
 #[test]
-fn a_lost_node_is_replaced_at_once() {
+fn allocations_on_lost_node_are_replaced_immediately() {
     let mut world = World::new(2);
     world.put(job("web", 1));
     world.settle_healthy();
@@ -304,6 +306,6 @@ fn a_lost_node_is_replaced_at_once() {
     world.lose(node);
     check(
         &world,
-        "place web.web.0 on n1: best of 1 that fit; 0 of the group there before; then 2% cpu, 0% memory in use",
+        "place web.web.0 on n1: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
     );
 }

@@ -6,7 +6,7 @@ use proto::ids::Generation;
 use proto::model::{Condition, Dependency, Desired, JobType, Liveness, StopReason};
 
 use super::*;
-use crate::scheduler::{Wanted, wanted};
+use crate::scheduler::{DesiredSlots, desired_slots};
 use crate::state::{DrainStep, LivenessChange, read_snapshot, write_snapshot};
 use crate::testing::system;
 
@@ -33,10 +33,10 @@ fn only_in(rack: &str, mut job: Job) -> Job {
 fn node_in(world: &mut World, number: u64, rack: &str) {
     let mut identity = node_identity(number);
     identity.attributes.insert("meta.rack".into(), rack.to_owned());
-    world.apply(Kind::RegisterNode { identity, held: vec![], seen: None });
+    world.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
 }
 
-/// The slot of each node that has one of `web` which is wanted, by the node's number.
+/// Returns the slot of each active `web` allocation by node index.
 fn slots(world: &World) -> BTreeMap<u64, u32> {
     let live = world.live("web").into_iter().map(|id| world.alloc(id));
     let wanted = live.filter(|alloc| alloc.is_active());
@@ -46,17 +46,17 @@ fn slots(world: &World) -> BTreeMap<u64, u32> {
     by_node
 }
 
-fn wanted_of(world: &World) -> Wanted {
-    wanted(&world.state, world.state.jobs.get(&key()).expect("the job"), "web")
+fn current_desired(world: &World) -> DesiredSlots {
+    desired_slots(&world.state, world.state.jobs.get(&key()).expect("the job"), "web")
 }
 
 fn wait(world: &World) -> Option<(u32, String)> {
     let wait = world.state.jobs.get(&key())?.group("web")?.wait.as_ref()?;
-    Some((wait.count, wait.why.clone()))
+    Some((wait.count, wait.message.clone()))
 }
 
-/// The one on that node ends.
-fn ends(world: &mut World, node: u64, state: AllocState) {
+/// Reports the allocation on the given node as terminal.
+fn finish_on(world: &mut World, node: u64, state: AllocState) {
     let id = world.live("web").into_iter().find(|id| world.alloc(*id).node == world.node(node)).expect("one");
     let task = world.alloc(id).tasks.first().cloned();
     let status = AllocStatus { id, seq: 99, state, tasks: task.into_iter().collect() };
@@ -64,21 +64,22 @@ fn ends(world: &mut World, node: u64, state: AllocState) {
 }
 
 #[test]
-fn one_runs_on_every_node_and_a_new_node_gets_one() {
+fn runs_on_every_node_including_new_ones() {
     let mut world = World::new(3);
     world.put(daemon());
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1), (2, 2)].into());
-    let applied = world.apply(Kind::RegisterNode { identity: node_identity(3), held: vec![], seen: None });
-    assert!(applied.changes.jobs.contains(&key()), "a new node concerns it");
+    let applied =
+        world.apply(Kind::RegisterNode { identity: node_identity(3), reported: vec![], seen: None });
+    assert!(applied.changes.jobs.contains(&key()), "a new node marks the job as changed");
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1), (2, 2), (3, 3)].into());
-    assert_eq!(wanted_of(&world), Wanted { slots: 4, done: 0 });
+    assert_eq!(current_desired(&world), DesiredSlots { slots: 4, done: 0 });
     world.check();
 }
 
 #[test]
-fn a_node_that_does_not_take_work_gets_none_and_keeps_what_it_has() {
+fn cordoned_node_keeps_its_allocation_but_gets_none() {
     let mut world = World::new(2);
     let cordon = |world: &mut World, node, eligibility| {
         world.apply(Kind::NodeEligibility { node: world.node(node), eligibility })
@@ -86,38 +87,38 @@ fn a_node_that_does_not_take_work_gets_none_and_keeps_what_it_has() {
     cordon(&mut world, 1, Eligibility::Cordoned);
     world.put(daemon());
     world.settle_healthy();
-    assert_eq!((slots(&world), wanted_of(&world).slots), ([(0, 0)].into(), 1));
+    assert_eq!((slots(&world), current_desired(&world).slots), ([(0, 0)].into(), 1));
     cordon(&mut world, 0, Eligibility::Cordoned);
     world.settle_healthy();
-    assert_eq!((slots(&world), wanted_of(&world).slots), ([(0, 0)].into(), 1));
+    assert_eq!((slots(&world), current_desired(&world).slots), ([(0, 0)].into(), 1));
     let applied = cordon(&mut world, 1, Eligibility::Eligible);
-    assert!(applied.changes.jobs.contains(&key()), "it may run there now");
+    assert!(applied.changes.jobs.contains(&key()), "an uncordon marks the job as changed");
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1)].into());
 }
 
 #[test]
-fn a_lost_nodes_work_goes_nowhere_else_and_is_found_again_in_its_slot() {
+fn lost_node_keeps_its_slot_until_it_returns() {
     let mut world = World::new(2);
     world.put(daemon());
     world.settle_healthy();
     let id = world.live("web").into_iter().find(|id| world.alloc(*id).node == world.node(0)).expect("one");
     world.lose(world.node(0));
     world.settle_healthy();
-    assert_eq!((slots(&world), wanted_of(&world).slots), ([(1, 1)].into(), 1));
+    assert_eq!((slots(&world), current_desired(&world).slots), ([(1, 1)].into(), 1));
     node_in(&mut world, 7, "r1");
     world.settle_healthy();
-    assert_eq!(slots(&world), [(1, 1), (7, 2)].into(), "slot 0 is that of the lost node");
+    assert_eq!(slots(&world), [(1, 1), (7, 2)].into(), "slot 0 belongs to the lost node");
     let status = AllocStatus { id, seq: 5000, state: AllocState::Running, tasks: vec![] };
-    world.register(0, vec![(crate::testing::INCARNATION, status)]);
+    world.register(0, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1), (7, 2)].into());
-    assert!(world.live("web").contains(&id), "the same one");
+    assert!(world.live("web").contains(&id), "the original allocation is kept");
     world.check();
 }
 
 #[test]
-fn what_waits_on_every_node_waits_on_fewer_when_one_is_lost_cordoned_or_drained() {
+fn wait_count_drops_when_a_node_becomes_ineligible() {
     let mut world = World::new(4);
     let other = Dependency { job: Some("db".into()), group: None, condition: Condition::Healthy };
     let mut job = daemon();
@@ -140,7 +141,10 @@ fn what_waits_on_every_node_waits_on_fewer_when_one_is_lost_cordoned_or_drained(
     ];
     for (step, left) in steps.into_iter().zip([3, 2, 1]) {
         let applied = world.apply(step);
-        assert!(applied.changes.jobs.contains(&key()), "nothing of it is there, and yet it is concerned");
+        assert!(
+            applied.changes.jobs.contains(&key()),
+            "the job is marked as changed despite having no allocation on the node"
+        );
         world.settle_healthy();
         assert_eq!(wait(&world).map(|(count, _)| count), Some(left));
     }
@@ -148,7 +152,7 @@ fn what_waits_on_every_node_waits_on_fewer_when_one_is_lost_cordoned_or_drained(
 }
 
 #[test]
-fn a_forgotten_nodes_slot_is_free_again() {
+fn slot_of_purged_node_is_reused() {
     let mut world = World::new(2);
     world.put(daemon());
     world.settle_healthy();
@@ -160,7 +164,7 @@ fn a_forgotten_nodes_slot_is_free_again() {
 }
 
 #[test]
-fn a_node_that_is_not_right_any_more_loses_it_and_says_why() {
+fn allocation_stops_when_node_no_longer_matches() {
     let mut world = World::new(0);
     (0..3).for_each(|number| node_in(&mut world, number, "r1"));
     world.put(only_in("r1", daemon()));
@@ -170,23 +174,23 @@ fn a_node_that_is_not_right_any_more_loses_it_and_says_why() {
     let held = AllocStatus { id, seq: 5000, state: AllocState::Running, tasks: vec![] };
     let mut identity = node_identity(2);
     identity.attributes.insert("meta.rack".into(), "r2".to_owned());
-    let held = vec![(crate::testing::INCARNATION, held, Resources::default())];
-    world.apply(Kind::RegisterNode { identity, held, seen: None });
+    let reported = vec![(crate::testing::CLUSTER_EPOCH, held, Resources::default())];
+    world.apply(Kind::RegisterNode { identity, reported, seen: None });
     world.settle();
     assert_eq!(world.alloc(id).desired, Desired::Stop(StopReason::NodeUnsuitable));
     world.settle_healthy();
-    assert_eq!((slots(&world).len(), wanted_of(&world).slots), (2, 2));
+    assert_eq!((slots(&world).len(), current_desired(&world).slots), (2, 2));
 }
 
 #[test]
-fn where_there_is_no_room_it_waits_and_says_on_how_many_nodes() {
+fn reports_number_of_nodes_with_insufficient_capacity() {
     let mut world = World::new(2);
-    world.put(taking(job("big", 1), 4000, 64 << 20));
+    world.put(with_resources(job("big", 1), 4000, 64 << 20));
     world.settle_healthy();
     world.put(daemon());
     world.settle_healthy();
     assert_eq!(slots(&world).len(), 1);
-    assert_eq!(wait(&world), Some((1, "1 of 2 nodes lacks cpu (100m asked)".to_owned())));
+    assert_eq!(wait(&world), Some((1, "1 of 2 nodes lacks cpu (100m requested)".to_owned())));
     world.apply(Kind::StopJob { key: JobKey::new("default", "big"), purge: false });
     world.settle_healthy();
     world.settle_healthy();
@@ -194,19 +198,19 @@ fn where_there_is_no_room_it_waits_and_says_on_how_many_nodes() {
 }
 
 #[test]
-fn without_any_node_that_is_right_it_says_so() {
+fn reports_when_no_node_matches() {
     let mut world = World::new(2);
     world.put(only_in("r9", daemon()));
     world.settle();
-    let why = "2 of 2 nodes are ruled out by `meta.rack == 'r9'`".to_owned();
-    assert_eq!((wait(&world), wanted_of(&world).slots), (Some((0, why)), 0));
+    let reason = "2 of 2 nodes are excluded by `meta.rack == 'r9'`".to_owned();
+    assert_eq!((wait(&world), current_desired(&world).slots), (Some((0, reason)), 0));
     node_in(&mut world, 5, "r9");
     world.settle();
     assert_eq!((wait(&world), slots(&world)), (None, [(5, 0)].into()));
 }
 
 #[test]
-fn a_new_version_goes_from_node_to_node() {
+fn new_version_rolls_out_node_by_node() {
     let mut world = World::new(4);
     world.put(daemon());
     world.settle_healthy();
@@ -225,9 +229,9 @@ fn a_new_version_goes_from_node_to_node() {
 }
 
 #[test]
-fn a_node_without_room_holds_back_no_other_from_the_first_look_on() {
+fn full_node_does_not_block_the_rolling_update() {
     let mut world = World::new(3);
-    world.put(taking(job("big", 1), 4000, 64 << 20));
+    world.put(with_resources(job("big", 1), 4000, 64 << 20));
     world.settle_healthy();
     world.put(daemon());
     world.settle_healthy();
@@ -235,11 +239,15 @@ fn a_node_without_room_holds_back_no_other_from_the_first_look_on() {
     let now = world.state.now;
     let plan = schedule(&world.state, &[key()], now).plan;
     let stops: Vec<StopReason> = plan.stops.iter().map(|stop| stop.reason).collect();
-    assert_eq!(stops, [StopReason::Replaced], "one of two goes, though the third node has no room");
+    assert_eq!(
+        stops,
+        [StopReason::Replaced],
+        "one of two allocations is replaced although the third node is full"
+    );
 }
 
 #[test]
-fn a_rollout_goes_on_only_when_the_new_node_has_its_own() {
+fn rolling_update_waits_for_placement_on_new_node() {
     let mut world = World::new(3);
     world.put(daemon());
     world.settle_healthy();
@@ -251,48 +259,54 @@ fn a_rollout_goes_on_only_when_the_new_node_has_its_own() {
 }
 
 #[test]
-fn one_that_fails_begins_anew_on_its_node_when_it_is_due() {
+fn failed_allocation_is_rescheduled_on_the_same_node() {
     let mut world = World::new(2);
     world.put(daemon());
     world.settle_healthy();
-    ends(&mut world, 1, AllocState::Failed);
+    finish_on(&mut world, 1, AllocState::Failed);
     let decision = decide(&world.state);
     assert!(
         decision.plan.items.is_empty() && decision.wake_at.contains_key(&key()),
-        "it waits: {decision:?}"
+        "rescheduling is delayed: {decision:?}"
     );
-    world.pass(600_000);
+    world.advance(600_000);
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1)].into());
 }
 
 #[test]
-fn work_that_ends_is_done_once_on_every_node_and_on_new_ones() {
+fn sysbatch_runs_once_on_every_node_including_new_ones() {
     let mut world = World::new(2);
     world.put(system("web", JobType::SysBatch));
     world.settle_healthy();
-    ends(&mut world, 0, AllocState::Complete);
+    finish_on(&mut world, 0, AllocState::Complete);
     world.settle();
-    assert_eq!((slots(&world), wanted_of(&world)), ([(1, 1)].into(), Wanted { slots: 2, done: 1 }));
-    ends(&mut world, 1, AllocState::Complete);
+    assert_eq!(
+        (slots(&world), current_desired(&world)),
+        ([(1, 1)].into(), DesiredSlots { slots: 2, done: 1 })
+    );
+    finish_on(&mut world, 1, AllocState::Complete);
     world.settle();
-    assert!(slots(&world).is_empty() && wanted_of(&world) == Wanted { slots: 2, done: 2 });
+    assert!(slots(&world).is_empty() && current_desired(&world) == DesiredSlots { slots: 2, done: 2 });
     let complete = |world: &World| {
         let key = key();
-        let told = world.state.events_of_job(&key);
-        told.filter(|event| event.kind == proto::model::EventKind::JobCompleted).count()
+        let events = world.state.events_of_job(&key);
+        events.filter(|event| event.kind == proto::model::EventKind::JobCompleted).count()
     };
     assert_eq!(complete(&world), 1);
     node_in(&mut world, 4, "r1");
     world.settle_healthy();
-    assert_eq!((slots(&world), wanted_of(&world)), ([(4, 2)].into(), Wanted { slots: 3, done: 2 }));
-    ends(&mut world, 4, AllocState::Complete);
+    assert_eq!(
+        (slots(&world), current_desired(&world)),
+        ([(4, 2)].into(), DesiredSlots { slots: 3, done: 2 })
+    );
+    finish_on(&mut world, 4, AllocState::Complete);
     world.settle();
     assert_eq!((slots(&world).len(), complete(&world)), (0, 2));
 }
 
 #[test]
-fn a_group_that_had_a_count_becomes_one_per_node() {
+fn group_converts_between_service_and_system() {
     let mut world = World::new(2);
     world.put(job("web", 3));
     world.settle_healthy();
@@ -312,7 +326,7 @@ fn a_group_that_had_a_count_becomes_one_per_node() {
 }
 
 #[test]
-fn each_group_may_have_a_type_of_its_own() {
+fn groups_of_one_job_can_have_different_types() {
     let mut world = World::new(3);
     let mut mixed = job("web", 1);
     let mut agent = daemon().groups.remove("web").expect("a group");
@@ -328,21 +342,21 @@ fn each_group_may_have_a_type_of_its_own() {
 }
 
 #[test]
-fn where_nodes_stand_in_the_columns_says_nothing_of_the_order() {
+fn node_table_order_does_not_affect_decisions() {
     let mut world = World::new(0);
     for number in [2, 0, 1] {
-        world.apply(Kind::RegisterNode { identity: node_identity(number), held: vec![], seen: None });
+        world.apply(Kind::RegisterNode { identity: node_identity(number), reported: vec![], seen: None });
     }
     world.put(daemon());
     world.settle_healthy();
     world.apply(Kind::RestartJob { key: key(), at_once: true });
     world.settle();
     for node in 0..3 {
-        ends(&mut world, node, AllocState::Stopped);
+        finish_on(&mut world, node, AllocState::Stopped);
     }
     let mut bytes = Vec::new();
-    write_snapshot(&world.state, &mut bytes).expect("memory takes everything");
-    let restored = read_snapshot(&mut bytes.as_slice()).expect("it is whole");
-    assert_eq!(decide(&world.state).placed.len(), 3);
+    write_snapshot(&world.state, &mut bytes).expect("writing to memory cannot fail");
+    let restored = read_snapshot(&mut bytes.as_slice()).expect("the snapshot is valid");
+    assert_eq!(decide(&world.state).placements.len(), 3);
     assert_eq!(decide(&world.state), decide(&restored));
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{Acknowledged, Action, Alert, EventKind, Message, Mute, Severity, Subject};
+use proto::model::{Acknowledgment, Action, Alert, EventKind, Message, Mute, Severity, Subject};
 use proto::time::Timestamp;
 
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{
-    AlertChange, Changes, MESSAGES_COUNTED, MESSAGES_PER_CHANNEL, Outbox, Outcome, Refusal, State,
+    AlertChange, Changes, MESSAGES_PER_CHANNEL, Outbox, Outcome, RATE_LIMIT_MESSAGES, Rejection, State,
 };
 
 /// Number of resolved alerts that are retained.
-const ALERTS_ENDED: usize = 200;
+const MAX_RESOLVED_ALERTS: usize = 200;
 /// Maximum number of muted subjects.
-const MUTES: usize = 1_000;
+const MAX_MUTES: usize = 1_000;
 
-/// What a channel calls a message that has no name for it.
-const TAKEN: &str = "taken";
+/// The reference stored for a delivered message if the receiver did not assign an id.
+const NO_REFERENCE: &str = "taken";
 
 impl State {
     pub(super) fn change_alerts(
@@ -30,11 +30,11 @@ impl State {
     ) -> Outcome {
         match change {
             AlertChange::Put { text, secrets, channels, expected } => {
-                if expected.is_some_and(|expected| expected != self.alerts.put.0) {
-                    let message = "somebody else has changed the channels and rules meanwhile";
-                    let refusal = Refusal::new(ErrorKind::Conflict, message);
-                    return Outcome::Refused(
-                        refusal.hint("look at them with `minijob alert list`, and try again"),
+                if expected.is_some_and(|expected| expected != self.alerts.config_revision.0) {
+                    let message = "the alert configuration was changed concurrently";
+                    let rejection = Rejection::new(ErrorKind::Conflict, message);
+                    return Outcome::Rejected(
+                        rejection.hint("review it with `minijob alert list` and try again"),
                     );
                 }
                 let changed = *self.alerts.text != *text || *self.alerts.secrets != secrets;
@@ -42,47 +42,50 @@ impl State {
                     self.put_channels(&channels);
                     self.alerts.text = Arc::from(text);
                     self.alerts.secrets = Arc::new(secrets);
-                    self.alerts.put = self.at();
-                    let said = format!("{actor} changed who is told of what goes wrong");
-                    self.record(changes, Fact::info(EventKind::AlertsChanged, Subject::default(), said));
+                    self.alerts.config_revision = self.current_revision();
+                    let text = format!("{actor} changed the alert configuration");
+                    self.record(
+                        changes,
+                        EventDraft::info(EventKind::AlertsChanged, Subject::default(), text),
+                    );
                 }
-                self.answered(changed)
+                self.alerts_written(changed)
             }
-            AlertChange::Tell { messages, after, .. }
-                if !messages.is_empty() && after != self.alerts.last_message =>
+            AlertChange::Notify { messages, expected_last_message, .. }
+                if !messages.is_empty() && expected_last_message != self.alerts.last_message =>
             {
                 Outcome::Done
             }
-            AlertChange::Tell { alerts, messages, last_message, .. } => {
-                alerts.into_iter().for_each(|alert| self.keep_alert(alert));
+            AlertChange::Notify { alerts, messages, last_message, .. } => {
+                alerts.into_iter().for_each(|alert| self.store_alert(alert));
                 for (channels, message) in messages {
                     let message = Arc::new(message);
-                    channels.iter().for_each(|channel| self.post(channel, &message));
+                    channels.iter().for_each(|channel| self.enqueue(channel, &message));
                 }
                 self.alerts.last_message = self.alerts.last_message.max(last_message);
                 Outcome::Done
             }
-            AlertChange::Refused { channel, message } => {
+            AlertChange::Rejected { channel, message } => {
                 if let Some(outbox) = self.alerts.channels.get_mut(&channel) {
-                    let all = outbox.queue.len();
+                    let len_before = outbox.queue.len();
                     outbox.queue.retain(|waiting| waiting.id != message);
-                    outbox.dropped += (all - outbox.queue.len()) as u64;
+                    outbox.dropped += (len_before - outbox.queue.len()) as u64;
                 }
                 Outcome::Done
             }
-            AlertChange::Taken { channel, message, reference } => {
-                self.taken(&channel, &message, &reference, changes);
+            AlertChange::Delivered { channel, message, reference } => {
+                self.mark_delivered(&channel, &message, &reference, changes);
                 Outcome::Done
             }
-            AlertChange::Failing { channel, why } => {
+            AlertChange::Failing { channel, message } => {
                 let now = self.now;
                 if let Some(outbox) = self.alerts.channels.get_mut(&channel)
                     && outbox.failing.is_none()
                 {
-                    let said = format!("channel {channel} takes no messages: {why}");
-                    outbox.failing = Some((now, why));
-                    let fact = Fact::info(EventKind::ChannelDown, Subject::default(), said);
-                    self.record(changes, fact.severity(Severity::Critical));
+                    let text = format!("channel {channel} is failing: {message}");
+                    outbox.failing = Some((now, message));
+                    let draft = EventDraft::info(EventKind::ChannelDown, Subject::default(), text);
+                    self.record(changes, draft.severity(Severity::Critical));
                 }
                 Outcome::Done
             }
@@ -93,60 +96,62 @@ impl State {
         }
     }
 
-    fn answered(&self, changed: bool) -> Outcome {
-        Outcome::Written { changed, version: JobVersion(0), revision: self.at() }
+    fn alerts_written(&self, changed: bool) -> Outcome {
+        Outcome::Written { changed, version: JobVersion(0), revision: self.current_revision() }
     }
 
-    /// What a channel that stays has not taken yet stays.
+    /// Replaces the set of channels. Channels that remain keep their undelivered messages.
     fn put_channels(&mut self, channels: &BTreeSet<String>) {
-        let kept =
+        let outboxes =
             |name: &String| (name.clone(), self.alerts.channels.get(name).cloned().unwrap_or_default());
-        let mut kept: imbl::OrdMap<String, Outbox> = channels.iter().map(kept).collect();
+        let mut outboxes: imbl::OrdMap<String, Outbox> = channels.iter().map(outboxes).collect();
         for name in channels {
-            // It may work now.
-            if let Some(outbox) = kept.get_mut(name) {
+            // The new configuration may have fixed the channel.
+            if let Some(outbox) = outboxes.get_mut(name) {
                 outbox.failing = None;
             }
         }
-        self.alerts.channels = kept;
-        self.forget_channels(channels);
+        self.alerts.channels = outboxes;
+        self.prune_alert_channels(channels);
     }
 
-    /// What was told by channels that are gone was told to nobody: it is told anew by those that there are. Without any nothing is an alert.
-    fn forget_channels(&mut self, channels: &BTreeSet<String>) {
+    /// Removes deleted channels from the open alerts. An alert that loses all its channels is notified again
+    /// through the remaining ones. If no channels remain, all open alerts are dropped.
+    fn prune_alert_channels(&mut self, channels: &BTreeSet<String>) {
         if channels.is_empty() {
             self.alerts.open.clear();
         }
-        let numbers: Vec<u64> = self.alerts.open.keys().copied().collect();
-        for number in numbers {
-            let Some(alert) = self.alerts.open.get_mut(&number) else { continue };
+        let ids: Vec<u64> = self.alerts.open.keys().copied().collect();
+        for id in ids {
+            let Some(alert) = self.alerts.open.get_mut(&id) else { continue };
             if alert.channels.keys().all(|name| channels.contains(name)) {
                 continue;
             }
             let alert = Arc::make_mut(alert);
             alert.channels.retain(|name, _| channels.contains(name));
             if alert.channels.is_empty() {
-                (alert.told, alert.first_told, alert.last_told) = (0, None, None);
+                (alert.notification_count, alert.first_notified_at, alert.last_notified_at) = (0, None, None);
             }
         }
     }
 
-    /// Keeps an alert as the leader has it, but for what others have said of it meanwhile.
-    fn keep_alert(&mut self, mut alert: Alert) {
+    /// Stores the leader's version of an alert, keeping any acknowledgment and delivery references recorded
+    /// in the meantime.
+    fn store_alert(&mut self, mut alert: Alert) {
         let alerts = &mut self.alerts;
         match alerts.open.get(&alert.id) {
-            Some(known) => {
-                alert.acknowledged = known.acknowledged.clone().or(alert.acknowledged);
-                for (channel, reference) in &known.channels {
+            Some(existing) => {
+                alert.acknowledged = existing.acknowledged.clone().or(alert.acknowledged);
+                for (channel, reference) in &existing.channels {
                     alert.channels.entry(channel.clone()).or_default().clone_from(reference);
                 }
             }
-            // It was decided before that it is over, or this was decided twice.
-            None if alert.id <= alerts.last => return,
-            None => alerts.last = alert.id,
+            // The alert is already resolved, or this update is a duplicate.
+            None if alert.id <= alerts.last_alert_id => return,
+            None => alerts.last_alert_id = alert.id,
         }
-        if alert.kind.is_moment() {
-            // It is in the events.
+        if alert.kind.is_one_shot() {
+            // One-off alerts are never open. The event log records them.
             return;
         }
         if alert.ended.is_none() {
@@ -154,20 +159,21 @@ impl State {
             return;
         }
         alerts.open.remove(&alert.id);
-        alerts.ended.push_back(Arc::new(alert));
-        while alerts.ended.len() > ALERTS_ENDED {
-            alerts.ended.pop_front();
+        alerts.resolved.push_back(Arc::new(alert));
+        while alerts.resolved.len() > MAX_RESOLVED_ALERTS {
+            alerts.resolved.pop_front();
         }
     }
 
-    /// Puts a message behind those that a channel has not taken yet. What is too much drops the oldest but for the one that may be on its way.
-    fn post(&mut self, channel: &str, message: &Arc<Message>) {
+    /// Appends a message to a channel's outbox. On overflow, drops the oldest message except for the first,
+    /// which may be in flight.
+    fn enqueue(&mut self, channel: &str, message: &Arc<Message>) {
         let now = self.now;
         let Some(outbox) = self.alerts.channels.get_mut(channel) else { return };
-        let is_moment = message.alerts.iter().all(|alert| alert.kind.is_moment());
-        if message.action != Action::Over && !is_moment {
-            outbox.made.push(now);
-            outbox.made.drain(..outbox.made.len().saturating_sub(MESSAGES_COUNTED));
+        let is_one_off = message.alerts.iter().all(|alert| alert.kind.is_one_shot());
+        if message.action != Action::Resolved && !is_one_off {
+            outbox.recent_times.push(now);
+            outbox.recent_times.drain(..outbox.recent_times.len().saturating_sub(RATE_LIMIT_MESSAGES));
         }
         outbox.queue.push(message.clone());
         while outbox.queue.len() > MESSAGES_PER_CHANNEL {
@@ -176,52 +182,53 @@ impl State {
         }
     }
 
-    fn taken(&mut self, channel: &str, id: &str, reference: &str, changes: &mut Changes) {
+    fn mark_delivered(&mut self, channel: &str, id: &str, reference: &str, changes: &mut Changes) {
         let now = self.now;
         let Some(outbox) = self.alerts.channels.get_mut(channel) else { return };
         let at = outbox.queue.iter().position(|message| message.id == id);
         if at.is_none() && !id.is_empty() {
             return;
         }
-        // Without an id somebody has tried it out.
+        // An empty id means that a test notification was delivered.
         let message = at.map(|at| outbox.queue.remove(at));
-        outbox.taken = Some(now);
+        outbox.delivered_at = Some(now);
         if message.is_some() {
             outbox.dropped = 0;
         }
         let was_failing = outbox.failing.take();
-        for told in message.iter().flat_map(|message| &message.alerts) {
-            let Some(alert) = self.alerts.open.get_mut(&told.id) else { continue };
-            let known = Arc::make_mut(alert).channels.entry(channel.to_owned()).or_default();
-            if known.is_empty() {
-                (if reference.is_empty() { TAKEN } else { reference }).clone_into(known);
+        for notified in message.iter().flat_map(|message| &message.alerts) {
+            let Some(alert) = self.alerts.open.get_mut(&notified.id) else { continue };
+            let existing = Arc::make_mut(alert).channels.entry(channel.to_owned()).or_default();
+            if existing.is_empty() {
+                (if reference.is_empty() { NO_REFERENCE } else { reference }).clone_into(existing);
             }
         }
         if was_failing.is_some() {
-            let said = format!("channel {channel} takes messages again");
-            self.record(changes, Fact::info(EventKind::ChannelUp, Subject::default(), said));
+            let text = format!("channel {channel} recovered");
+            self.record(changes, EventDraft::info(EventKind::ChannelUp, Subject::default(), text));
         }
     }
 
     fn acknowledge(&mut self, alert: u64, by: &str) -> Outcome {
         let now = self.now;
-        let Some(known) = self.alerts.open.get_mut(&alert) else {
-            let message = match self.alerts.ended.iter().any(|ended| ended.id == alert) {
-                true => format!("alert {alert} is over"),
-                false => format!("there is no alert {alert}"),
+        let Some(existing) = self.alerts.open.get_mut(&alert) else {
+            let message = match self.alerts.resolved.iter().any(|ended| ended.id == alert) {
+                true => format!("alert {alert} is already resolved"),
+                false => format!("alert {alert} not found"),
             };
-            return Outcome::Refused(
-                Refusal::new(ErrorKind::NotFound, message).hint("`minijob alert list` shows what lasts"),
+            return Outcome::Rejected(
+                Rejection::new(ErrorKind::NotFound, message)
+                    .hint("list the firing alerts with `minijob alert list`"),
             );
         };
-        let changed = known.acknowledged.is_none();
+        let changed = existing.acknowledged.is_none();
         if changed {
-            Arc::make_mut(known).acknowledged = Some(Acknowledged { by: by.to_owned(), at: now });
+            Arc::make_mut(existing).acknowledged = Some(Acknowledgment { by: by.to_owned(), at: now });
         }
-        self.answered(changed)
+        self.alerts_written(changed)
     }
 
-    /// Forgets what was said of a job that is gone: one of its name is another one.
+    /// Removes the mute of a purged job, so that a new job with the same name does not inherit it.
     pub(super) fn unmute_job(&mut self, key: &JobKey) {
         let subject = format!("job {}/{}", key.namespace, key.name);
         if self.alerts.mutes.iter().any(|mute| mute.subject == subject) {
@@ -235,13 +242,13 @@ impl State {
         let before = self.alerts.mutes.clone();
         let others = before.iter().filter(|mute| mute.subject != subject && mute.until > now);
         let mut mutes: Vec<Mute> = others.cloned().collect();
-        if mutes.len() >= MUTES {
-            let message = format!("there are {MUTES} mutes already");
-            return Outcome::Refused(Refusal::new(ErrorKind::TooLarge, message));
+        if mutes.len() >= MAX_MUTES {
+            let message = format!("the limit of {MAX_MUTES} mutes has been reached");
+            return Outcome::Rejected(Rejection::new(ErrorKind::TooLarge, message));
         }
         mutes.extend(until.map(|until| Mute { subject, until, by }));
         let changed = *before != mutes;
         self.alerts.mutes = Arc::new(mutes);
-        self.answered(changed)
+        self.alerts_written(changed)
     }
 }

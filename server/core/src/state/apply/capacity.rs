@@ -9,47 +9,48 @@ use crate::state::records::static_ports;
 use crate::state::{ALLOCS_PER_NODE, Changes, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, NodeRecord, State};
 
 impl State {
-    /// Takes what an allocation needs from its node; nothing happens when it is counted already.
-    pub(super) fn take_room(&mut self, id: AllocId) {
+    /// Adds an allocation's resources to its node's usage. Does nothing if they are already counted.
+    pub(super) fn acquire_resources(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get_mut(id) else { return };
-        if alloc.counted {
+        if alloc.holds_resources {
             return;
         }
-        alloc.counted = true;
+        alloc.holds_resources = true;
         let (node, resources, ports) = (alloc.node, alloc.resources, alloc.ports.clone());
         if let Some(mut node) = self.nodes.get_mut(&node) {
-            count_in(&mut node, resources, &ports);
+            add_usage(&mut node, resources, &ports);
         }
     }
 
-    /// Gives back what an allocation took; nothing happens when it is not counted.
-    pub(super) fn give_room_back(&mut self, id: AllocId, changes: &mut Changes) {
+    /// Subtracts an allocation's resources from its node's usage. Does nothing if they are not counted.
+    pub(super) fn release_resources(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get_mut(id) else { return };
-        if !alloc.counted {
+        if !alloc.holds_resources {
             return;
         }
-        alloc.counted = false;
+        alloc.holds_resources = false;
         let (node, resources, ports) = (alloc.node, alloc.resources, alloc.ports.clone());
         if let Some(mut record) = self.nodes.get_mut(&node) {
-            record.taking = record.taking.saturating_sub(1);
+            record.alloc_count = record.alloc_count.saturating_sub(1);
             record.used = record.used.minus(resources).unwrap_or_default();
             ports.iter().for_each(|(_, port)| record.ports.remove(*port));
-            changes.gained.insert(node);
+            changes.freed_nodes.insert(node);
         }
     }
 
-    /// Returns why `count` allocations of a group have no room on a node, if so.
-    pub(super) fn no_room(&self, node: NodeId, group: &Group, count: u32) -> Option<&'static str> {
+    /// Returns the resource that the node lacks for `count` more allocations of `group`, or `None` if they
+    /// fit.
+    pub(super) fn exhausted_resource(&self, node: NodeId, group: &Group, count: u32) -> Option<&'static str> {
         let record = self.nodes.get(&node)?;
-        if record.taking + count as usize > ALLOCS_PER_NODE {
+        if record.alloc_count + count as usize > ALLOCS_PER_NODE {
             return Some("allocations");
         }
-        let (asked, free) = (group.resources(), record.free());
+        let (requested, free) = (group.resources(), record.free());
         let count = u64::from(count);
-        if asked.cpu_millis.saturating_mul(count) > free.cpu_millis {
+        if requested.cpu_millis.saturating_mul(count) > free.cpu_millis {
             return Some("cpu");
         }
-        if asked.memory_bytes.saturating_mul(count) > free.memory_bytes {
+        if requested.memory_bytes.saturating_mul(count) > free.memory_bytes {
             return Some("memory");
         }
         let mut fixed = static_ports(&group.ports).peekable();
@@ -61,26 +62,27 @@ impl State {
     }
 }
 
-/// Takes what an allocation needs.
-pub(super) fn count_in(node: &mut NodeRecord, resources: Resources, ports: &[(String, u16)]) {
-    node.taking += 1;
+/// Adds one allocation's resources and ports to a node's usage.
+pub(super) fn add_usage(node: &mut NodeRecord, resources: Resources, ports: &[(String, u16)]) {
+    node.alloc_count += 1;
     node.used = node.used.plus(resources);
     ports.iter().for_each(|(_, port)| node.ports.insert(*port));
 }
 
-/// Picks the host ports of one allocation: static ones as they are, dynamic ones the next free after the cursor.
+/// Picks the host ports for one allocation. Dynamic ports are the next free ones after the node's cursor.
 ///
-/// Returns none when a static port is taken or no dynamic one is left; then the cursor has moved and nothing else has.
+/// Returns `None` if a static port is in use or no dynamic port is free. Only the cursor is modified; the
+/// caller marks the ports as used.
 pub(super) fn pick_ports(
     node: &mut NodeRecord,
-    wanted: &BTreeMap<String, Port>,
+    desired: &BTreeMap<String, Port>,
 ) -> Option<Vec<(String, u16)>> {
-    let mut picked: Vec<(String, u16)> = Vec::with_capacity(wanted.len());
-    let mut fixed: Vec<u16> = static_ports(wanted).collect();
+    let mut picked: Vec<(String, u16)> = Vec::with_capacity(desired.len());
+    let mut fixed: Vec<u16> = static_ports(desired).collect();
     if fixed.iter().any(|port| node.ports.contains(*port)) {
         return None;
     }
-    for (name, port) in wanted {
+    for (name, port) in desired {
         let number = match port.number {
             Some(number) => number,
             None => {

@@ -2,7 +2,7 @@
 
 use proto::model::{EventKind, Subject};
 
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{Changes, Outcome, State};
 
 impl State {
@@ -10,8 +10,8 @@ impl State {
     pub(super) fn raise_cluster_version(&mut self, version: u32, changes: &mut Changes) -> Outcome {
         if version > self.cluster_version {
             self.cluster_version = version;
-            let said = format!("all servers know version {version} of the state: what is new in it begins");
-            self.record(changes, Fact::info(EventKind::LevelRaised, Subject::default(), said));
+            let text = format!("cluster version raised to {version}");
+            self.record(changes, EventDraft::info(EventKind::ClusterVersionRaised, Subject::default(), text));
         }
         Outcome::Done
     }

@@ -2,61 +2,78 @@
 //! recovers.
 
 use proto::ids::{Generation, NodeId};
-use proto::model::{EventKind, Neighbour, NeighbourState, Severity, Subject};
+use proto::model::{EventKind, MonitoredResource, MonitoredState, Severity, Subject};
 
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{Changes, Outcome, State};
 
 /// Maximum number of external services and conditions that a node may report.
-pub const NEIGHBOURS_PER_NODE: usize = 200;
+pub const MAX_MONITORED_PER_NODE: usize = 200;
 
 impl State {
-    /// Puts all that a session says in the place of what was known of its node. What another session has said since holds.
-    pub(super) fn put_neighbours(
+    /// Replaces the monitored resources of a node. A report from a superseded session is ignored.
+    pub(super) fn put_monitored(
         &mut self,
         node: NodeId,
         generation: Generation,
-        mut all: Vec<Neighbour>,
+        mut resources: Vec<MonitoredResource>,
         changes: &mut Changes,
     ) -> Outcome {
-        all.truncate(NEIGHBOURS_PER_NODE);
+        resources.truncate(MAX_MONITORED_PER_NODE);
         let Some(record) = self.nodes.get(&node).filter(|record| record.generation == generation).cloned()
         else {
             return Outcome::Done;
         };
-        let is_down = |one: &Neighbour| one.state == NeighbourState::Down;
-        let was = |one: &Neighbour| {
-            record.neighbours.iter().find(|it| (it.kind, &it.name) == (one.kind, &one.name))
+        let is_down = |resource: &MonitoredResource| resource.state == MonitoredState::Down;
+        let previous = |resource: &MonitoredResource| {
+            record.monitored.iter().find(|other| (other.kind, &other.name) == (resource.kind, &resource.name))
         };
         let host = &record.identity.name;
-        let subject = |one: &Neighbour| Subject { task: Some(one.name.clone()), ..Subject::node(node) };
-        for one in &all {
-            let was_down = was(one).is_some_and(is_down);
-            let fact = match one.state {
-                NeighbourState::Down if !was_down => {
-                    Fact::info(EventKind::NeighbourDown, subject(one), one.trouble(host))
+        let subject = |resource: &MonitoredResource| Subject {
+            task: Some(resource.name.clone()),
+            ..Subject::node(node)
+        };
+        for resource in &resources {
+            let was_down = previous(resource).is_some_and(is_down);
+            let draft = match resource.state {
+                MonitoredState::Down if !was_down => {
+                    EventDraft::info(EventKind::MonitoredDown, subject(resource), resource.down_message(host))
                         .severity(Severity::Critical)
                         .reason("down")
                 }
-                NeighbourState::Running if was_down => {
-                    Fact::info(EventKind::NeighbourUp, subject(one), one.relief(host))
-                }
+                MonitoredState::Running if was_down => EventDraft::info(
+                    EventKind::MonitoredUp,
+                    subject(resource),
+                    resource.recovery_message(host),
+                ),
                 _ => continue,
             };
-            self.record(changes, fact);
+            self.record(changes, draft);
         }
-        let is_there = |one: &Neighbour| all.iter().any(|it| (it.kind, &it.name) == (one.kind, &one.name));
-        for one in record.neighbours.iter().filter(|one| one.kind.is_silent_when_well() && !is_there(one)) {
-            self.record(changes, Fact::info(EventKind::NeighbourUp, subject(one), one.relief(host)));
+        let is_reported = |resource: &MonitoredResource| {
+            resources.iter().any(|other| (other.kind, &other.name) == (resource.kind, &resource.name))
+        };
+        for resource in record
+            .monitored
+            .iter()
+            .filter(|resource| resource.kind.is_node_condition() && !is_reported(resource))
+        {
+            self.record(
+                changes,
+                EventDraft::info(EventKind::MonitoredUp, subject(resource), resource.recovery_message(host)),
+            );
         }
-        // One that is on its way was down until it runs: it is not well in between, and its next end is no news.
-        let settled = all.into_iter().map(|one| match was(&one).filter(|before| is_down(before)) {
-            Some(before) if one.state == NeighbourState::Changing => before.clone(),
-            _ => one,
+        // A resource that is restarting stays down until it runs, so a restart loop does not produce an event
+        // for every exit.
+        let merged = resources.into_iter().map(|resource| {
+            match previous(&resource).filter(|before| is_down(before)) {
+                Some(before) if resource.state == MonitoredState::Changing => before.clone(),
+                _ => resource,
+            }
         });
-        let settled: Vec<Neighbour> = settled.collect();
+        let merged: Vec<MonitoredResource> = merged.collect();
         if let Some(mut record) = self.nodes.get_mut(&node) {
-            record.neighbours = settled.into();
+            record.monitored = merged.into();
         }
         changes.nodes.node(node);
         Outcome::Done
@@ -65,45 +82,45 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use proto::model::NeighbourKind;
+    use proto::model::MonitoredKind;
     use proto::time::Timestamp;
 
     use super::*;
     use crate::state::Kind;
     use crate::testing::World;
 
-    fn unit(state: NeighbourState) -> Neighbour {
-        let why = if state == NeighbourState::Down { "exited with 1" } else { "" };
-        let (kind, name) = (NeighbourKind::Unit, "nginx.service".to_owned());
-        Neighbour { kind, name, state, why: why.into(), since: Timestamp(1) }
+    fn unit(state: MonitoredState) -> MonitoredResource {
+        let reason = if state == MonitoredState::Down { "exited with 1" } else { "" };
+        let (kind, name) = (MonitoredKind::Unit, "nginx.service".to_owned());
+        MonitoredResource { kind, name, state, message: reason.into(), since: Timestamp(1) }
     }
 
     #[test]
-    fn a_unit_that_goes_down_is_told_of_once_and_again_when_it_runs() {
+    fn unit_failure_and_recovery_each_record_one_event() {
         let mut world = World::new(1);
-        let mut say = |state| {
+        let mut report = |state| {
             let node = world.node(0);
-            let generation = world.state.nodes.get(&node).expect("it").generation;
-            let applied = world.apply(Kind::PutNeighbours { node, generation, all: vec![unit(state)] });
+            let generation = world.state.nodes.get(&node).expect("the node exists").generation;
+            let applied = world.apply(Kind::PutMonitored { node, generation, resources: vec![unit(state)] });
             applied.changes.events.iter().map(|event| event.message.clone()).collect::<Vec<_>>()
         };
-        assert_eq!(say(NeighbourState::Running), Vec::<String>::new());
-        assert_eq!(say(NeighbourState::Down), ["unit nginx.service on n0 is down: exited with 1"]);
-        assert_eq!(say(NeighbourState::Down), Vec::<String>::new());
-        assert_eq!(say(NeighbourState::Changing), Vec::<String>::new());
-        assert_eq!(say(NeighbourState::Down), Vec::<String>::new(), "it has not run in between");
-        assert_eq!(say(NeighbourState::Running), ["unit nginx.service on n0 runs again"]);
+        assert_eq!(report(MonitoredState::Running), Vec::<String>::new());
+        assert_eq!(report(MonitoredState::Down), ["unit nginx.service on n0 is down: exited with 1"]);
+        assert_eq!(report(MonitoredState::Down), Vec::<String>::new());
+        assert_eq!(report(MonitoredState::Changing), Vec::<String>::new());
+        assert_eq!(report(MonitoredState::Down), Vec::<String>::new(), "the unit has not run in between");
+        assert_eq!(report(MonitoredState::Running), ["unit nginx.service on n0 is running again"]);
     }
 
     #[test]
-    fn what_an_older_session_says_is_not_taken() {
+    fn report_from_old_session_is_ignored() {
         let mut world = World::new(1);
-        let kind = Kind::PutNeighbours {
+        let kind = Kind::PutMonitored {
             node: world.node(0),
             generation: Generation(0),
-            all: vec![unit(NeighbourState::Down)],
+            resources: vec![unit(MonitoredState::Down)],
         };
         assert!(world.apply(kind).changes.events.is_empty());
-        assert!(world.state.nodes.get(&world.node(0)).expect("it").neighbours.is_empty());
+        assert!(world.state.nodes.get(&world.node(0)).expect("the node exists").monitored.is_empty());
     }
 }

@@ -5,69 +5,72 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, JobKey};
 use proto::model::{EventKind, Subject};
 
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{Alloc, Changes, Gc, Outcome, State};
 
 impl State {
-    pub(super) fn collect(&mut self, gc: &Gc, changes: &mut Changes) -> Outcome {
+    pub(super) fn collect_garbage(&mut self, gc: &Gc, changes: &mut Changes) -> Outcome {
         for id in &gc.allocs {
             let Some(alloc) = self.allocs.get(*id) else { continue };
-            if alloc.has_ended() {
-                self.forget_alloc(*id, changes);
-            } else if alloc.lost && !alloc.counted {
+            if alloc.is_terminal() {
+                self.remove_alloc(*id, changes);
+            } else if alloc.lost && !alloc.holds_resources {
                 let job = alloc.job.clone();
-                self.forget_alloc(*id, changes);
-                // It may have been the last that a purged job waited for.
-                self.purge_if_over(&job, changes);
+                self.remove_alloc(*id, changes);
+                // This may have been the last allocation that delayed the job's purge.
+                self.purge_if_stopped(&job, changes);
             }
         }
         Outcome::Done
     }
 
-    /// Removes a job that is to be purged once nothing of it runs. What is lost with its node does not hold it up: should the
-    /// node return, it is told to stop what nobody knows any more.
-    pub(super) fn purge_if_over(&mut self, key: &JobKey, changes: &mut Changes) {
+    /// Removes a job that is marked for purging once all its allocations have stopped. Lost allocations
+    /// without a fence do not delay the purge: if their node returns, they are handled as unknown
+    /// allocations.
+    pub(super) fn purge_if_stopped(&mut self, key: &JobKey, changes: &mut Changes) {
         let Some(record) = self.jobs.get(key) else { return };
-        // What has a fence may run yet, beside what a new job of that name would begin.
-        let is_gone = |alloc: &Alloc| alloc.lost && !alloc.counted && alloc.fence.is_none();
+        // A fenced allocation may still be running, and must not overlap with a new job of the same name.
+        let is_gone = |alloc: &Alloc| alloc.lost && !alloc.holds_resources && alloc.fence.is_none();
         let gone = |id: &AllocId| self.allocs.get(*id).is_none_or(is_gone);
         if !(record.stopped && record.purge && record.live.iter().all(gone)) {
             return;
         }
         self.dependents.replace(Some(&record.current().job), None);
         let lost = record.live.iter().filter_map(|id| self.allocs.get(*id));
-        let lost: BTreeSet<String> = lost.map(|alloc| self.called(alloc.node)).collect();
-        let all: Vec<AllocId> = record.ended.iter().chain(&record.live).copied().collect();
+        let lost: BTreeSet<String> = lost.map(|alloc| self.node_display_name(alloc.node)).collect();
+        let all: Vec<AllocId> = record.terminal.iter().chain(&record.live).copied().collect();
         for id in all {
-            self.forget_alloc(id, changes);
+            self.remove_alloc(id, changes);
         }
         self.jobs.remove(key);
-        self.note_per_node(key);
+        self.sync_system_jobs(key);
         self.unmute_job(key);
-        let mut said = format!("job `{key}` and its history were removed");
+        let mut text = format!("job `{key}` and its history were removed");
         if !lost.is_empty() {
             let nodes = lost.into_iter().collect::<Vec<_>>().join(", ");
-            said.push_str(&format!("; what may still run of it on {nodes} ends when that is back"));
+            text.push_str(&format!(
+                "; allocations that may still be running on {nodes} stop when their node returns"
+            ));
         }
-        self.record(changes, Fact::info(EventKind::JobPurged, Subject::job(key), said));
+        self.record(changes, EventDraft::info(EventKind::JobPurged, Subject::job(key), text));
     }
 
-    /// Forgets an allocation of a node that is forgotten: what was lost there is over.
-    pub(super) fn forget_alloc_of_node(&mut self, id: AllocId, changes: &mut Changes) {
+    /// Removes an allocation of a purged node. If the allocation was lost, its job is reevaluated.
+    pub(super) fn remove_purged_node_alloc(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get(id) else { return };
-        let (job, live) = (alloc.job.clone(), !alloc.has_ended());
-        self.forget_alloc(id, changes);
+        let (job, live) = (alloc.job.clone(), !alloc.is_terminal());
+        self.remove_alloc(id, changes);
         if live {
             changes.jobs.insert(job.as_ref().clone());
-            self.purge_if_over(&job, changes);
+            self.purge_if_stopped(&job, changes);
         }
     }
 
-    /// Forgets an allocation; its agent is told that it may forget it too.
-    fn forget_alloc(&mut self, id: AllocId, changes: &mut Changes) {
+    /// Removes an allocation from the state and notifies its agent, which can then delete it too.
+    fn remove_alloc(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.remove(id) else { return };
         if let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) {
-            record.unlist(&alloc);
+            record.remove_alloc(&alloc);
         }
         if let Some(mut node) = self.nodes.get_mut(&alloc.node) {
             node.allocs.remove(&id);

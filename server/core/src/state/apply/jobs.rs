@@ -7,9 +7,9 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{EventKind, Job, Subject};
 
-use crate::state::events::Fact;
-use crate::state::passwords::{has_hidden, kept};
-use crate::state::{Changes, JobRecord, NodeSlots, Outcome, Refusal, State, VersionRecord};
+use crate::state::events::EventDraft;
+use crate::state::passwords::{has_redacted, unredact};
+use crate::state::{Changes, JobRecord, NodeSlots, Outcome, Rejection, State, VersionRecord};
 
 impl State {
     pub(super) fn put_job(
@@ -21,31 +21,34 @@ impl State {
         changes: &mut Changes,
     ) -> Outcome {
         let key = job.key.clone();
-        let known = self.jobs.get(&key).cloned();
-        let present = known.as_ref().map_or(JobVersion(0), |record| record.current().version);
-        if let Some(expected) = expected.filter(|expected| *expected != present) {
-            return Outcome::Refused(Refusal::new(ErrorKind::Conflict, not_at(&key, present, expected)));
+        let existing = self.jobs.get(&key).cloned();
+        let current = existing.as_ref().map_or(JobVersion(0), |record| record.current().version);
+        if let Some(expected) = expected.filter(|expected| *expected != current) {
+            return Outcome::Rejected(Rejection::new(
+                ErrorKind::Conflict,
+                version_mismatch(&key, current, expected),
+            ));
         }
-        let job = if has_hidden(&job) {
-            match kept(job, known.as_ref().map(|record| record.current().job.as_ref())) {
+        let job = if has_redacted(&job) {
+            match unredact(job, existing.as_ref().map(|record| record.current().job.as_ref())) {
                 Ok(job) => job,
-                Err(refusal) => return Outcome::Refused(refusal),
+                Err(rejection) => return Outcome::Rejected(rejection),
             }
         } else {
             job
         };
-        let same = known.as_ref().is_some_and(|record| *record.current().job == job);
-        match known {
-            Some(record) if same && !record.stopped => self.written(&key, false),
+        let same = existing.as_ref().is_some_and(|record| *record.current().job == job);
+        match existing {
+            Some(record) if same && !record.stopped => self.job_written(&key, false),
             Some(record) => {
-                let what = format!("to version {}", record.current().version.next());
+                let target = format!("to version {}", record.current().version.next());
                 let next = (!same).then(|| self.new_version(Some(record.current()), job, actor, message));
-                let said = match (record.stopped, same) {
+                let text = match (record.stopped, same) {
                     (true, true) => "started again".to_owned(),
-                    (true, false) => format!("started again and changed {what}"),
-                    _ => format!("changed {what}"),
+                    (true, false) => format!("started again and updated {target}"),
+                    _ => format!("updated {target}"),
                 };
-                self.update_job(&record, next, &said, changes)
+                self.update_job(&record, next, &text, changes)
             }
             None => self.create_job(job, actor, message, changes),
         }
@@ -59,60 +62,62 @@ impl State {
             stopped: false,
             purge: false,
             created_at: self.now,
-            created: self.at(),
-            modified: self.at(),
+            created: self.current_revision(),
+            modified: self.current_revision(),
             groups: first.job.groups.keys().map(|name| (name.clone(), Default::default())).collect(),
             versions: vec![Arc::new(first)],
             live: Default::default(),
-            ended: Default::default(),
-            leaving: Default::default(),
+            terminal: Default::default(),
+            migrating: Default::default(),
             filled: Default::default(),
             lost: Default::default(),
-            homes: Default::default(),
+            volume_bindings: Default::default(),
             health: Default::default(),
             events: Default::default(),
-            completion_announced: false,
+            completion_recorded: false,
         };
         self.dependents.replace(None, Some(&record.current().job));
         self.jobs.insert(record);
-        self.note_per_node(&key);
-        let said = format!("job `{key}` was submitted");
-        self.record(changes, Fact::info(EventKind::JobSubmitted, Subject::job(&key), said));
+        self.sync_system_jobs(&key);
+        let text = format!("job `{key}` was submitted");
+        self.record(changes, EventDraft::info(EventKind::JobSubmitted, Subject::job(&key), text));
         changes.jobs.insert(key.clone());
-        self.written(&key, true)
+        self.job_written(&key, true)
     }
 
-    /// Makes a version the present one; none starts a stopped job again as it was. What had failed is tried anew where the work
-    /// changed or the job had been stopped.
+    /// Makes `next` the current version, or starts a stopped job unchanged if `next` is `None`. A group's
+    /// failure state is reset if its spec version changed or the job was stopped.
     pub(super) fn update_job(
         &mut self,
         before: &JobRecord,
         next: Option<VersionRecord>,
-        said: &str,
+        text: &str,
         changes: &mut Changes,
     ) -> Outcome {
         let key = before.key.as_ref().clone();
         let was_stopped = before.stopped;
         let next = next.map(Arc::new);
-        let (at, kept) = (self.at(), self.settings.versions);
+        let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {
-            (record.stopped, record.purge, record.completion_announced) = (false, false, false);
+            (record.stopped, record.purge, record.completion_recorded) = (false, false, false);
             record.modified = at;
             let previous = record.current().clone();
             if let Some(next) = next {
                 self.dependents.replace(Some(&previous.job), Some(&next.job));
                 record.versions.push(next);
             }
-            forget_versions(record, kept, &in_use);
+            prune_versions(record, history_limit, &in_use);
             let current = record.current().clone();
             let versions = &record.versions;
-            record.homes.retain_groups(|name| versions.iter().any(|one| one.job.groups.contains_key(name)));
-            record.groups.retain(|name, _| current.work.contains_key(name));
-            for (name, work) in &current.work {
+            record
+                .volume_bindings
+                .retain_groups(|name| versions.iter().any(|version| version.job.groups.contains_key(name)));
+            record.groups.retain(|name, _| current.spec_version.contains_key(name));
+            for (name, spec_version) in &current.spec_version {
                 let group = record.groups.entry(name.clone()).or_default();
-                if was_stopped || previous.work.get(name) != Some(work) {
-                    group.begin_work();
+                if was_stopped || previous.spec_version.get(name) != Some(spec_version) {
+                    group.reset();
                 }
                 match current.job.groups.get(name) {
                     Some(spec) if spec.kind.is_per_node() => {}
@@ -124,22 +129,22 @@ impl State {
                 }
             }
         }
-        self.note_per_node(&key);
+        self.sync_system_jobs(&key);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
-        self.record(changes, Fact::info(kind, Subject::job(&key), format!("job `{key}` was {said}")));
+        self.record(changes, EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}")));
         changes.jobs.insert(key.clone());
-        self.written(&key, true)
+        self.job_written(&key, true)
     }
 
-    /// Keeps the list of the jobs that run once per node in step with the present version of one.
-    pub(in crate::state) fn note_per_node(&mut self, key: &JobKey) {
+    /// Updates the system job index from the job's current version.
+    pub(in crate::state) fn sync_system_jobs(&mut self, key: &JobKey) {
         let record = self.jobs.get(key);
         if record
             .is_some_and(|record| record.current().job.groups.values().any(|group| group.kind.is_per_node()))
         {
-            self.per_node.insert(key.clone());
+            self.system_jobs.insert(key.clone());
         } else {
-            self.per_node.remove(key);
+            self.system_jobs.remove(key);
         }
     }
 
@@ -151,22 +156,22 @@ impl State {
         message: String,
     ) -> VersionRecord {
         let version = before.map_or(JobVersion(1), |before| before.version.next());
-        let work_of = |name: &String| {
+        let spec_version_of = |name: &String| {
             let before = before?;
-            let same =
-                before.job.meta == job.meta && before.job.groups.get(name)?.same_work(job.groups.get(name)?);
-            same.then(|| before.work.get(name).copied()).flatten()
+            let same = before.job.meta == job.meta
+                && before.job.groups.get(name)?.can_update_in_place(job.groups.get(name)?);
+            same.then(|| before.spec_version.get(name).copied()).flatten()
         };
-        let work: BTreeMap<String, JobVersion> =
-            job.groups.keys().map(|name| (name.clone(), work_of(name).unwrap_or(version))).collect();
+        let spec_version: BTreeMap<String, JobVersion> =
+            job.groups.keys().map(|name| (name.clone(), spec_version_of(name).unwrap_or(version))).collect();
         VersionRecord {
             version,
             job: Arc::new(job),
             at: self.now,
             actor,
             message,
-            revision: self.at(),
-            work,
+            revision: self.current_revision(),
+            spec_version,
             at_once: false,
         }
     }
@@ -183,51 +188,51 @@ impl State {
         changes: &mut Changes,
     ) -> Outcome {
         let Some(record) = self.jobs.get(key) else {
-            return Outcome::Refused(Refusal::new(ErrorKind::NotFound, format!("there is no job `{key}`")));
+            return Outcome::Rejected(Rejection::new(ErrorKind::NotFound, format!("job `{key}` not found")));
         };
         if record.stopped && (record.purge || !purge) {
-            return self.written(key, false);
+            return self.job_written(key, false);
         }
-        let newly = !record.stopped;
-        let at = self.at();
+        let was_running = !record.stopped;
+        let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, at);
             record.groups.values_mut().for_each(|group| group.wait = None);
         }
-        if newly {
-            let said = format!("job `{key}` was stopped by {actor}");
-            self.record(changes, Fact::info(EventKind::JobStopped, Subject::job(key), said));
+        if was_running {
+            let text = format!("job `{key}` was stopped by {actor}");
+            self.record(changes, EventDraft::info(EventKind::JobStopped, Subject::job(key), text));
         }
         changes.jobs.insert(key.clone());
-        let outcome = self.written(key, true);
-        self.purge_if_over(key, changes);
+        let outcome = self.job_written(key, true);
+        self.purge_if_stopped(key, changes);
         outcome
     }
 
-    pub(super) fn written(&self, key: &JobKey, changed: bool) -> Outcome {
+    pub(super) fn job_written(&self, key: &JobKey, changed: bool) -> Outcome {
         let version = self.jobs.get(key).map_or(JobVersion(0), |record| record.current().version);
-        Outcome::Written { changed, version, revision: self.at() }
+        Outcome::Written { changed, version, revision: self.current_revision() }
     }
 }
 
-/// Says why a job is not at the version that was expected; 0 is the one of a job that is not there.
-fn not_at(key: &JobKey, present: JobVersion, expected: JobVersion) -> String {
-    match (present.0, expected.0) {
-        (0, _) => format!("there is no job `{key}`, so it has no version {expected} yet"),
-        (_, 0) => format!("job `{key}` exists already, at version {present}"),
-        _ if expected > present => {
-            format!("job `{key}` has no version {expected} yet: it is at version {present}")
+/// Describes a failed version check. Version 0 means that the job does not exist.
+fn version_mismatch(key: &JobKey, current: JobVersion, expected: JobVersion) -> String {
+    match (current.0, expected.0) {
+        (0, _) => format!("job `{key}` not found: expected version {expected}"),
+        (_, 0) => format!("job `{key}` already exists at version {current}"),
+        _ if expected > current => {
+            format!("job `{key}` has no version {expected} yet: it is at version {current}")
         }
-        _ => format!("job `{key}` is at version {present}, not {expected}: somebody changed it meanwhile"),
+        _ => format!("job `{key}` is at version {current}, not {expected}: it was changed concurrently"),
     }
 }
 
-/// Forgets the oldest versions beyond `kept`, except those that something runs.
-fn forget_versions(record: &mut JobRecord, kept: usize, in_use: &[JobVersion]) {
-    let beyond = record.versions.len().saturating_sub(kept.max(1));
+/// Drops all but the newest `limit` versions, except those that allocations still run.
+fn prune_versions(record: &mut JobRecord, limit: usize, in_use: &[JobVersion]) {
+    let excess = record.versions.len().saturating_sub(limit.max(1));
     let mut at = 0;
     record.versions.retain(|version| {
         at += 1;
-        at > beyond || in_use.contains(&version.version)
+        at > excess || in_use.contains(&version.version)
     });
 }

@@ -1,25 +1,25 @@
 //! Begins a leader epoch.
 
-use proto::ids::{Incarnation, ServerId};
+use proto::ids::{ClusterEpoch, ServerId};
 use proto::model::{EventKind, Subject};
 
-use crate::state::events::Fact;
-use crate::state::{Changes, Outcome, ReignRecord, State};
+use crate::state::events::EventDraft;
+use crate::state::{Changes, LeaderEpochRecord, Outcome, State};
 
 impl State {
-    pub(super) fn begin_reign(
+    pub(super) fn establish_leadership(
         &mut self,
         server: ServerId,
         boot_nonce: u64,
-        incarnation: Incarnation,
+        cluster_epoch: ClusterEpoch,
         changes: &mut Changes,
     ) -> Outcome {
-        self.incarnation.get_or_insert(incarnation);
-        self.reign = Some(ReignRecord { reign: self.at(), server, boot_nonce });
+        self.cluster_epoch.get_or_insert(cluster_epoch);
+        self.leader_epoch = Some(LeaderEpochRecord { epoch: self.current_revision(), server, boot_nonce });
         self.last_plan_seq = 0;
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
-        let message = format!("server {server} leads");
-        self.record(changes, Fact::info(EventKind::LeaderElected, Subject::default(), message));
+        let message = format!("server {server} became the leader");
+        self.record(changes, EventDraft::info(EventKind::LeaderElected, Subject::default(), message));
         Outcome::Done
     }
 }

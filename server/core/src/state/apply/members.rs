@@ -5,52 +5,53 @@ use std::sync::Arc;
 use proto::error::Kind as ErrorKind;
 use proto::ids::JobVersion;
 
-use crate::state::{Authority, Denied, OperatorToken, Outcome, Refusal, State};
+use crate::state::{Authority, OperatorToken, Outcome, Rejection, Revocation, State};
 
 /// Maximum number of revoked members. All of them are stored in one snapshot record.
-pub const DENIED_MAX: usize = 1_000;
+pub const MAX_REVOKED_MEMBERS: usize = 1_000;
 
 impl State {
-    /// Keeps a CA. Certificates were made by the one that is there, so another one does not take its place.
+    /// Stores the CA. A different CA is rejected, because the existing one has already issued certificates.
     pub(super) fn put_authority(&mut self, authority: Authority) -> Outcome {
-        if self.authority.as_ref().is_some_and(|there| there.trust != authority.trust) {
-            let refusal =
-                Refusal::new(ErrorKind::Conflict, "the cluster has a certificate authority already");
-            return Outcome::Refused(refusal);
+        if self.authority.as_ref().is_some_and(|existing| existing.trust != authority.trust) {
+            let rejection =
+                Rejection::new(ErrorKind::Conflict, "the cluster already has a certificate authority");
+            return Outcome::Rejected(rejection);
         }
         let changed = self.authority.as_deref() != Some(&authority);
         self.authority = Some(Arc::new(authority));
         self.member_written(changed)
     }
 
-    /// Throws a member out, or lets it in. Who need not be remembered any more is forgotten.
-    pub(super) fn deny_member(&mut self, id: u64, denied: Option<Denied>) -> Outcome {
+    /// Revokes or reinstates a member, and drops expired revocations.
+    pub(super) fn revoke_member(&mut self, id: u64, revoked: Option<Revocation>) -> Outcome {
         let now = self.now;
-        let remembered: imbl::OrdMap<_, _> = self
-            .denied
+        let unexpired: imbl::OrdMap<_, _> = self
+            .revoked
             .iter()
-            .filter(|(_, denied)| denied.until > now)
-            .map(|(id, denied)| (*id, denied.clone()))
+            .filter(|(_, revoked)| revoked.until > now)
+            .map(|(id, revoked)| (*id, revoked.clone()))
             .collect();
-        let is_full = remembered.len() >= DENIED_MAX && !remembered.contains_key(&id);
-        if denied.is_none() || !is_full {
-            self.denied = remembered;
+        let is_full = unexpired.len() >= MAX_REVOKED_MEMBERS && !unexpired.contains_key(&id);
+        if revoked.is_none() || !is_full {
+            self.revoked = unexpired;
         }
-        let changed = match denied {
+        let changed = match revoked {
             Some(_) if is_full => {
-                let message = format!("{DENIED_MAX} members are shut out already");
-                let refusal = Refusal::new(ErrorKind::Refused, message);
-                return Outcome::Refused(refusal.hint("change the cluster's key and its CA instead"));
+                let message = format!("the limit of {MAX_REVOKED_MEMBERS} revoked members has been reached");
+                let rejection = Rejection::new(ErrorKind::Refused, message);
+                return Outcome::Rejected(rejection.hint("replace the cluster key and the CA instead"));
             }
-            Some(denied) => self.denied.insert(id, denied.clone()) != Some(denied),
-            None => self.denied.remove(&id).is_some(),
+            Some(revoked) => self.revoked.insert(id, revoked.clone()) != Some(revoked),
+            None => self.revoked.remove(&id).is_some(),
         };
         self.member_written(changed)
     }
 
-    /// Keeps what lets administrators in. The first one is put by a leader that saw none, and a person may have been faster.
+    /// Stores the operator token. An initial token never overwrites an existing one, because an operator may
+    /// have set a token after the leader proposed it.
     pub(super) fn put_operator_token(&mut self, token: OperatorToken) -> Outcome {
-        if token.first && self.operator_token.is_some() {
+        if token.initial && self.operator_token.is_some() {
             return self.member_written(false);
         }
         let changed = self.operator_token.as_ref() != Some(&token);
@@ -59,6 +60,6 @@ impl State {
     }
 
     fn member_written(&self, changed: bool) -> Outcome {
-        Outcome::Written { changed, version: JobVersion(0), revision: self.at() }
+        Outcome::Written { changed, version: JobVersion(0), revision: self.current_revision() }
     }
 }

@@ -23,35 +23,36 @@ mod statuses;
 mod versions;
 mod volume_bindings;
 
-pub use external_services::NEIGHBOURS_PER_NODE;
-pub use members::DENIED_MAX;
-pub use plans::stop_word;
+pub use external_services::MAX_MONITORED_PER_NODE;
+pub use members::MAX_REVOKED_MEMBERS;
+pub use plans::stop_reason_code;
 
 use proto::ids::{JobKey, Revision};
 
-use super::dedup::Result as KeptResult;
-use super::{Applied, BadRecord, Changes, Command, Kind, Outcome, State, codec};
+use super::dedup::CachedResult;
+use super::{Applied, Changes, Command, Kind, Outcome, RecordError, State, codec};
 use crate::state::images;
 
 /// Number of recent results that are cached regardless of age, so that a clock jump cannot break a client's
 /// retry.
-const REQUESTS_LEAST: usize = 4096;
+const DEDUP_MIN_ENTRIES: usize = 4096;
 
 impl State {
-    /// Applies one command and returns what changed.
+    /// Applies one command and returns its outcome and changes.
     ///
-    /// Time comes with the command: state time becomes the larger of the two. A write whose request id is known is answered as
-    /// it was then and not applied again. Calling with equal state and command gives an equal state, byte for byte.
+    /// State time advances to the command's timestamp if that is later. A write with a known request id
+    /// returns its cached outcome and is not applied again. The same state and command always produce a
+    /// byte-identical state.
     pub fn apply(&mut self, command: Command) -> Applied {
         let hash = codec::body_hash(&command);
         self.apply_hashed(command, hash)
     }
 
-    /// As [`State::apply`], of a command as the log holds it.
+    /// Decodes a log entry and applies it like [`State::apply`].
     ///
     /// # Errors
-    /// [`BadRecord`] when the bytes are no command that this version knows; nothing changed.
-    pub fn apply_encoded(&mut self, bytes: &[u8]) -> Result<Applied, BadRecord> {
+    /// Returns [`RecordError`] if this version cannot decode the command. The state is then unchanged.
+    pub fn apply_encoded(&mut self, bytes: &[u8]) -> Result<Applied, RecordError> {
         let command = codec::decode_command(bytes)?;
         let hash = codec::body_hash_of(&command, bytes);
         Ok(self.apply_hashed(command, hash))
@@ -61,25 +62,25 @@ impl State {
         let mut changes = Changes::default();
         self.revision = self.revision.next();
         self.now = self.now.max(command.now);
-        self.requests.expire(self.now, REQUESTS_LEAST);
+        self.dedup.expire(self.now, DEDUP_MIN_ENTRIES);
         self.staging.take_if(|staging| staging.is_abandoned(self.now));
-        if let Some(outcome) = self.requests.answer(command.request, hash) {
+        if let Some(outcome) = self.dedup.lookup(command.request, hash) {
             return Applied { outcome, changes };
         }
         let request = command.request;
-        let outcome = self.perform(command, &mut changes);
+        let outcome = self.dispatch(command, &mut changes);
         self.mark_dependents(&mut changes);
-        self.requests.keep(request, KeptResult { at: self.now, body_hash: hash, outcome: outcome.clone() });
+        self.dedup.insert(request, CachedResult { at: self.now, body_hash: hash, outcome: outcome.clone() });
         Applied { outcome, changes }
     }
 
-    fn perform(&mut self, command: Command, changes: &mut Changes) -> Outcome {
+    fn dispatch(&mut self, command: Command, changes: &mut Changes) -> Outcome {
         match command.kind {
-            Kind::BeginReign { server, boot_nonce, incarnation } => {
-                self.begin_reign(server, boot_nonce, incarnation, changes)
+            Kind::EstablishLeadership { server, boot_nonce, cluster_epoch } => {
+                self.establish_leadership(server, boot_nonce, cluster_epoch, changes)
             }
             Kind::PutJob { mut job, expected, message } => {
-                // Somebody may have wanted the newest images since they were looked at.
+                // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
                 self.put_job(*job, expected, command.actor, message, changes)
             }
@@ -89,27 +90,31 @@ impl State {
             }
             Kind::StartJob { key } => self.start_job(&key, &command.actor, changes),
             Kind::RevertJob { key, to } => self.revert_job(&key, to, command.actor, changes),
-            Kind::RestartJob { key, at_once } => self.restart_job(&key, at_once, command.actor, changes),
-            Kind::RenewImages { key, at_once, digests } => {
-                self.renew_images(&key, at_once, &digests, command.actor, changes)
+            Kind::RestartJob { key, at_once: batch_size } => {
+                self.restart_job(&key, batch_size, command.actor, changes)
+            }
+            Kind::RenewImages { key, at_once: batch_size, digests } => {
+                self.renew_images(&key, batch_size, &digests, command.actor, changes)
             }
             Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &command.actor, changes),
-            Kind::RefreshAllocs(allocs) => self.refresh_allocs(&allocs, changes),
-            Kind::PutNeighbours { node, generation, all } => {
-                self.put_neighbours(node, generation, all, changes)
+            Kind::RestartForTemplates(allocs) => self.restart_for_templates(&allocs, changes),
+            Kind::PutMonitored { node, generation, resources } => {
+                self.put_monitored(node, generation, resources, changes)
             }
-            Kind::NoteHealth(jobs) => self.note_health(jobs),
+            Kind::RecordJobHealth(jobs) => self.record_job_health(jobs),
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &command.actor, changes),
-            Kind::MoveData { key, group, index, to } => {
-                self.move_data(&key, (group.as_deref(), index), to, &command.actor, changes)
+            Kind::RebindVolume { key, group, index, to } => {
+                self.rebind_volumes(&key, (group.as_deref(), index), to, &command.actor, changes)
             }
             Kind::DrainNode { node, step } => self.drain_node(node, step, &command.actor, changes),
             Kind::PurgeNode { node } => self.purge_node(node, &command.actor, changes),
             Kind::ApplyPlan(plan) => self.apply_plan(plan, changes),
-            Kind::RegisterNode { identity, held, seen } => self.register_node(identity, held, seen, changes),
+            Kind::RegisterNode { identity, reported, seen } => {
+                self.register_node(identity, reported, seen, changes)
+            }
             Kind::NodeLiveness(list) => self.node_liveness(&list, changes),
             Kind::NodeEligibility { node, eligibility } => {
-                self.node_eligibility(node, eligibility, &command.actor, changes)
+                self.set_node_eligibility(node, eligibility, &command.actor, changes)
             }
             Kind::AllocStatus { node, generation, statuses } => {
                 self.alloc_status(node, generation, statuses, changes)
@@ -117,33 +122,34 @@ impl State {
             Kind::PutHealth { healthy } => self.put_health(&healthy, changes),
             Kind::PutSettings(settings) => self.put_settings(settings),
             Kind::SetSettings(list) => self.set_settings(&list, &command.actor, changes),
-            Kind::Gc(gc) => self.collect(&gc, changes),
+            Kind::Gc(gc) => self.collect_garbage(&gc, changes),
             Kind::PutAuthority(authority) => self.put_authority(authority),
-            Kind::DenyMember { id, denied } => self.deny_member(id, denied),
-            Kind::HoldLost(nodes) => self.hold_lost(&nodes, changes),
+            Kind::RevokeMember { id, revoked } => self.revoke_member(id, revoked),
+            Kind::PauseRescheduling(nodes) => self.pause_rescheduling(&nodes, changes),
             Kind::RaiseClusterVersion(version) => self.raise_cluster_version(version, changes),
-            Kind::ReleaseLost => self.release_lost(&command.actor, changes),
+            Kind::ResumeRescheduling => self.resume_rescheduling(&command.actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
             Kind::RestoreChunk { upload, offset, data } => self.stage(upload, offset, data),
-            Kind::Restore { upload, bytes, incarnation, force } => {
-                self.restore(upload, bytes, incarnation, force, &command.actor, changes)
+            Kind::Restore { upload, bytes, cluster_epoch, force } => {
+                self.restore(upload, bytes, cluster_epoch, force, &command.actor, changes)
             }
         }
     }
 
-    /// What a job has changed may let those begin that depend on it. One step is enough: a condition looks at one job only.
+    /// Marks the dependents of the changed jobs as dirty. This is not transitive, because a dependency
+    /// condition reads only one job.
     fn mark_dependents(&self, changes: &mut Changes) {
         if self.dependents.is_empty() {
             return;
         }
         let waiting: Vec<JobKey> =
             changes.jobs.iter().flat_map(|job| self.dependents.of(job)).cloned().collect();
-        // A job that is gone has nothing to look at.
+        // Skip jobs that no longer exist.
         changes.jobs.extend(waiting.into_iter().filter(|job| self.jobs.get(job).is_some()));
     }
 
     /// Returns the revision of the command that is being applied.
-    pub(super) fn at(&self) -> Revision {
+    pub(super) fn current_revision(&self) -> Revision {
         self.revision
     }
 }

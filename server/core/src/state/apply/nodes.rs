@@ -3,88 +3,96 @@
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
-use proto::ids::{AllocId, Generation, Incarnation, NodeId, Revision};
+use proto::ids::{AllocId, ClusterEpoch, Generation, NodeId, Revision};
 use proto::model::{
     AllocState, AllocStatus, Desired, Eligibility, EventKind, Liveness, NodeIdentity, Resources, Severity,
     StopReason, Subject,
 };
 
 use super::plans::subject_of;
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{
-    Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Refusal, State,
+    Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Rejection, State,
 };
 
-/// What an agent has, as it says when it registers.
-type Held = (Incarnation, AllocStatus, Resources);
+/// An allocation that an agent reports when it registers.
+type ReportedAlloc = (ClusterEpoch, AllocStatus, Resources);
 
 impl State {
-    /// Begins a session of a node. What the agent has comes with it, so that its room is known before anything is placed.
+    /// Starts a node session. The command includes the agent's allocations, so the node's usage is known
+    /// before anything is placed on it.
     pub(super) fn register_node(
         &mut self,
         identity: NodeIdentity,
-        held: Vec<Held>,
+        reported: Vec<ReportedAlloc>,
         seen: Option<Revision>,
         changes: &mut Changes,
     ) -> Outcome {
-        if let Some(refusal) = self.was_overtaken(&identity, seen).or_else(|| self.not_that_node(&identity)) {
-            return Outcome::Refused(refusal);
+        if let Some(rejection) = self
+            .reject_stale_registration(&identity, seen)
+            .or_else(|| self.reject_identity_conflict(&identity))
+        {
+            return Outcome::Rejected(rejection);
         }
         let id = identity.id;
         let generation = self.open_session(identity, changes);
-        let mut known = Vec::new();
-        for (incarnation, status, resources) in held {
-            let ours = self.knows_incarnation(incarnation)
+        let mut known_ids = Vec::new();
+        for (cluster_epoch, status, resources) in reported {
+            let ours = self.accepts_cluster_epoch(cluster_epoch)
                 && self.allocs.get(status.id).is_some_and(|alloc| alloc.node == id);
             if ours {
-                known.push(status.id);
-                self.find(status.id, changes);
+                known_ids.push(status.id);
+                self.reconcile_reported(status.id, changes);
                 self.observe(id, generation, status, changes);
-            } else if !status.state.has_ended() {
-                self.note_foreign(id, status.id, resources, changes);
+            } else if !status.state.is_terminal() {
+                self.add_orphan(id, status.id, resources, changes);
             }
         }
-        self.miss(id, &known, changes);
+        self.reconcile_missing(id, &known_ids, changes);
         if let Some(mut record) = self.nodes.get_mut(&id) {
-            (record.brought, record.registered) = (record.used, self.revision);
+            (record.usage_at_register, record.registered) = (record.used, self.revision);
         }
-        self.heed_leaving(id, changes);
+        self.sync_shutdown_drain(id, changes);
         changes.nodes.node(id);
-        self.gain_node(id, changes);
+        self.mark_node_available(id, changes);
         Outcome::Registered { generation }
     }
 
-    fn knows_incarnation(&self, incarnation: Incarnation) -> bool {
-        self.incarnation == Some(incarnation) || self.descends_from(incarnation)
+    fn accepts_cluster_epoch(&self, cluster_epoch: ClusterEpoch) -> bool {
+        self.cluster_epoch == Some(cluster_epoch) || self.descends_from(cluster_epoch)
     }
 
-    /// A registration that was long on its way tells of the past: what it does not name may run by now.
-    fn was_overtaken(&self, identity: &NodeIdentity, seen: Option<Revision>) -> Option<Refusal> {
+    /// Rejects a delayed registration. Its list is stale and may omit allocations that have started since.
+    fn reject_stale_registration(
+        &self,
+        identity: &NodeIdentity,
+        seen: Option<Revision>,
+    ) -> Option<Rejection> {
         let record = self.nodes.get(&identity.id)?;
         (seen? < record.registered).then(|| {
-            let message = format!("node {} has registered again since", identity.name);
-            Refusal::new(ErrorKind::Conflict, message)
+            let message = format!("stale registration: node {} has registered again", identity.name);
+            Rejection::new(ErrorKind::Conflict, message)
         })
     }
 
-    fn not_that_node(&self, identity: &NodeIdentity) -> Option<Refusal> {
+    fn reject_identity_conflict(&self, identity: &NodeIdentity) -> Option<Rejection> {
         let record = self.nodes.get(&identity.id);
         if record.is_some_and(|record| record.identity.machine_id != identity.machine_id) {
             let message = format!(
-                "node id {} belongs to another machine: is this a cloned VM? Stop the agent, delete `node_id` in its data directory and start it again",
+                "node id {} belongs to another host: is this a cloned VM? Stop the agent, delete `node_id` in its data directory and start it again",
                 identity.id
             );
-            return Some(Refusal::new(ErrorKind::Conflict, message));
+            return Some(Rejection::new(ErrorKind::Conflict, message));
         }
-        let another =
+        let is_other_live_node =
             |other: &&Arc<NodeRecord>| other.identity.id != identity.id && other.liveness == Liveness::Up;
-        let taken = self.nodes.named(&identity.name).find(another);
+        let taken = self.nodes.named(&identity.name).find(is_other_live_node);
         taken.map(|other| {
             let message = format!(
                 "the name `{}` is taken by the live node {}: start this agent with another --name",
                 identity.name, other.identity.id
             );
-            Refusal::new(ErrorKind::Conflict, message)
+            Rejection::new(ErrorKind::Conflict, message)
         })
     }
 
@@ -103,31 +111,32 @@ impl State {
             }
             record.liveness = Liveness::Up;
             record.generation = record.generation.next();
-            let foreign = std::mem::take(&mut record.foreign);
-            let taken = foreign.values().fold(Resources::default(), |sum, part| sum.plus(*part));
+            let orphans = std::mem::take(&mut record.orphans);
+            let taken = orphans.values().fold(Resources::default(), |sum, part| sum.plus(*part));
             record.used = record.used.minus(taken).unwrap_or_default();
         }
-        let (kind, said) = match before {
+        let (kind, text) = match before {
             None => (EventKind::NodeRegistered, format!("node {name} registered")),
             Some((Liveness::Down, _)) => (EventKind::NodeReturned, format!("node {name} is back")),
             Some(_) => (EventKind::NodeReturned, format!("node {name} registered again")),
         };
-        self.record(changes, Fact::info(kind, Subject::node(id), said));
+        self.record(changes, EventDraft::info(kind, Subject::node(id), text));
         before.map_or(Generation(1), |(_, generation)| generation.next())
     }
 
-    /// The agent has this allocation: it takes room, whatever servers thought, and is no longer lost unless replaced.
-    fn find(&mut self, id: AllocId, changes: &mut Changes) {
+    /// Handles an allocation that the agent still has. It holds resources again, and a lost allocation is
+    /// reinstated unless it was replaced.
+    fn reconcile_reported(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get(id).cloned() else { return };
-        if alloc.has_ended() {
+        if alloc.is_terminal() {
             return;
         }
-        self.take_room(id);
+        self.acquire_resources(id);
         if !alloc.lost {
             return;
         }
         let replaced = self.is_replaced(&alloc);
-        let at = self.at();
+        let at = self.current_revision();
         let Some(found) = self.allocs.get_mut(id) else { return };
         found.modified = at;
         changes.jobs.insert(alloc.job.as_ref().clone());
@@ -138,82 +147,92 @@ impl State {
             return;
         }
         (found.lost, found.lost_at) = (false, None);
-        self.note_slot(id);
-        let said = format!("{} was found running when its node came back", alloc.name());
-        self.record(changes, Fact::info(EventKind::AllocFound, subject_of(&alloc), said));
+        self.sync_slot(id);
+        let text = format!("{} was found running when its node came back", alloc.name());
+        self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
     }
 
     fn is_replaced(&self, lost: &crate::state::Alloc) -> bool {
         let Some(record) = self.jobs.get(lost.job.as_ref()) else { return true };
         let done = record.group(&lost.group).is_some_and(|group| group.done.contains(&lost.index));
-        // A younger one that is lost, too, may run on under its fence where nobody hears of it.
-        let younger = record.lost_of(&lost.group, lost.index).filter(|other| *other > lost.id);
+        // A newer lost allocation may still be running under its fence.
+        let newer = record.lost_of(&lost.group, lost.index).filter(|other| *other > lost.id);
         let is_fenced = |id| self.allocs.get(id).is_some_and(|other| other.fence.is_some());
-        // Another one has begun with data of its own meanwhile.
-        let has_moved = record.home_of(&lost.group, lost.index).is_some_and(|home| home != lost.node);
+        // The slot's volumes have since been bound to another node.
+        let has_moved =
+            record.bound_node(&lost.group, lost.index).is_some_and(|bound_node| bound_node != lost.node);
         done || has_moved
-            || younger.is_some_and(is_fenced)
-            || self.is_outlived(record, lost)
+            || newer.is_some_and(is_fenced)
+            || self.has_fenced_successor(record, lost)
             || record.filled.get(&lost.group).is_some_and(|slots| slots.contains_key(&lost.index))
     }
 
-    /// Whether another one with a fence had its slot since, and has ended. Its token is the higher one.
-    fn is_outlived(&self, record: &JobRecord, lost: &Alloc) -> bool {
-        let is_heir = |id: &AllocId| {
-            let heir = self.allocs.get(*id).filter(|heir| heir.fence.is_some());
-            heir.is_some_and(|heir| (&heir.group, heir.index) == (&lost.group, lost.index))
+    /// Returns whether a newer fenced allocation has occupied the slot and terminated. That allocation had
+    /// the higher fencing token.
+    fn has_fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> bool {
+        let is_successor = |id: &AllocId| {
+            let successor = self.allocs.get(*id).filter(|successor| successor.fence.is_some());
+            successor
+                .is_some_and(|successor| (&successor.group, successor.index) == (&lost.group, lost.index))
         };
-        lost.fence.is_some() && record.ended.range(lost.id..).skip_while(|id| **id == lost.id).any(is_heir)
+        lost.fence.is_some()
+            && record.terminal.range(lost.id..).skip_while(|id| **id == lost.id).any(is_successor)
     }
 
-    fn note_foreign(&mut self, node: NodeId, id: AllocId, resources: Resources, changes: &mut Changes) {
+    fn add_orphan(&mut self, node: NodeId, id: AllocId, resources: Resources, changes: &mut Changes) {
         if let Some(mut record) = self.nodes.get_mut(&node) {
-            // Named twice, as of two clusters, it takes its room once.
-            let before = record.foreign.insert(id, resources).unwrap_or_default();
+            // An id that is reported twice, for example from two clusters, is counted once.
+            let before = record.orphans.insert(id, resources).unwrap_or_default();
             record.used = record.used.minus(before).unwrap_or_default().plus(resources);
         }
-        let said = format!("the agent has allocation {id} that these servers do not know");
+        let text = format!("the agent reported allocation {id}, which is unknown to the servers");
         let subject = Subject { alloc: Some(id), ..Subject::node(node) };
-        self.record(changes, Fact::info(EventKind::AllocUnknown, subject, said).severity(Severity::Warning));
+        self.record(
+            changes,
+            EventDraft::info(EventKind::AllocUnknown, subject, text).severity(Severity::Warning),
+        );
     }
 
-    /// What the agent does not have and had begun is gone; what it never heard of is still to be sent, unless replaced.
-    fn miss(&mut self, node: NodeId, held: &[AllocId], changes: &mut Changes) {
+    /// Terminates the allocations that the agent did not report. Pending allocations that should still run
+    /// are kept, because the agent has yet to receive them.
+    fn reconcile_missing(&mut self, node: NodeId, reported: &[AllocId], changes: &mut Changes) {
         let Some(record) = self.nodes.get(&node) else { return };
-        let missing: Vec<AllocId> = record.allocs.iter().filter(|id| !held.contains(id)).copied().collect();
+        let missing: Vec<AllocId> =
+            record.allocs.iter().filter(|id| !reported.contains(id)).copied().collect();
         for id in missing {
             let Some(alloc) = self.allocs.get(id).cloned() else { continue };
-            if alloc.has_ended() {
+            if alloc.is_terminal() {
                 continue;
             }
-            let unheard = alloc.state == AllocState::Pending && !alloc.lost && alloc.desired == Desired::Run;
-            if unheard {
+            let is_undelivered =
+                alloc.state == AllocState::Pending && !alloc.lost && alloc.desired == Desired::Run;
+            if is_undelivered {
                 continue;
             }
-            self.end_missing(alloc, changes);
+            self.terminate_missing(alloc, changes);
         }
     }
 
-    pub(super) fn end_missing(&mut self, before: crate::state::Alloc, changes: &mut Changes) {
-        let wanted = before.desired == Desired::Run && !before.lost;
+    pub(super) fn terminate_missing(&mut self, before: crate::state::Alloc, changes: &mut Changes) {
+        let was_desired = before.desired == Desired::Run && !before.lost;
         let mut after = before.clone();
-        // Lost, not failed: nobody saw it fail, and its replacement uses up no attempt.
+        // Mark it lost instead of failed, so that its replacement does not use a reschedule attempt.
         after.lost = true;
         after.state = AllocState::Stopped;
-        if let Some(since) = before.well_since.filter(|_| !before.healthy) {
-            self.settling.remove(&(since, before.id));
+        if let Some(since) = before.passing_since.filter(|_| !before.healthy) {
+            self.stabilizing.remove(&(since, before.id));
         }
         if let Some(alloc) = self.allocs.get_mut(before.id) {
             (alloc.state, alloc.lost) = (after.state, true);
-            (alloc.running_since, alloc.well_since) = (None, None);
+            (alloc.running_since, alloc.passing_since) = (None, None);
         }
-        if wanted {
-            let said = format!("{} is not on its node any more", before.name());
-            let fact =
-                Fact::info(EventKind::AllocLost, subject_of(&before), said).severity(Severity::Critical);
-            self.record(changes, fact.reason("missing"));
+        if was_desired {
+            let text = format!("{} is missing from its node", before.name());
+            let draft = EventDraft::info(EventKind::AllocLost, subject_of(&before), text)
+                .severity(Severity::Critical);
+            self.record(changes, draft.reason("missing"));
         }
-        self.end_alloc(&before, after, changes);
+        self.finish_alloc(&before, after, changes);
     }
 
     pub(super) fn node_liveness(&mut self, list: &[LivenessChange], changes: &mut Changes) -> Outcome {
@@ -221,7 +240,8 @@ impl State {
             let current = self.nodes.get(&change.node).is_some_and(|record| {
                 record.generation == change.generation && record.liveness != change.liveness
             });
-            // A node comes back by registering, which says what it has; only its loss is a matter of leases.
+            // Only the transition to down is applied here. A node comes back up by registering, which also
+            // reports its allocations.
             if current && change.liveness == Liveness::Down {
                 self.lose_node(change.node, changes);
             }
@@ -237,41 +257,42 @@ impl State {
         let name = node.identity.name.clone();
         let allocs: Vec<AllocId> = node.allocs.iter().copied().collect();
         drop(node);
-        let said = format!("node {name} does not answer");
+        let text = format!("node {name} is not responding");
         self.record(
             changes,
-            Fact::info(EventKind::NodeLost, Subject::node(id), said).severity(Severity::Critical),
+            EventDraft::info(EventKind::NodeLost, Subject::node(id), text).severity(Severity::Critical),
         );
         for alloc in allocs {
             self.lose_alloc(alloc, &name, changes);
         }
         let jobs = changes.jobs.clone();
         for job in &jobs {
-            self.purge_if_over(job, changes);
+            self.purge_if_stopped(job, changes);
         }
-        self.mark_per_node(changes);
+        self.mark_system_jobs(changes);
     }
 
     fn lose_alloc(&mut self, id: AllocId, node_name: &str, changes: &mut Changes) {
         let now = self.now;
-        let Some(before) = self.allocs.get(id).filter(|alloc| !alloc.has_ended()).cloned() else { return };
-        self.give_room_back(id, changes);
-        changes.gained.remove(&before.node);
+        let Some(before) = self.allocs.get(id).filter(|alloc| !alloc.is_terminal()).cloned() else { return };
+        self.release_resources(id, changes);
+        changes.freed_nodes.remove(&before.node);
         changes.jobs.insert(before.job.as_ref().clone());
         if before.lost {
             return;
         }
-        if let Some(since) = before.well_since.filter(|_| !before.healthy) {
-            self.settling.remove(&(since, id));
+        if let Some(since) = before.passing_since.filter(|_| !before.healthy) {
+            self.stabilizing.remove(&(since, id));
         }
         if let Some(alloc) = self.allocs.get_mut(id) {
             (alloc.lost, alloc.lost_at, alloc.healthy) = (true, Some(now), false);
-            (alloc.running_since, alloc.well_since) = (None, None);
+            (alloc.running_since, alloc.passing_since) = (None, None);
         }
-        self.note_slot(id);
-        let said = format!("{} was lost with node {node_name}", before.name());
-        let fact = Fact::info(EventKind::AllocLost, subject_of(&before), said).severity(Severity::Critical);
-        self.record(changes, fact.reason("node_lost"));
+        self.sync_slot(id);
+        let text = format!("{} was lost with node {node_name}", before.name());
+        let draft =
+            EventDraft::info(EventKind::AllocLost, subject_of(&before), text).severity(Severity::Critical);
+        self.record(changes, draft.reason("node_lost"));
     }
 }
 
@@ -283,15 +304,15 @@ fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {
         eligibility: Eligibility::Eligible,
         since: now,
         registered_at: now,
-        taking: 0,
+        alloc_count: 0,
         used: Resources::default(),
         ports: Default::default(),
         port_cursor: DYNAMIC_PORT_FIRST,
         allocs: Default::default(),
-        foreign: Default::default(),
-        brought: Resources::default(),
+        orphans: Default::default(),
+        usage_at_register: Resources::default(),
         registered: Revision(0),
         drain: None,
-        neighbours: Default::default(),
+        monitored: Default::default(),
     }
 }

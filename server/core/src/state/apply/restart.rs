@@ -4,98 +4,106 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::AllocId;
 use proto::model::{Desired, EventKind, StopReason};
 
-use super::plans::{is_current_work, subject_of};
-use super::versions::stopped;
-use crate::state::events::Fact;
-use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Refusal, Restarting, State};
+use super::plans::{is_current_spec, subject_of};
+use super::versions::job_stopped;
+use crate::state::events::EventDraft;
+use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Rejection, Restarting, State};
 
 impl State {
-    /// Restarts an allocation. One that runs is told to end; of one that has ended its slot begins anew, also when it was done or
-    /// had been given up. What is on its way already changes nothing.
+    /// Restarts an allocation. An active allocation is asked to stop. For a terminal one the slot is
+    /// reopened, even if it completed or exhausted its attempts. A restart that is already in progress
+    /// changes nothing.
     pub(super) fn restart_alloc(&mut self, id: AllocId, actor: &str, changes: &mut Changes) -> Outcome {
         let Some(alloc) = self.allocs.get(id).cloned() else {
-            let message = format!("there is no allocation {id}");
-            return Outcome::Refused(Refusal::new(ErrorKind::NotFound, message));
+            let message = format!("allocation {id} not found");
+            return Outcome::Rejected(Rejection::new(ErrorKind::NotFound, message));
         };
-        if let Err(refusal) = self.may_restart(&alloc) {
-            return Outcome::Refused(refusal);
+        if let Err(rejection) = self.check_restart(&alloc) {
+            return Outcome::Rejected(rejection);
         }
         let changed = if alloc.is_active() {
             let reason = StopReason::Restarted;
-            self.order_stop(&PlanStop { alloc: id, reason }, changes);
+            self.request_stop(&PlanStop { alloc: id, reason }, changes);
             true
         } else {
-            self.begin_anew(&alloc, actor, changes)
+            self.reopen_slot(&alloc, actor, changes)
         };
-        match self.written(&alloc.job, changed) {
+        match self.job_written(&alloc.job, changed) {
             Outcome::Written { version, revision, .. } => Outcome::Written { changed, version, revision },
             other => other,
         }
     }
 
-    /// Restarts allocations whose files would read otherwise now. Whatever ends already is passed over.
-    pub(super) fn refresh_allocs(&mut self, allocs: &[AllocId], changes: &mut Changes) -> Outcome {
+    /// Restarts allocations whose rendered templates changed. Skips those that are no longer active.
+    pub(super) fn restart_for_templates(&mut self, allocs: &[AllocId], changes: &mut Changes) -> Outcome {
         for id in allocs {
             let alloc = self.allocs.get(*id).filter(|alloc| alloc.is_active());
-            if alloc.is_some_and(|alloc| self.may_restart(alloc).is_ok()) {
-                self.order_stop(&PlanStop { alloc: *id, reason: StopReason::Refreshed }, changes);
+            if alloc.is_some_and(|alloc| self.check_restart(alloc).is_ok()) {
+                self.request_stop(&PlanStop { alloc: *id, reason: StopReason::TemplateChanged }, changes);
             }
         }
         Outcome::Done
     }
 
-    /// Refuses what no restart can bring back: its job is stopped, or its slot is not wanted any more or is filled by another.
-    fn may_restart(&self, alloc: &Alloc) -> Result<(), Refusal> {
-        let refused = |message: String| Refusal::new(ErrorKind::Refused, message);
+    /// Rejects a restart if the job is stopped, the slot was removed, or another allocation occupies the
+    /// slot.
+    fn check_restart(&self, alloc: &Alloc) -> Result<(), Rejection> {
+        let reject = |message: String| Rejection::new(ErrorKind::Refused, message);
         let name = alloc.name();
         let record = self.jobs.get(alloc.job.as_ref());
-        let record = record.ok_or_else(|| refused(format!("the job of {name} is gone")))?;
+        let record = record.ok_or_else(|| reject(format!("the job of {name} no longer exists")))?;
         if record.stopped {
-            return Err(stopped(&alloc.job, "restart"));
+            return Err(job_stopped(&alloc.job, "restart"));
         }
         let Some(group) = record.current().job.groups.get(alloc.group.as_ref()) else {
-            return Err(refused(format!("job `{}` has no group `{}` any more", alloc.job, alloc.group)));
+            return Err(reject(format!("job `{}` no longer has a group `{}`", alloc.job, alloc.group)));
         };
-        let present = record.filled.get(&alloc.group).and_then(|slots| slots.get(&alloc.index));
-        if let Some(present) = present.filter(|present| **present != alloc.id) {
-            let error = refused(format!("{name} was replaced: {present} is in its place"));
-            return Err(error.hint(format!("`minijob restart {name}` restarts that one")));
+        let current = record.filled.get(&alloc.group).and_then(|slots| slots.get(&alloc.index));
+        if let Some(current) = current.filter(|current| **current != alloc.id) {
+            let error = reject(format!("{name} was replaced by {current}"));
+            return Err(error.hint(format!("restart the replacement with `minijob restart {name}`")));
         }
         if !alloc.is_active() && !group.has_slot(alloc.index) {
-            let error = refused(format!("job `{}` wants only {} of {}", alloc.job, group.count, alloc.group));
-            return Err(
-                error.hint(format!("`minijob scale {}/{} N` changes that", alloc.job.name, alloc.group))
-            );
+            let error = reject(format!(
+                "job `{}` has a count of only {} for group {}",
+                alloc.job, group.count, alloc.group
+            ));
+            return Err(error.hint(format!(
+                "change the count with `minijob scale {}/{} N`",
+                alloc.job.name, alloc.group
+            )));
         }
         Ok(())
     }
 
-    /// Takes away what keeps the slot of an ended allocation empty. Returns whether there was anything.
-    fn begin_anew(&mut self, alloc: &Alloc, actor: &str, changes: &mut Changes) -> bool {
+    /// Clears the completed or failed state of a terminal allocation's slot. Returns whether there was such a
+    /// state.
+    fn reopen_slot(&mut self, alloc: &Alloc, actor: &str, changes: &mut Changes) -> bool {
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return false };
         let Some(state) = record.groups.get_mut(alloc.group.as_ref()) else { return false };
         if !free_slot(state, alloc) {
             return false;
         }
-        record.completion_announced = false;
+        record.completion_recorded = false;
         changes.jobs.insert(alloc.job.as_ref().clone());
-        let said = format!("{} begins anew: {actor} asked for a restart", alloc.name());
-        self.record(changes, Fact::info(EventKind::AllocRestarted, subject_of(alloc), said));
+        let text = format!("restarting {} as requested by {actor}", alloc.name());
+        self.record(changes, EventDraft::info(EventKind::AllocRestarted, subject_of(alloc), text));
         true
     }
 
-    /// Notes that the slot of an allocation that has ended on a person's wish begins anew. Returns whether it does.
-    pub(super) fn note_restart(&mut self, alloc: &Alloc) -> bool {
-        let begins_anew =
-            matches!(alloc.desired, Desired::Stop(StopReason::Restarted | StopReason::Refreshed));
-        if !begins_anew || alloc.lost {
+    /// Marks the slot for a restart if the allocation stopped for a user or template restart. Returns whether
+    /// the slot was marked.
+    pub(super) fn record_restart(&mut self, alloc: &Alloc) -> bool {
+        let is_restart =
+            matches!(alloc.desired, Desired::Stop(StopReason::Restarted | StopReason::TemplateChanged));
+        if !is_restart || alloc.lost {
             return false;
         }
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return false };
         let version = record.current().clone();
-        let wanted =
+        let has_slot =
             version.job.groups.get(alloc.group.as_ref()).is_some_and(|group| group.has_slot(alloc.index));
-        if record.stopped || !wanted || !is_current_work(&version, &alloc.group, alloc.work) {
+        if record.stopped || !has_slot || !is_current_spec(&version, &alloc.group, alloc.spec_version) {
             return false;
         }
         let state = record.groups.entry(alloc.group.to_string()).or_default();
@@ -104,7 +112,8 @@ impl State {
     }
 }
 
-/// Forgets that a slot was done or had failed. A person who restarts it says that its node can start it.
+/// Clears a slot's completed or failed state. A manual restart also removes the slot's node from the nodes to
+/// avoid.
 fn free_slot(state: &mut GroupState, alloc: &Alloc) -> bool {
     let failed = state.failed.remove(&alloc.index).is_some();
     let done = state.done.remove(&alloc.index).is_some();

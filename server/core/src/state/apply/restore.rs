@@ -1,157 +1,160 @@
 //! Replaces the state with a backup.
 //!
-//! Ids stay unique across a restore: the state gets a new incarnation, and its revision and allocation ids
+//! Ids stay unique across a restore: the state gets a new cluster epoch, and its revision and allocation ids
 //! exceed those of both the backup and the replaced state. Every node must register again. The restore also
 //! ends the leader epoch, so plans in flight are rejected.
 
 use bytes::Bytes;
 use proto::error::Kind as ErrorKind;
-use proto::ids::{Incarnation, JobVersion, NodeId, Revision};
+use proto::ids::{ClusterEpoch, JobVersion, NodeId, Revision};
 use proto::model::{EventKind, Severity, Subject};
 
 use crate::state::backup::{self, Backup};
-use crate::state::events::Fact;
-use crate::state::{Changes, Outcome, Refusal, Restored, Staging, State};
+use crate::state::events::EventDraft;
+use crate::state::{Changes, Outcome, Rejection, RestorePoint, Staging, State};
 
-/// Number of earlier cluster incarnations whose agents are still accepted.
-const ANCESTORS_KEPT: usize = 64;
+/// The number of earlier cluster epochs whose agents are still accepted.
+const MAX_ANCESTOR_EPOCHS: usize = 64;
 
-/// Between the numbers of two lives: more than the file's own life can have used since it was taken, in places that know nothing of
-/// each other. The new life's name adds some to it, so that two lives from one file differ as well.
+/// The jump in allocation ids at a restore. It exceeds the number of ids that the original cluster can have
+/// used since the backup. Part of the new cluster epoch is added, so two restores of one backup also get
+/// different ids.
 const ID_GAP: u64 = 1 << 32;
 
-/// Beyond this no counter of a state is taken over: counting on must not overflow.
+/// The largest counter value accepted from a backup, which leaves room to increment it without overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
 impl State {
-    /// Keeps a part of a snapshot.
+    /// Stages one chunk of a backup.
     pub(super) fn stage(&mut self, upload: u64, offset: u64, data: Bytes) -> Outcome {
         let now = self.now;
         let mut staging = match &self.staging {
             Some(staging) if staging.upload() == upload => staging.clone(),
             _ if offset == 0 => Staging::new(upload, now),
-            _ => return Outcome::Refused(begin_again()),
+            _ => return Outcome::Rejected(upload_not_found()),
         };
-        match staging.take(offset, data, now) {
+        match staging.append(offset, data, now) {
             Ok(()) => self.staging = Some(staging),
-            Err(refusal) => return Outcome::Refused(refusal),
+            Err(rejection) => return Outcome::Rejected(rejection),
         }
         Outcome::Done
     }
 
-    /// Makes what was staged the state.
+    /// Replaces the state with the staged backup.
     pub(super) fn restore(
         &mut self,
         upload: u64,
         bytes: u64,
-        incarnation: Incarnation,
+        cluster_epoch: ClusterEpoch,
         force: bool,
         actor: &str,
         changes: &mut Changes,
     ) -> Outcome {
-        let archive = match self.judge(upload, bytes, incarnation, force) {
-            Ok(archive) => archive,
-            Err(refusal) => return Outcome::Refused(refusal),
+        let backup = match self.validate_staged(upload, bytes, cluster_epoch, force) {
+            Ok(backup) => backup,
+            Err(rejection) => return Outcome::Rejected(rejection),
         };
-        let meta = archive.meta;
-        let after = self.reborn(archive.state, incarnation);
+        let meta = backup.meta;
+        let after = self.restored_from(backup.state, cluster_epoch);
         *self = after;
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
         self.nodes.iter().for_each(|(id, _)| changes.nodes.node(*id));
-        changes.gained.extend(self.nodes.iter().map(|(id, _)| *id));
+        changes.freed_nodes.extend(self.nodes.iter().map(|(id, _)| *id));
         let message = format!(
             "{actor} restored the snapshot of {}: {} jobs, {} allocations",
-            meta.taken, meta.jobs, meta.allocs
+            meta.taken_at, meta.jobs, meta.allocs
         );
-        let fact = Fact::info(EventKind::StateRestored, Subject::default(), message);
-        self.record(changes, fact.severity(Severity::Warning));
-        Outcome::Written { changed: true, version: JobVersion(0), revision: self.at() }
+        let draft = EventDraft::info(EventKind::StateRestored, Subject::default(), message);
+        self.record(changes, draft.severity(Severity::Warning));
+        Outcome::Written { changed: true, version: JobVersion(0), revision: self.current_revision() }
     }
 
-    /// Reads what was staged; it is refused when it is not whole, or of another cluster over work that nobody said may go.
-    fn judge(
+    /// Reads and validates the staged backup. Rejects it if it is incomplete, corrupt or too new, or if it
+    /// would overwrite the jobs of another cluster without `force`.
+    fn validate_staged(
         &self,
         upload: u64,
         bytes: u64,
-        incarnation: Incarnation,
+        cluster_epoch: ClusterEpoch,
         force: bool,
-    ) -> Result<Backup, Refusal> {
+    ) -> Result<Backup, Rejection> {
         let staging = self.staging.as_ref().filter(|staging| staging.upload() == upload);
-        let staging = staging.filter(|staging| staging.bytes() == bytes).ok_or_else(begin_again)?;
-        let archive = backup::read(staging.reader()).map_err(|error| {
-            Refusal::new(ErrorKind::Invalid, format!("the snapshot is not restored: {error}"))
+        let staging = staging.filter(|staging| staging.bytes() == bytes).ok_or_else(upload_not_found)?;
+        let backup = backup::read(staging.reader()).map_err(|error| {
+            Rejection::new(ErrorKind::Invalid, format!("cannot restore the snapshot: {error}"))
         })?;
-        let counters = [archive.state.revision.0, archive.state.next_id, archive.state.now.0];
-        if counters.iter().any(|counter| *counter > COUNTER_MAX) || incarnation.0 == 0 {
-            let message = "the snapshot is not restored: it counts beyond what a state can";
-            return Err(Refusal::new(ErrorKind::Invalid, message));
+        let counters = [backup.state.revision.0, backup.state.next_id, backup.state.now.0];
+        if counters.iter().any(|counter| *counter > COUNTER_MAX) || cluster_epoch.0 == 0 {
+            let message = "cannot restore the snapshot: a counter is out of range";
+            return Err(Rejection::new(ErrorKind::Invalid, message));
         }
-        if archive.state.cluster_version > self.cluster_version {
-            let (theirs, ours) = (archive.state.cluster_version, self.cluster_version);
+        if backup.state.cluster_version > self.cluster_version {
+            let (theirs, ours) = (backup.state.cluster_version, self.cluster_version);
             let message = format!(
-                "the snapshot is not restored: its state is of version {theirs}, and not all servers know more than {ours} yet"
+                "cannot restore the snapshot: it needs cluster version {theirs}, but the cluster is at version {ours}"
             );
-            return Err(Refusal::new(ErrorKind::Refused, message).hint(
-                "update all servers, wait until `minijob events` tells that it is known, and restore again",
+            return Err(Rejection::new(ErrorKind::Refused, message).hint(
+                "upgrade all servers, wait until `minijob events` shows that the cluster version was raised, and restore again",
             ));
         }
-        if force || self.jobs.is_empty() || self.is_kin(&archive.state) {
-            return Ok(archive);
+        if force || self.jobs.is_empty() || self.shares_lineage(&backup.state) {
+            return Ok(backup);
         }
-        let (theirs, ours) = (archive.meta.incarnation, self.incarnation.unwrap_or(Incarnation(0)));
+        let (theirs, ours) = (backup.meta.incarnation, self.cluster_epoch.unwrap_or(ClusterEpoch(0)));
         let message = format!(
-            "the snapshot is of cluster {theirs}, and this one is {ours} with {} jobs of its own",
+            "the snapshot belongs to cluster {theirs}, but this is cluster {ours} and it has {} jobs",
             self.jobs.len()
         );
-        Err(Refusal::new(ErrorKind::Refused, message).hint(
-            "`--force` replaces them; what their allocations run goes on until somebody stops it on its node",
+        Err(Rejection::new(ErrorKind::Refused, message).hint(
+            "use `--force` to replace the jobs; their allocations keep running until they are stopped on their nodes",
         ))
     }
 
-    /// Whether one of the two lives goes back to the other.
-    fn is_kin(&self, other: &Self) -> bool {
-        let goes_back = |one: &Self, to: &Self| {
-            to.incarnation.is_some_and(|life| one.incarnation == Some(life) || one.descends_from(life))
+    /// Returns whether the two states share a cluster epoch or one descends from the other.
+    fn shares_lineage(&self, other: &Self) -> bool {
+        let descends = |state: &Self, to: &Self| {
+            to.cluster_epoch
+                .is_some_and(|epoch| state.cluster_epoch == Some(epoch) || state.descends_from(epoch))
         };
-        goes_back(self, other) || goes_back(other, self)
+        descends(self, other) || descends(other, self)
     }
 
-    /// Returns a state as the next life of this cluster.
-    fn reborn(&self, from: Self, incarnation: Incarnation) -> Self {
+    /// Turns the state from a backup into the next cluster epoch of this cluster.
+    fn restored_from(&self, from: Self, cluster_epoch: ClusterEpoch) -> Self {
         let mut state = from;
         let revision = self.revision.max(state.revision.next());
-        let lives = state.ancestors.iter().chain(&state.incarnation);
-        let lives = lives.chain(&self.ancestors).chain(&self.incarnation).copied();
+        let epochs = state.ancestor_epochs.iter().chain(&state.cluster_epoch);
+        let epochs = epochs.chain(&self.ancestor_epochs).chain(&self.cluster_epoch).copied();
         let mut ancestors = imbl::Vector::new();
-        for life in lives {
-            ancestors.retain(|known| *known != life);
-            ancestors.push_back(life);
+        for epoch in epochs {
+            ancestors.retain(|previous| *previous != epoch);
+            ancestors.push_back(epoch);
         }
-        while ancestors.len() > ANCESTORS_KEPT {
+        while ancestors.len() > MAX_ANCESTOR_EPOCHS {
             ancestors.pop_front();
         }
-        state.previous_incarnation = state.incarnation;
-        state.incarnation = Some(incarnation);
-        state.ancestors = ancestors;
-        // The servers stay who they are to each other, and keep their own CA: theirs is not the snapshot's.
-        state.servers = self.cluster_id();
-        (state.authority, state.denied) = (self.authority.clone(), self.denied.clone());
-        // Who restores goes on with the token that they restored with.
+        state.previous_cluster_epoch = state.cluster_epoch;
+        state.cluster_epoch = Some(cluster_epoch);
+        state.ancestor_epochs = ancestors;
+        // The servers keep their cluster id, CA and revocations, which may differ from those in the backup.
+        state.stable_id = self.cluster_id();
+        (state.authority, state.revoked) = (self.authority.clone(), self.revoked.clone());
+        // Keep the current token, so that the operator who restores is not locked out.
         state.operator_token = self.operator_token.clone();
-        state.next_id = state.next_id.max(self.next_id) + ID_GAP + (incarnation.0 & 0xffff_ffff);
+        state.next_id = state.next_id.max(self.next_id) + ID_GAP + (cluster_epoch.0 & 0xffff_ffff);
         state.now = state.now.max(self.now);
         state.cluster_version = state.cluster_version.max(self.cluster_version);
         state.revision = revision;
-        (state.reign, state.last_plan_seq, state.staging) = (None, 0, None);
-        // Its nodes are those of then.
-        state.brake = None;
-        state.restored = Some(Restored { at: state.now, revision });
-        state.requests.expire(state.now, 0);
+        (state.leader_epoch, state.last_plan_seq, state.staging) = (None, 0, None);
+        // A pause in the backup refers to node losses at the time of the backup.
+        state.reschedule_pause = None;
+        state.restored = Some(RestorePoint { at: state.now, revision });
+        state.dedup.expire(state.now, 0);
         self.close_sessions(&mut state, revision);
         state
     }
 
-    /// No session of either life is one of the new life: every node registers again before it is listened to.
+    /// Invalidates the sessions of both states, so that every node must register again.
     fn close_sessions(&self, state: &mut Self, at: Revision) {
         let ids: Vec<NodeId> = state.nodes.iter().map(|(id, _)| *id).collect();
         for id in ids {
@@ -165,10 +168,10 @@ impl State {
     }
 }
 
-fn begin_again() -> Refusal {
-    Refusal::new(
+fn upload_not_found() -> Rejection {
+    Rejection::new(
         ErrorKind::Conflict,
-        "the parts of this snapshot are not here: another restore began, or it took too long",
+        "the snapshot upload was discarded: another restore started, or the upload timed out",
     )
-    .hint("begin the restore again")
+    .hint("start the restore again")
 }

@@ -3,47 +3,48 @@
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{EventKind, Subject};
 
-use crate::state::events::Fact;
+use crate::state::events::EventDraft;
 use crate::state::{Changes, Outcome, Setting, SettingChange, Settings, State};
 
 impl State {
-    /// Replaces all of them.
+    /// Replaces all settings.
     pub(super) fn put_settings(&mut self, settings: Settings) -> Outcome {
         self.settings = settings;
-        // A server that starts from a snapshot forgets what is beyond the bound: so does everybody at once.
+        // Loading a snapshot trims events to the new limit. Trim them now so that all servers have the same
+        // state.
         self.trim_events(self.settings.events_per_subject);
         Outcome::Done
     }
 
-    /// Changes those that are named. What they are already changes nothing; one that cannot be so refuses all.
+    /// Changes the listed settings. One invalid value rejects the whole command.
     pub(super) fn set_settings(
         &mut self,
         list: &[SettingChange],
         actor: &str,
         changes: &mut Changes,
     ) -> Outcome {
-        let after = match self.settings.changed(list) {
+        let after = match self.settings.with_changes(list) {
             Ok(after) => after,
-            Err(refusal) => return Outcome::Refused(refusal),
+            Err(rejection) => return Outcome::Rejected(rejection),
         };
         let before = self.settings.clone();
         self.put_settings(after);
         if before.preemption != self.settings.preemption {
-            // What waits for room may find some now.
-            changes.jobs.extend(self.waiting_jobs());
+            // Blocked jobs may now be placed by preemption.
+            changes.jobs.extend(self.blocked_jobs());
         }
         for setting in Setting::ALL {
-            let (was, is) = (setting.of(&before), setting.of(&self.settings));
-            if was != is {
-                let said = format!("setting {} was changed from {was} to {is} by {actor}", setting.name());
-                self.record(changes, Fact::info(EventKind::SettingChanged, Subject::default(), said));
+            let (old, new) = (setting.get(&before), setting.get(&self.settings));
+            if old != new {
+                let text = format!("setting {} was changed from {old} to {new} by {actor}", setting.name());
+                self.record(changes, EventDraft::info(EventKind::SettingChanged, Subject::default(), text));
             }
         }
         let changed = before != self.settings;
-        Outcome::Written { changed, version: JobVersion(0), revision: self.at() }
+        Outcome::Written { changed, version: JobVersion(0), revision: self.current_revision() }
     }
 
-    fn waiting_jobs(&self) -> Vec<JobKey> {
+    fn blocked_jobs(&self) -> Vec<JobKey> {
         let waits = self.jobs.iter().filter(|(_, job)| job.groups.values().any(|group| group.wait.is_some()));
         waits.map(|(key, _)| key.clone()).collect()
     }

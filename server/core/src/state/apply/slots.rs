@@ -1,96 +1,105 @@
 //! Records slot failures: the reschedule time, the number of attempts and the nodes to avoid.
 
 use proto::ids::{AllocId, JobKey};
-use proto::model::{AllocState, Desired, EndReason, OnExhausted, StopReason};
+use proto::model::{AllocState, Desired, ExitReason, OnExhausted, StopReason};
 use proto::time::Timestamp;
 
-use super::plans::is_current_work;
+use super::plans::is_current_spec;
 use super::statuses::failed_task;
-use crate::state::{Alloc, Slot, State};
+use crate::state::{Alloc, FailedSlot, State};
 
 impl State {
-    /// Keeps in step which allocation fills a slot, after one was lost or found.
-    pub(super) fn note_slot(&mut self, id: AllocId) {
+    /// Updates the job's slot indexes after an allocation was lost, found or terminated.
+    pub(super) fn sync_slot(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
-        record.note_slot(alloc);
-        // What was to leave may fill it again.
-        if let Some(filler) = record.filler_of(&alloc.group, alloc.index) {
-            self.note_home(filler);
+        record.sync_slot(alloc);
+        // A migrating allocation may have become the occupant again.
+        if let Some(occupant) = record.occupant_of(&alloc.group, alloc.index) {
+            self.bind_volumes(occupant);
         }
     }
 
-    /// Begins a new allocation of a slot: returns what it replaces, and how many replacements after failures that makes.
+    /// Prepares a slot for a new allocation. Returns the allocation that it replaces and the slot's
+    /// reschedule count.
     pub(super) fn begin_slot(&mut self, job: &JobKey, group: &str, index: u32) -> (Option<AllocId>, u32) {
         let Some(record) = self.jobs.get_mut(job) else { return (None, 0) };
         let state = record.groups.get_mut(group);
         let (restart, failed) =
             state.map_or((None, None), |state| (state.restarts.remove(&index), state.failed.remove(&index)));
         if let Some(restart) = restart {
-            // A person's wish begins a new series.
+            // A requested restart resets the count.
             return (Some(restart.last), 0);
         }
         if let Some(slot) = failed {
             return (Some(slot.last), slot.replacements + 1);
         }
-        // Only what moves off a drained node still fills a slot that begins.
-        let moves = if self.nodes.draining().is_empty() { None } else { record.filler_of(group, index) };
-        if let Some(moves) = moves.and_then(|id| self.allocs.get(id)) {
-            return (Some(moves.id), moves.replacements);
+        // The slot can still have an occupant only if that one is migrating off a draining node.
+        let migrating =
+            if self.nodes.draining().is_empty() { None } else { record.occupant_of(group, index) };
+        if let Some(migrating) = migrating.and_then(|id| self.allocs.get(id)) {
+            return (Some(migrating.id), migrating.replacements);
         }
         let lost = record.lost_of(group, index);
         let lost = lost.and_then(|id| self.allocs.get(id)).map(|alloc| (alloc.id, alloc.replacements));
-        // A lost node's work uses up no attempt.
+        // Replacing a lost allocation does not use an attempt.
         lost.map_or((None, 0), |(id, replacements)| (Some(id), replacements))
     }
 
-    /// Remembers how an allocation ended. Work of an older version, and work that nobody wants, leaves no trace.
+    /// Records a terminal allocation's outcome in its slot. Allocations of an old spec version or a stopped
+    /// job, and lost ones, are ignored.
     pub(super) fn end_slot(&mut self, alloc: &Alloc) {
-        if self.note_restart(alloc) {
+        if self.record_restart(alloc) {
             return;
         }
         let now = self.now;
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let version = record.current().clone();
-        if record.stopped || alloc.lost || !is_current_work(&version, &alloc.group, alloc.work) {
+        if record.stopped || alloc.lost || !is_current_spec(&version, &alloc.group, alloc.spec_version) {
             return;
         }
         let Some(group) = version.job.groups.get(alloc.group.as_ref()) else { return };
-        // What leaves has its replacement already, and needs no other however it ends.
-        let leaves = record.is_leaving(alloc);
-        let gave_up = alloc.desired == Desired::Stop(StopReason::NotMoved)
+        // A migrating allocation already has a replacement, so its failure does not need another.
+        let is_migrating = record.is_migrating(alloc);
+        let migration_abandoned = alloc.desired == Desired::Stop(StopReason::MigrationAborted)
             && record
-                .leaving_of(&alloc.group, alloc.index)
+                .migrating_from(&alloc.group, alloc.index)
                 .and_then(|id| self.allocs.get(id))
-                .is_some_and(|stays| self.nodes.is_draining(stays.node));
+                .is_some_and(|old| self.nodes.is_draining(old.node));
         let state = record.groups.entry(alloc.group.to_string()).or_default();
         match alloc.state {
-            // A service is complete where only failures are restarted: what it was meant to do is done, and not begun anew.
+            // This includes a service that restarts only on failure: after a successful exit it is not
+            // replaced.
             AllocState::Complete => {
                 state.done.insert(alloc.index);
             }
-            AllocState::Failed if leaves => {}
-            // Its fence ended it, which says nothing of the work or of the node: it begins anew at once.
+            AllocState::Failed if is_migrating => {}
+            // A stop by the fence is not a fault of the task or the node, so the slot is refilled
+            // immediately.
             AllocState::Failed if is_fenced_off(alloc) => {}
             AllocState::Failed => {
-                let hopeless = never_starts(alloc);
-                if hopeless {
+                let is_permanent = is_permanent_start_failure(alloc);
+                if is_permanent {
                     state.avoid.insert(alloc.node);
                 }
                 let ran = alloc.running_since.map_or(Default::default(), |since: Timestamp| now.since(since));
                 let replacements = if ran > group.reschedule.max_delay { 0 } else { alloc.replacements };
-                let moves = hopeless || group.restart.on_exhausted == OnExhausted::Move;
-                let left = group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
-                let due = (moves && left).then(|| now.plus(group.reschedule.delay_after(replacements)));
-                let slot = Slot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
+                let reschedules = is_permanent || group.restart.on_exhausted == OnExhausted::Move;
+                let has_attempts_left =
+                    group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
+                let due = (reschedules && has_attempts_left)
+                    .then(|| now.plus(group.reschedule.delay_after(replacements)));
+                let slot = FailedSlot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
                 state.failed.insert(alloc.index, slot);
             }
-            // It was not healthy in time: another is tried, elsewhere and not at once.
-            AllocState::Stopped if gave_up => {
+            // The replacement in a migration did not become healthy in time. Try another node after the
+            // reschedule delay.
+            AllocState::Stopped if migration_abandoned => {
                 let replacements = alloc.replacements;
-                let left = group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
-                let due = left.then(|| now.plus(group.reschedule.delay_after(replacements)));
-                let slot = Slot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
+                let has_attempts_left =
+                    group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
+                let due = has_attempts_left.then(|| now.plus(group.reschedule.delay_after(replacements)));
+                let slot = FailedSlot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
                 state.failed.insert(alloc.index, slot);
             }
             _ => {}
@@ -98,18 +107,18 @@ impl State {
     }
 }
 
-/// Failures of a start that pass: EAGAIN, ENOMEM, EBUSY, ENFILE, EMFILE, ETXTBSY, ENOSPC, EIO, EINTR, EDQUOT.
-const PASSING: [i32; 10] = [11, 12, 16, 23, 24, 26, 28, 5, 4, 122];
+/// Transient start errors: EAGAIN, ENOMEM, EBUSY, ENFILE, EMFILE, ETXTBSY, ENOSPC, EIO, EINTR, EDQUOT.
+const TRANSIENT_ERRNOS: [i32; 10] = [11, 12, 16, 23, 24, 26, 28, 5, 4, 122];
 
-/// Returns whether an allocation was ended because its node could not reach the servers in time.
+/// Returns whether the allocation was stopped because its node could not reach the servers in time.
 fn is_fenced_off(alloc: &Alloc) -> bool {
-    failed_task(alloc).is_some_and(|(_, end)| end.reason == EndReason::Lease)
+    failed_task(alloc).is_some_and(|(_, exit)| exit.reason == ExitReason::Lease)
 }
 
-/// Returns whether an allocation failed in a way that its node cannot mend.
-fn never_starts(alloc: &Alloc) -> bool {
-    failed_task(alloc).is_some_and(|(_, end)| match end.reason {
-        EndReason::StartFailed { errno, .. } => !PASSING.contains(&errno),
+/// Returns whether a task failed to start with a permanent error.
+fn is_permanent_start_failure(alloc: &Alloc) -> bool {
+    failed_task(alloc).is_some_and(|(_, exit)| match exit.reason {
+        ExitReason::StartFailed { errno, .. } => !TRANSIENT_ERRNOS.contains(&errno),
         _ => false,
     })
 }

@@ -3,47 +3,44 @@
 use std::io;
 
 use super::FORMAT;
-use crate::state::BadRecord;
+use crate::state::RecordError;
 
-/// Why a snapshot cannot be used.
+/// The reason why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Something else.
-    #[error("it is no snapshot of minijob")]
-    Foreign,
+    /// The file does not start with the magic bytes.
+    #[error("the file is not a minijob snapshot")]
+    NotABackup,
     /// Written by a later release.
     #[error(
-        "it was written by a newer minijob: format {found}, this one reads up to {FORMAT}; use the minijob that wrote it, or a newer one"
+        "the file was written by a newer minijob: it has format {found}, but this version reads up to {FORMAT}; upgrade minijob"
     )]
-    Newer {
-        /// The format it names.
-        found: u32,
-    },
-    /// Not what was written.
-    #[error("it is damaged: {0}")]
-    Damaged(String),
-    /// The bytes are what was written, and not understood.
-    #[error("its content is not understood: {0}")]
-    Content(#[source] BadRecord),
-    /// It cannot be read at all.
-    #[error("it cannot be read")]
+    Newer { found: u32 },
+    /// The file is truncated or has been modified.
+    #[error("the file is corrupt: {0}")]
+    Corrupt(String),
+    /// The checksums match, but the content cannot be decoded.
+    #[error("cannot decode the content: {0}")]
+    Content(#[source] RecordError),
+    /// Reading the file failed.
+    #[error("cannot read the file")]
     Io(#[source] io::Error),
 }
 
 impl Error {
-    /// Tells damage from what keeps it from being read.
-    pub(super) fn of_io(error: io::Error) -> Self {
+    /// Converts an I/O error. `InvalidData` means that the file is corrupt.
+    pub(super) fn from_io(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::InvalidData => Self::Damaged(error.to_string()),
+            io::ErrorKind::InvalidData => Self::Corrupt(error.to_string()),
             _ => Self::Io(error),
         }
     }
 }
 
-impl From<BadRecord> for Error {
-    fn from(error: BadRecord) -> Self {
+impl From<RecordError> for Error {
+    fn from(error: RecordError) -> Self {
         match error {
-            BadRecord::Io(error) => Self::of_io(error),
+            RecordError::Io(error) => Self::from_io(error),
             error => Self::Content(error),
         }
     }

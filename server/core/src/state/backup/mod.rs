@@ -17,53 +17,52 @@ mod error;
 mod reader;
 mod writer;
 
-/// When the next scheduled one is due, and which are no longer kept.
+/// Timing and retention of scheduled backups.
 pub mod schedule;
 
 pub use error::Error;
 pub use reader::{Backup, read};
 pub use writer::write;
 
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 
 use crate::state::State;
 
-/// The format written, and the newest that is read.
+/// The format version that is written, and the highest that can be read.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"mjKEPT\r\n";
 const HEADER_BYTES: usize = 20;
 
-/// What a snapshot says about itself before its content.
+/// The metadata in the header of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// Which life of which cluster.
-    pub incarnation: Incarnation,
-    /// Commands that are in it.
+    /// The cluster epoch of the saved state.
+    pub incarnation: ClusterEpoch,
+    /// The revision of the saved state.
     pub revision: Revision,
-    /// When it was taken, by the clock of the server.
-    pub taken: Timestamp,
-    /// The minijob that wrote it.
+    /// When the backup was taken, by the server's clock.
+    pub taken_at: Timestamp,
+    /// The minijob version that wrote the backup.
     pub version: String,
-    /// The version of the state in it.
+    /// The cluster version of the saved state.
     pub state_version: u32,
-    /// How many jobs, stopped ones too.
+    /// The number of jobs, including stopped ones.
     pub jobs: u64,
-    /// How many nodes.
     pub nodes: u64,
-    /// How many allocations, ended ones too.
+    /// The number of allocations, including terminal ones.
     pub allocs: u64,
 }
 
 impl Meta {
-    /// Describes a state that is written now.
+    /// Returns the metadata for a backup of `state`.
     #[must_use]
-    pub fn of(state: &State, taken: Timestamp) -> Self {
+    pub fn new(state: &State, taken_at: Timestamp) -> Self {
         Self {
-            incarnation: state.incarnation.unwrap_or(Incarnation(0)),
+            incarnation: state.cluster_epoch.unwrap_or(ClusterEpoch(0)),
             revision: state.revision,
-            taken,
+            taken_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             state_version: state.cluster_version,
             jobs: state.jobs.len() as u64,

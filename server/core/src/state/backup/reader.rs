@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use prost::Message as _;
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 use proto::wire::v1;
 
@@ -11,66 +11,65 @@ use super::{Error, FORMAT, HEADER_BYTES, MAGIC, Meta, checksum};
 use crate::blocks::{self, le_u32, read_exact};
 use crate::state::{State, read_snapshot};
 
-/// No meta data is larger; a damaged length must not take memory.
+/// The maximum size of the metadata, so that a corrupt length cannot cause a huge allocation.
 const META_BYTES_MAX: u32 = 64 << 10;
 
-/// A snapshot that is whole.
+/// A fully read and verified backup.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// What it says about itself.
     pub meta: Meta,
-    /// The bytes of the state in it.
+    /// The size of the serialized state in bytes.
     pub content_bytes: u64,
-    /// The state.
     pub state: State,
 }
 
-/// Reads a snapshot to its end. What it returns is whole: no byte missing, none changed, nothing behind it.
+/// Reads a backup to its end and verifies that it is complete, unmodified and has no trailing data.
 ///
 /// # Errors
-/// [`Error`] says what is wrong with it.
+/// Returns an [`Error`] if reading fails, or if the input is not a backup, is too new, is corrupt or cannot
+/// be decoded.
 pub fn read<R: Read>(mut from: R) -> Result<Backup, Error> {
     let meta = read_meta(&mut from)?;
     let mut content = blocks::Reader::new(from);
     let state = read_snapshot(&mut content)?;
-    // The state says itself where it ends; the block that is the end comes behind that.
-    if content.read(&mut [0]).map_err(Error::of_io)? != 0 {
-        return Err(Error::Damaged("something follows the state".to_owned()));
+    // The serialized state is self-delimiting. Read once more to verify the end block that follows it.
+    if content.read(&mut [0]).map_err(Error::from_io)? != 0 {
+        return Err(Error::Corrupt("unexpected data after the state".to_owned()));
     }
-    if state.revision != meta.revision || state.incarnation.unwrap_or(Incarnation(0)) != meta.incarnation {
-        return Err(Error::Damaged("it holds another state than its header says".to_owned()));
+    if state.revision != meta.revision || state.cluster_epoch.unwrap_or(ClusterEpoch(0)) != meta.incarnation {
+        return Err(Error::Corrupt("the state does not match the header".to_owned()));
     }
     Ok(Backup { meta, content_bytes: content.content_bytes(), state })
 }
 
 fn read_meta(from: &mut impl Read) -> Result<Meta, Error> {
     let mut header = [0; HEADER_BYTES];
-    // Something short that is no snapshot, and a snapshot that was cut off in its first bytes, are told from each other where they can be.
-    read_exact(from, &mut header[..8]).map_err(Error::Io)?.ok_or(Error::Foreign)?;
+    // Read the magic bytes separately, to distinguish a short unrelated file from a truncated backup.
+    read_exact(from, &mut header[..8]).map_err(Error::Io)?.ok_or(Error::NotABackup)?;
     if &header[..8] != MAGIC {
-        return Err(Error::Foreign);
+        return Err(Error::NotABackup);
     }
-    let cut = || Error::Damaged("it ends inside its header".to_owned());
-    read_exact(from, &mut header[8..]).map_err(Error::Io)?.ok_or_else(cut)?;
+    let truncated = || Error::Corrupt("the header is truncated".to_owned());
+    read_exact(from, &mut header[8..]).map_err(Error::Io)?.ok_or_else(truncated)?;
     let found = le_u32(&header, 8);
     if found > FORMAT {
         return Err(Error::Newer { found });
     }
     let length = le_u32(&header, 12);
     if length > META_BYTES_MAX {
-        return Err(Error::Damaged("its header has an impossible length".to_owned()));
+        return Err(Error::Corrupt("the header length is invalid".to_owned()));
     }
     let mut meta = vec![0; length as usize];
-    read_exact(from, &mut meta).map_err(Error::Io)?.ok_or_else(cut)?;
+    read_exact(from, &mut meta).map_err(Error::Io)?.ok_or_else(truncated)?;
     if checksum(&header, &meta) != le_u32(&header, 16) {
-        return Err(Error::Damaged("the checksum of its header does not match".to_owned()));
+        return Err(Error::Corrupt("the header checksum does not match".to_owned()));
     }
-    let meta = v1::ArchiveMeta::decode(meta.as_slice())
-        .map_err(|error| Error::Damaged(format!("its header makes no sense: {error}")))?;
+    let meta = v1::BackupMeta::decode(meta.as_slice())
+        .map_err(|error| Error::Corrupt(format!("cannot decode the header: {error}")))?;
     Ok(Meta {
-        incarnation: Incarnation(meta.incarnation),
+        incarnation: ClusterEpoch(meta.cluster_epoch),
         revision: Revision(meta.revision),
-        taken: Timestamp(meta.taken_ms),
+        taken_at: Timestamp(meta.taken_ms),
         version: meta.version,
         state_version: meta.state_version,
         jobs: meta.jobs,

@@ -2,51 +2,51 @@
 
 use std::time::Duration;
 
-use proto::ids::{Incarnation, Revision};
+use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 
 use super::Meta;
 
-/// How often, and how many are kept.
+/// The interval and retention of scheduled backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// From one to the next.
+    /// The time between two backups.
     pub every: Duration,
-    /// How many of this life of the cluster stay; at least one.
+    /// The number of backups of the current cluster epoch to keep. At least one is always kept.
     pub keep: usize,
 }
 
-/// What to do with a directory.
+/// The actions to take on a backup directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
-    /// How long until the next one is due; zero: it is.
+pub struct BackupActions {
+    /// The time until the next backup is due. Zero means now.
     pub wait: Duration,
-    /// Files that go.
+    /// The files to delete.
     pub remove: Vec<String>,
 }
 
 const PREFIX: &str = "minijob-";
 const SUFFIX: &str = ".snapshot";
 
-/// What a file's name says.
+/// The fields that are encoded in a backup's file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Named {
-    taken: Timestamp,
+struct BackupName {
+    taken_at: Timestamp,
     revision: Revision,
-    incarnation: Incarnation,
+    cluster_epoch: ClusterEpoch,
 }
 
-/// Names the file of a snapshot: `minijob-<cluster>-20261121T093000125Z-<revision>.snapshot`.
+/// Returns the file name for a backup: `minijob-<cluster>-20261121T093000125Z-<revision>.snapshot`.
 #[must_use]
 pub fn file_name(meta: &Meta) -> String {
-    let time: String = meta.taken.to_string().chars().filter(|letter| !"-:.".contains(*letter)).collect();
+    let time: String = meta.taken_at.to_string().chars().filter(|letter| !"-:.".contains(*letter)).collect();
     format!("{PREFIX}{}-{time}-{}{SUFFIX}", meta.incarnation, meta.revision.0)
 }
 
-/// Reads such a name; none for any other file.
-fn read_name(name: &str) -> Option<Named> {
+/// Parses a backup's file name. Returns `None` for any other name.
+fn parse_file_name(name: &str) -> Option<BackupName> {
     let mut parts = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split('-');
-    let (incarnation, time, revision) = (parts.next()?, parts.next()?, parts.next()?);
+    let (cluster_epoch, time, revision) = (parts.next()?, parts.next()?, parts.next()?);
     if parts.next().is_some() || !time.is_ascii() || time.len() != "20261121T093000125Z".len() {
         return None;
     }
@@ -61,26 +61,26 @@ fn read_name(name: &str) -> Option<Named> {
         &clock[4..6],
         &clock[6..]
     );
-    let (taken, revision) = (time.parse().ok()?, Revision(revision.parse().ok()?));
-    let named = Named { taken, revision, incarnation: incarnation.parse().ok()? };
-    Some(named)
+    let (taken_at, revision) = (time.parse().ok()?, Revision(revision.parse().ok()?));
+    let parsed = BackupName { taken_at, revision, cluster_epoch: cluster_epoch.parse().ok()? };
+    Some(parsed)
 }
 
 impl Schedule {
-    /// Decides what to do with a directory that holds these files. Files of another life of the cluster, of another cluster, and those
-    /// that people put there under other names are never named.
+    /// Decides when the next backup is due and which of `files` to delete. Backups of other cluster epochs
+    /// and files with other names are ignored.
     #[must_use]
-    pub fn decide(self, files: &[String], incarnation: Incarnation, now: Timestamp) -> Step {
-        let mut own: Vec<(Named, &String)> =
-            files.iter().filter_map(|file| read_name(file).map(|named| (named, file))).collect();
-        own.retain(|(named, _)| named.incarnation == incarnation);
+    pub fn decide(self, files: &[String], cluster_epoch: ClusterEpoch, now: Timestamp) -> BackupActions {
+        let mut own: Vec<(BackupName, &String)> =
+            files.iter().filter_map(|file| parse_file_name(file).map(|parsed| (parsed, file))).collect();
+        own.retain(|(parsed, _)| parsed.cluster_epoch == cluster_epoch);
         own.sort();
-        // One from the future was named by a clock that was wrong: it must not hold up the next one until then.
-        let last = own.iter().rev().map(|(named, _)| named.taken).find(|taken| *taken <= now);
+        // A timestamp in the future comes from a wrong clock and must not delay the next backup.
+        let last = own.iter().rev().map(|(parsed, _)| parsed.taken_at).find(|taken| *taken <= now);
         let wait = last.map_or(Duration::ZERO, |last| self.every.saturating_sub(now.since(last)));
-        let beyond = own.len().saturating_sub(self.keep.max(1));
-        let remove = own.into_iter().take(beyond).map(|(_, file)| file.clone()).collect();
-        Step { wait, remove }
+        let excess = own.len().saturating_sub(self.keep.max(1));
+        let remove = own.into_iter().take(excess).map(|(_, file)| file.clone()).collect();
+        BackupActions { wait, remove }
     }
 }
 
@@ -91,11 +91,11 @@ mod tests {
     const HOUR: u64 = 3_600_000;
     const BEGIN: u64 = 1_700_000_000_125;
 
-    fn meta(incarnation: u64, hours: u64) -> Meta {
+    fn meta(cluster_epoch: u64, hours: u64) -> Meta {
         Meta {
-            incarnation: Incarnation(incarnation),
+            incarnation: ClusterEpoch(cluster_epoch),
             revision: Revision(100 + hours),
-            taken: Timestamp(BEGIN + hours * HOUR),
+            taken_at: Timestamp(BEGIN + hours * HOUR),
             version: "0.1.0".into(),
             state_version: 1,
             jobs: 0,
@@ -109,20 +109,20 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_which_cluster_when_and_what_and_sorts_by_time() {
+    fn file_name_round_trips_and_sorts_by_time() {
         let name = file_name(&meta(5, 0));
-        let incarnation = Incarnation(5);
-        assert_eq!(name, format!("minijob-{incarnation}-20231114T221320125Z-100.snapshot"));
-        let read = read_name(&name).unwrap();
+        let cluster_epoch = ClusterEpoch(5);
+        assert_eq!(name, format!("minijob-{cluster_epoch}-20231114T221320125Z-100.snapshot"));
+        let read = parse_file_name(&name).unwrap();
         assert_eq!(
-            (read.taken, read.revision, read.incarnation),
-            (Timestamp(BEGIN), Revision(100), incarnation)
+            (read.taken_at, read.revision, read.cluster_epoch),
+            (Timestamp(BEGIN), Revision(100), cluster_epoch)
         );
         assert!(name < file_name(&meta(5, 1)));
     }
 
     #[test]
-    fn what_has_another_name_is_nobody_s_business() {
+    fn unrelated_file_names_are_ignored() {
         let name = file_name(&meta(5, 0));
         for other in [
             "before-the-upgrade.snapshot",
@@ -134,34 +134,42 @@ mod tests {
             &name.replace("1114T", "1399T"),
             &name.replace("20231114", "2023é14"),
         ] {
-            assert_eq!(read_name(other), None, "{other}");
+            assert_eq!(parse_file_name(other), None, "{other}");
         }
     }
 
     #[test]
-    fn the_next_is_due_when_the_newest_is_that_old() {
+    fn next_backup_is_due_one_interval_after_the_newest() {
         let now = Timestamp(BEGIN + 10 * HOUR);
-        let wait = |files: &[String]| hourly(9).decide(files, Incarnation(5), now).wait;
+        let wait = |files: &[String]| hourly(9).decide(files, ClusterEpoch(5), now).wait;
         assert_eq!(wait(&[]), Duration::ZERO);
         assert_eq!(wait(&[file_name(&meta(5, 9))]), Duration::ZERO);
         assert_eq!(wait(&[file_name(&meta(5, 10)), file_name(&meta(5, 9))]), Duration::from_millis(HOUR));
-        assert_eq!(wait(&[file_name(&meta(6, 10))]), Duration::ZERO, "another life's says nothing");
-        assert_eq!(wait(&[file_name(&meta(5, 99))]), Duration::ZERO, "nor does one from the future");
+        assert_eq!(
+            wait(&[file_name(&meta(6, 10))]),
+            Duration::ZERO,
+            "a backup of another cluster epoch is ignored"
+        );
+        assert_eq!(
+            wait(&[file_name(&meta(5, 99))]),
+            Duration::ZERO,
+            "a backup dated in the future is ignored"
+        );
     }
 
     #[test]
-    fn the_oldest_go_and_nothing_that_is_not_of_this_life() {
+    fn only_oldest_backups_of_this_epoch_are_removed() {
         let own: Vec<String> = (0..5).map(|hours| file_name(&meta(5, hours))).collect();
         let others = vec![file_name(&meta(6, 0)), "kept.snapshot".to_owned(), "minijob-notes".to_owned()];
         let mut files = [own.clone(), others].concat();
         files.reverse();
         let now = Timestamp(BEGIN + 5 * HOUR);
-        assert_eq!(hourly(3).decide(&files, Incarnation(5), now).remove, own[..2]);
+        assert_eq!(hourly(3).decide(&files, ClusterEpoch(5), now).remove, own[..2]);
         assert_eq!(
-            hourly(0).decide(&files, Incarnation(5), now).remove,
+            hourly(0).decide(&files, ClusterEpoch(5), now).remove,
             own[..4],
-            "one stays whatever is said"
+            "at least one backup is always kept"
         );
-        assert!(hourly(5).decide(&files, Incarnation(5), now).remove.is_empty());
+        assert!(hourly(5).decide(&files, ClusterEpoch(5), now).remove.is_empty());
     }
 }

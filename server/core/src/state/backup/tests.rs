@@ -15,52 +15,54 @@ fn state() -> State {
 }
 
 fn written(state: &State) -> Vec<u8> {
-    write(state, &Meta::of(state, Timestamp(1_700_000_000_000)), Vec::new()).unwrap()
+    write(state, &Meta::new(state, Timestamp(1_700_000_000_000)), Vec::new()).unwrap()
 }
 
 #[test]
-fn a_state_comes_back_byte_by_byte_with_what_was_said_about_it() {
+fn state_and_metadata_round_trip() {
     let state = state();
-    let archive = read(written(&state).as_slice()).unwrap();
-    assert_eq!(archive.meta, Meta::of(&state, Timestamp(1_700_000_000_000)));
-    assert_eq!((archive.meta.jobs, archive.meta.nodes, archive.meta.allocs), (1, 2, 3));
+    let backup = read(written(&state).as_slice()).unwrap();
+    assert_eq!(backup.meta, Meta::new(&state, Timestamp(1_700_000_000_000)));
+    assert_eq!((backup.meta.jobs, backup.meta.nodes, backup.meta.allocs), (1, 2, 3));
     let bytes = |state: &State| {
         let mut bytes = Vec::new();
         write_snapshot(state, &mut bytes).unwrap();
         bytes
     };
-    assert_eq!(bytes(&archive.state), bytes(&state));
-    assert_eq!(archive.content_bytes, bytes(&state).len() as u64);
-    assert_eq!(archive.state.check(), vec![]);
+    assert_eq!(bytes(&backup.state), bytes(&state));
+    assert_eq!(backup.content_bytes, bytes(&state).len() as u64);
+    assert_eq!(backup.state.check(), vec![]);
 }
 
 #[test]
-fn every_cut_and_every_addition_is_an_error() {
+fn truncation_and_trailing_data_are_errors() {
     let whole = written(&state());
     for cut in 0..whole.len() {
         assert!(read(&whole[..cut]).is_err(), "cut to {cut} of {} bytes", whole.len());
     }
     for added in [&b"\0"[..], b"\n", b"mjKEPT\r\n"] {
-        assert!(matches!(read([&whole, added].concat().as_slice()), Err(Error::Damaged(_))));
+        assert!(matches!(read([&whole, added].concat().as_slice()), Err(Error::Corrupt(_))));
     }
     assert!(read([whole.clone(), whole].concat().as_slice()).is_err());
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn errors_describe_the_problem() {
     let whole = written(&state());
-    let said = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
-    assert_eq!(said(b"name: web\n"), "it is no snapshot of minijob");
-    assert_eq!(said(b""), "it is no snapshot of minijob");
+    let message = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
+    assert_eq!(message(b"name: web\n"), "the file is not a minijob snapshot");
+    assert_eq!(message(b""), "the file is not a minijob snapshot");
     let mut newer = whole.clone();
     newer[8] = 9;
-    assert!(said(&newer).starts_with("it was written by a newer minijob: format 9, this one reads up to 1"));
+    assert!(message(&newer).starts_with(
+        "the file was written by a newer minijob: it has format 9, but this version reads up to 1"
+    ));
     let mut damaged = whole.clone();
     let middle = whole.len() / 2;
     damaged[middle] ^= 1;
-    assert_eq!(said(&damaged), "it is damaged: a checksum does not match, at block 0");
-    assert_eq!(said(&whole[..whole.len() - 1]), "it is damaged: it ends early, at block 1");
-    assert_eq!(said(&whole[..15]), "it is damaged: it ends inside its header");
+    assert_eq!(message(&damaged), "the file is corrupt: checksum mismatch at block 0");
+    assert_eq!(message(&whole[..whole.len() - 1]), "the file is corrupt: unexpected end of file at block 1");
+    assert_eq!(message(&whole[..15]), "the file is corrupt: the header is truncated");
 }
 
 proptest! {

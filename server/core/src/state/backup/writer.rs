@@ -9,12 +9,12 @@ use super::{FORMAT, HEADER_BYTES, MAGIC, Meta, checksum};
 use crate::blocks;
 use crate::state::{State, write_snapshot};
 
-/// Writes a state with what is said about it, from the first byte to the last.
+/// Writes a complete backup of `state` and returns the writer.
 ///
 /// # Errors
-/// Those of where it is written.
+/// Returns any error from `out`.
 pub fn write<W: Write>(state: &State, meta: &Meta, mut out: W) -> io::Result<W> {
-    // What is only on its way into a state is none of it.
+    // A staged restore upload is not part of a backup.
     let state = State { staging: None, ..state.clone() };
     let meta = encode(meta);
     out.write_all(&header(&meta))?;
@@ -25,10 +25,10 @@ pub fn write<W: Write>(state: &State, meta: &Meta, mut out: W) -> io::Result<W> 
 }
 
 fn encode(meta: &Meta) -> Vec<u8> {
-    v1::ArchiveMeta {
-        incarnation: meta.incarnation.0,
+    v1::BackupMeta {
+        cluster_epoch: meta.incarnation.0,
         revision: meta.revision.0,
-        taken_ms: meta.taken.0,
+        taken_ms: meta.taken_at.0,
         version: meta.version.clone(),
         state_version: meta.state_version,
         jobs: meta.jobs,

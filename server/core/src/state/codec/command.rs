@@ -9,7 +9,7 @@ use proto::ids::RequestId;
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{BadRecord, check_version};
+use super::{RecordError, check_version};
 use crate::state::{Command, Kind, MAX_CLUSTER_VERSION};
 
 /// Limits the recursion of the decoder. The deepest command, a plan, has eight levels.
@@ -33,14 +33,14 @@ fn append(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
 /// Decodes a command from the log.
 ///
 /// # Errors
-/// [`BadRecord`] if the bytes are not a command that this binary supports. The server must then stop, because
-/// skipping the command would make its state differ from that of its peers.
-pub fn decode_command(bytes: &[u8]) -> Result<Command, BadRecord> {
+/// Returns [`RecordError`] if the bytes are not a command that this binary supports. The server must then
+/// stop, because skipping the command would make its state differ from that of its peers.
+pub fn decode_command(bytes: &[u8]) -> Result<Command, RecordError> {
     decode_command_up_to(bytes, MAX_CLUSTER_VERSION)
 }
 
 /// Decodes a command as a binary would whose maximum cluster version is `supported`.
-pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Command, BadRecord> {
+pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Command, RecordError> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(MAX_DEPTH);
     let (now, request, actor) = Deserialize::deserialize(&mut reader)?;
@@ -51,17 +51,17 @@ pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Comma
     Ok(Command { now: Timestamp(now), request: RequestId(request), actor, kind })
 }
 
-/// Hashes what the client asked for, to detect a request id that is reused for another write. Returns 0 for a
+/// Hashes the client's request, to detect a request id that is reused for another write. Returns 0 for a
 /// command without a request id.
 #[must_use]
 pub fn body_hash(command: &Command) -> u64 {
-    if command.request.is_none() { 0 } else { fnv1a(&append(Vec::new(), &*command.kind.as_asked())) }
+    if command.request.is_none() { 0 } else { fnv1a(&append(Vec::new(), &*command.kind.without_digests())) }
 }
 
 /// Like [`body_hash`] for a command that was decoded from `bytes`, usually without encoding it again.
 #[must_use]
 pub fn body_hash_of(command: &Command, bytes: &[u8]) -> u64 {
-    if !command.request.is_none() && matches!(command.kind.as_asked(), Cow::Borrowed(_)) {
+    if !command.request.is_none() && matches!(command.kind.without_digests(), Cow::Borrowed(_)) {
         return fnv1a(bytes.get(header(command).len()..).unwrap_or_default());
     }
     body_hash(command)

@@ -17,7 +17,7 @@ pub(super) fn to_wire(interval: &HealthInterval) -> v1::HealthInterval {
     v1::HealthInterval {
         health: health.into(),
         since_ms: interval.since.0,
-        why: interval.why.clone(),
+        message: interval.message.clone(),
         times: interval.times,
         breaks_ms: interval.breaks_ms,
     }
@@ -37,7 +37,7 @@ pub(super) fn from_wire(interval: v1::HealthInterval) -> Result<HealthInterval, 
     Ok(HealthInterval {
         health,
         since: Timestamp(interval.since_ms),
-        why: interval.why,
+        message: interval.message,
         times: interval.times,
         breaks_ms: interval.breaks_ms,
     })

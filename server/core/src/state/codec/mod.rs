@@ -16,52 +16,52 @@ pub use snapshot::{read_snapshot, write_snapshot};
 
 use proto::wire::BadMessage;
 
-/// Bytes that are no command or no snapshot.
+/// An error from decoding a command or a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum BadRecord {
-    /// Not protobuf, or cut off.
-    #[error("the bytes are not a record")]
-    Decode(#[source] prost::DecodeError),
+pub enum RecordError {
+    /// The bytes are not valid protobuf.
+    #[error("cannot decode a record")]
+    Protobuf(#[source] prost::DecodeError),
     /// Not a command that this binary supports.
-    #[error("the bytes are not a known command")]
+    #[error("cannot decode a command")]
     Command(#[from] rmp_serde::decode::Error),
-    /// Protobuf that makes no sense.
-    #[error("a record makes no sense")]
+    /// The protobuf message has a missing or invalid field.
+    #[error("a record has an invalid field")]
     Message(#[source] BadMessage),
-    /// Written by a newer version.
-    #[error("written by a newer minijob: state version {found}, this binary reads up to {known}")]
+    /// The data needs a cluster version that this binary does not support.
+    #[error("written by a newer minijob: state version {found}, this binary reads up to {supported}")]
     Newer {
-        /// The version found.
+        /// The cluster version of the data.
         found: u32,
-        /// The newest version known.
-        known: u32,
+        /// The highest supported cluster version.
+        supported: u32,
     },
-    /// The bytes end before the last record, or go on after it.
-    #[error("the snapshot is cut off or has bytes behind its end: {records} records were read")]
-    Cut {
-        /// Records read.
+    /// The snapshot is truncated, or its record length or record count is invalid.
+    #[error("the snapshot is truncated or corrupt after {records} records")]
+    Truncated {
+        /// The number of records read before the error.
         records: u64,
     },
     /// The reader failed.
-    #[error("the snapshot could not be read")]
+    #[error("cannot read the snapshot")]
     Io(#[source] std::io::Error),
 }
 
-impl From<prost::DecodeError> for BadRecord {
+impl From<prost::DecodeError> for RecordError {
     fn from(error: prost::DecodeError) -> Self {
-        Self::Decode(error)
+        Self::Protobuf(error)
     }
 }
 
-impl From<BadMessage> for BadRecord {
+impl From<BadMessage> for RecordError {
     fn from(error: BadMessage) -> Self {
         Self::Message(error)
     }
 }
 
-/// Writes what many parts read and nobody counts the bytes of as the document that people see.
-fn json_of(value: &impl serde::Serialize) -> bytes::Bytes {
-    // Only a map with keys that are no texts could fail, and none has any.
+/// Encodes a value as JSON. Used for alerting data, where the encoded size does not matter.
+fn to_json(value: &impl serde::Serialize) -> bytes::Bytes {
+    // Serialization fails only for maps with non-string keys, and these types have none.
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
@@ -70,12 +70,12 @@ fn from_json<T: serde::de::DeserializeOwned>(json: &[u8], field: &'static str) -
 }
 
 /// Rejects a cluster version that the reader does not support.
-const fn check_version(found: u32, supported: u32) -> Result<(), BadRecord> {
-    if found > supported { Err(BadRecord::Newer { found, known: supported }) } else { Ok(()) }
+const fn check_version(found: u32, supported: u32) -> Result<(), RecordError> {
+    if found > supported { Err(RecordError::Newer { found, supported }) } else { Ok(()) }
 }
 
-/// Returns the value, or says which field lacks one.
-fn need<T>(value: Option<T>, field: &'static str) -> Result<T, BadMessage> {
+/// Returns the value, or an error that names the missing field.
+fn require<T>(value: Option<T>, field: &'static str) -> Result<T, BadMessage> {
     value.ok_or(BadMessage { field })
 }
 

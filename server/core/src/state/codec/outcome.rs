@@ -5,43 +5,46 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::{JobVersion, Revision};
 use proto::wire::v1;
 
-use super::{BadRecord, need};
-use crate::state::{Outcome, Refusal};
+use super::{RecordError, require};
+use crate::state::{Outcome, Rejection};
 
-/// Writes the outcome of a named write. Outcomes that only the servers' own commands have are kept as "done".
+/// Encodes an outcome for the idempotency cache. Outcomes that only internal commands produce are stored as
+/// `Done`.
 #[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     use v1::write_result::Kind;
     let kind = match outcome {
-        Outcome::Written { changed, version, revision } => {
-            Some(Kind::Written(v1::Written { changed: *changed, version: version.0, revision: revision.0 }))
-        }
-        Outcome::Refused(refusal) => Some(Kind::Refusal(v1::Refusal {
-            kind: refusal.kind.word().to_owned(),
-            message: refusal.message.clone(),
-            hint: refusal.hint.clone(),
+        Outcome::Written { changed, version, revision } => Some(Kind::Success(v1::WriteSuccess {
+            changed: *changed,
+            version: version.0,
+            revision: revision.0,
+        })),
+        Outcome::Rejected(rejection) => Some(Kind::Error(v1::WriteError {
+            kind: rejection.kind.as_str().to_owned(),
+            message: rejection.message.clone(),
+            hint: rejection.hint.clone(),
         })),
         _ => None,
     };
     v1::WriteResult { kind }.encode_to_vec()
 }
 
-/// Reads the outcome of a named write.
+/// Decodes a cached outcome.
 ///
 /// # Errors
-/// [`BadRecord`] when the bytes are no outcome.
-pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, BadRecord> {
+/// Returns [`RecordError`] if the bytes are not a valid outcome.
+pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, RecordError> {
     use v1::write_result::Kind;
     Ok(match v1::WriteResult::decode(bytes)?.kind {
-        Some(Kind::Written(written)) => Outcome::Written {
+        Some(Kind::Success(written)) => Outcome::Written {
             changed: written.changed,
             version: JobVersion(written.version),
             revision: Revision(written.revision),
         },
-        Some(Kind::Refusal(refusal)) => Outcome::Refused(Refusal {
-            kind: need(ErrorKind::from_word(&refusal.kind), "kind")?,
-            message: refusal.message,
-            hint: refusal.hint,
+        Some(Kind::Error(rejection)) => Outcome::Rejected(Rejection {
+            kind: require(ErrorKind::from_name(&rejection.kind), "kind")?,
+            message: rejection.message,
+            hint: rejection.hint,
         }),
         None => Outcome::Done,
     })

@@ -9,13 +9,13 @@ use proto::model::{
     AllocStatus, Desired, Eligibility, Event, EventKind, Liveness, Resources, Severity, Subject, SubjectJob,
 };
 use proto::time::{Timestamp, millis};
-use proto::wire::{BadMessage, agent, job, neighbour, status, v1};
+use proto::wire::{BadMessage, agent, job, monitored, status, v1};
 
 use super::stops::{stop_from_wire, stop_to_wire};
-use super::{health, need};
+use super::{health, require};
 use crate::state::{
-    Alloc, DecidingScore, Drain, GroupState, JobRecord, NodeRecord, PlaceReason, Restarting, RunnerUp, Slot,
-    VersionRecord, Wait,
+    Alloc, DecidingScore, Drain, FailedSlot, GroupState, JobRecord, NodeRecord, PlaceReason, Restarting,
+    RunnerUp, VersionRecord, Wait,
 };
 
 pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
@@ -26,7 +26,11 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
         actor: version.actor.clone(),
         message: version.message.clone(),
         revision: version.revision.0,
-        work: version.work.iter().map(|(name, work)| (name.clone(), work.0)).collect(),
+        spec_versions: version
+            .spec_version
+            .iter()
+            .map(|(name, spec_version)| (name.clone(), spec_version.0))
+            .collect(),
         at_once: version.at_once,
     };
     v1::JobRecord {
@@ -39,32 +43,36 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
         modified_revision: record.modified.0,
         versions: record.versions.iter().map(version).collect(),
         groups: record.groups.iter().map(|(name, group)| (name.clone(), group_to_wire(group))).collect(),
-        completion_announced: record.completion_announced,
-        homes: record.homes.iter().map(home_to_wire).collect(),
+        completion_announced: record.completion_recorded,
+        volume_bindings: record.volume_bindings.iter().map(volume_binding_to_wire).collect(),
         health: record.health.iter().map(health::to_wire).collect(),
     }
 }
 
-fn home_to_wire((group, index, node): (&str, u32, NodeId)) -> v1::HomeRecord {
-    v1::HomeRecord { group: group.to_owned(), index, node: node.0 }
+fn volume_binding_to_wire((group, index, node): (&str, u32, NodeId)) -> v1::VolumeBindingRecord {
+    v1::VolumeBindingRecord { group: group.to_owned(), index, node: node.0 }
 }
 
-/// Reads a job; which allocations it has follows from theirs, and its events come by themselves.
+/// Decodes a job. Its allocation indexes and events are filled in from later records.
 pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessage> {
     let version = |version: v1::JobVersionRecord| {
         Ok(Arc::new(VersionRecord {
             version: JobVersion(version.version),
-            job: Arc::new(job::from_wire(need(version.job, "job")?)?),
+            job: Arc::new(job::from_wire(require(version.job, "job")?)?),
             at: Timestamp(version.at_ms),
             actor: version.actor,
             message: version.message,
             revision: Revision(version.revision),
-            work: version.work.into_iter().map(|(name, work)| (name, JobVersion(work))).collect(),
+            spec_version: version
+                .spec_versions
+                .into_iter()
+                .map(|(name, spec_version)| (name, JobVersion(spec_version)))
+                .collect(),
             at_once: version.at_once,
         }))
     };
     let versions: Vec<_> = record.versions.into_iter().map(version).collect::<Result<_, BadMessage>>()?;
-    need((!versions.is_empty()).then_some(()), "versions")?;
+    require((!versions.is_empty()).then_some(()), "versions")?;
     let health: Vec<_> = record.health.into_iter().map(health::from_wire).collect::<Result<_, _>>()?;
     Ok(JobRecord {
         key: Arc::new(JobKey::new(record.namespace, record.name)),
@@ -75,107 +83,126 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
         modified: Revision(record.modified_revision),
         versions,
         live: Default::default(),
-        ended: Default::default(),
+        terminal: Default::default(),
         filled: Default::default(),
-        leaving: Default::default(),
+        migrating: Default::default(),
         lost: Default::default(),
         groups: record
             .groups
             .into_iter()
             .map(|(name, group)| (name, Box::new(group_from_wire(group))))
             .collect(),
-        completion_announced: record.completion_announced,
-        homes: record.homes.iter().map(|home| (home.group.as_str(), home.index, NodeId(home.node))).collect(),
+        completion_recorded: record.completion_announced,
+        volume_bindings: record
+            .volume_bindings
+            .iter()
+            .map(|binding| (binding.group.as_str(), binding.index, NodeId(binding.node)))
+            .collect(),
         health: health.into(),
         events: Default::default(),
     })
 }
 
 fn group_to_wire(group: &GroupState) -> v1::GroupRecord {
-    let slot = |slot: &Slot| v1::SlotRecord {
+    let slot = |slot: &FailedSlot| v1::SlotRecord {
         last: slot.last.0,
         node: slot.node.0,
         replacements: slot.replacements,
         failed_ms: slot.failed_at.0,
         due_ms: slot.due.map(|due| due.0),
     };
-    let restart = |one: &Restarting| v1::RestartRecord { last: one.last.0, node: one.node.0 };
+    let restart = |restart_state: &Restarting| v1::RestartRecord {
+        last: restart_state.last.0,
+        node: restart_state.node.0,
+    };
     let wait = group.wait.as_ref();
     v1::GroupRecord {
-        restarts: group.restarts.iter().map(|(index, one)| (*index, restart(one))).collect(),
+        restarts: group
+            .restarts
+            .iter()
+            .map(|(index, restart_state)| (*index, restart(restart_state)))
+            .collect(),
         done: group.done.iter().copied().collect(),
         failed: group.failed.iter().map(|(index, failed)| (*index, slot(failed))).collect(),
         node_slots: group.node_slots.iter().map(|(node, slot)| (node.0, slot)).collect(),
         avoid: group.avoid.iter().map(|node| node.0).collect(),
         waiting_count: wait.map_or(0, |wait| wait.count),
-        waiting_why: wait.map_or(String::new(), |wait| wait.why.clone()),
+        waiting_message: wait.map_or(String::new(), |wait| wait.message.clone()),
         waiting_since_ms: wait.map_or(0, |wait| wait.since.0),
     }
 }
 
 fn group_from_wire(group: v1::GroupRecord) -> GroupState {
-    let slot = |slot: v1::SlotRecord| Slot {
+    let slot = |slot: v1::SlotRecord| FailedSlot {
         last: AllocId(slot.last),
         node: NodeId(slot.node),
         replacements: slot.replacements,
         failed_at: Timestamp(slot.failed_ms),
         due: slot.due_ms.map(Timestamp),
     };
-    let restart = |one: v1::RestartRecord| Restarting { last: AllocId(one.last), node: NodeId(one.node) };
+    let restart = |restart_state: v1::RestartRecord| Restarting {
+        last: AllocId(restart_state.last),
+        node: NodeId(restart_state.node),
+    };
     let since = Timestamp(group.waiting_since_ms);
-    let wait = Wait { count: group.waiting_count, why: group.waiting_why, since };
+    let wait = Wait { count: group.waiting_count, message: group.waiting_message, since };
     GroupState {
         done: group.done.into_iter().collect(),
         failed: group.failed.into_iter().map(|(index, failed)| (index, slot(failed))).collect(),
-        restarts: group.restarts.into_iter().map(|(index, one)| (index, restart(one))).collect(),
+        restarts: group
+            .restarts
+            .into_iter()
+            .map(|(index, restart_state)| (index, restart(restart_state)))
+            .collect(),
         node_slots: group.node_slots.into_iter().map(|(node, slot)| (NodeId(node), slot)).collect(),
         avoid: group.avoid.into_iter().map(NodeId).collect(),
-        wait: Some(wait).filter(|wait| !wait.why.is_empty()),
+        wait: Some(wait).filter(|wait| !wait.message.is_empty()),
     }
 }
 
 pub(super) fn node_to_wire(node: &NodeRecord) -> v1::NodeRecord {
-    let foreign = node.foreign.iter().map(|(id, taken)| (id.0, job::resources_to_wire(*taken)));
+    let orphans = node.orphans.iter().map(|(id, taken)| (id.0, job::resources_to_wire(*taken)));
     v1::NodeRecord {
         identity: Some(agent::identity_to_wire(&node.identity)),
         generation: node.generation.0,
         up: node.liveness == Liveness::Up,
         cordoned: node.eligibility == Eligibility::Cordoned,
         since_ms: node.since.0,
-        foreign: foreign.collect(),
+        orphans: orphans.collect(),
         port_cursor: u32::from(node.port_cursor),
         registered_ms: node.registered_at.0,
         registered: node.registered.0,
         drain: node.drain.as_ref().map(drain_to_wire),
-        neighbours: node.neighbours.iter().map(neighbour::to_wire).collect(),
-        brought: (node.brought != Resources::default()).then(|| job::resources_to_wire(node.brought)),
+        monitored: node.monitored.iter().map(monitored::to_wire).collect(),
+        usage_at_register: (node.usage_at_register != Resources::default())
+            .then(|| job::resources_to_wire(node.usage_at_register)),
     }
 }
 
-/// Reads a node; what its allocations take is added with them.
+/// Decodes a node. The usage of its allocations is added when they are loaded.
 pub(super) fn node_from_wire(node: v1::NodeRecord) -> Result<NodeRecord, BadMessage> {
-    let foreign: BTreeMap<_, _> =
-        node.foreign.into_iter().map(|(id, taken)| (AllocId(id), job::resources_from_wire(taken))).collect();
+    let orphans: BTreeMap<_, _> =
+        node.orphans.into_iter().map(|(id, taken)| (AllocId(id), job::resources_from_wire(taken))).collect();
     Ok(NodeRecord {
-        identity: Arc::new(agent::identity_from_wire(need(node.identity, "identity")?)?),
+        identity: Arc::new(agent::identity_from_wire(require(node.identity, "identity")?)?),
         generation: Generation(node.generation),
         liveness: if node.up { Liveness::Up } else { Liveness::Down },
         eligibility: if node.cordoned { Eligibility::Cordoned } else { Eligibility::Eligible },
         since: Timestamp(node.since_ms),
         registered_at: Timestamp(node.registered_ms),
-        used: foreign.values().fold(Default::default(), |sum: proto::model::Resources, part| sum.plus(*part)),
-        taking: 0,
+        used: orphans.values().fold(Default::default(), |sum: proto::model::Resources, part| sum.plus(*part)),
+        alloc_count: 0,
         ports: Default::default(),
-        port_cursor: need(u16::try_from(node.port_cursor).ok(), "port_cursor")?,
+        port_cursor: require(u16::try_from(node.port_cursor).ok(), "port_cursor")?,
         allocs: Default::default(),
-        foreign,
+        orphans,
         registered: Revision(node.registered),
-        brought: node.brought.map(job::resources_from_wire).unwrap_or_default(),
+        usage_at_register: node.usage_at_register.map(job::resources_from_wire).unwrap_or_default(),
         drain: node.drain.map(drain_from_wire),
-        neighbours: node
-            .neighbours
+        monitored: node
+            .monitored
             .into_iter()
-            .map(neighbour::from_wire)
+            .map(monitored::from_wire)
             .collect::<Result<Vec<_>, _>>()?
             .into(),
     })
@@ -183,26 +210,26 @@ pub(super) fn node_from_wire(node: v1::NodeRecord) -> Result<NodeRecord, BadMess
 
 fn drain_to_wire(drain: &Drain) -> v1::DrainRecord {
     v1::DrainRecord {
-        begun_ms: drain.begun.0,
+        started_ms: drain.started_at.0,
         deadline_ms: drain.deadline.map(|at| at.0),
         actor: drain.actor.clone(),
         message: drain.message.clone(),
         was_cordoned: drain.was_cordoned,
         until_return: drain.until_return,
-        complete_ms: drain.complete.map(|at| at.0),
+        complete_ms: drain.completed_at.map(|at| at.0),
         overdue: drain.overdue,
     }
 }
 
 fn drain_from_wire(drain: v1::DrainRecord) -> Drain {
     Drain {
-        begun: Timestamp(drain.begun_ms),
+        started_at: Timestamp(drain.started_ms),
         deadline: drain.deadline_ms.map(Timestamp),
         actor: drain.actor,
         message: drain.message,
         was_cordoned: drain.was_cordoned,
         until_return: drain.until_return,
-        complete: drain.complete_ms.map(Timestamp),
+        completed_at: drain.complete_ms.map(Timestamp),
         overdue: drain.overdue,
     }
 }
@@ -237,25 +264,25 @@ pub(super) fn alloc_to_wire(alloc: &Alloc) -> v1::AllocRecord {
         replacements: alloc.replacements,
         resources: Some(job::resources_to_wire(alloc.resources)),
         running_since_ms: alloc.running_since.map_or(0, |at| at.0),
-        well_since_ms: alloc.well_since.map_or(0, |at| at.0),
+        passing_since_ms: alloc.passing_since.map_or(0, |at| at.0),
         healthy: alloc.healthy,
         lost_ms: alloc.lost_at.map_or(0, |at| at.0),
-        work: alloc.work.0,
-        counted: alloc.counted,
+        spec_version: alloc.spec_version.0,
+        holds_resources: alloc.holds_resources,
         reason: reason_to_wire(alloc.reason),
         fence_ms: alloc.fence.map_or(0, millis),
     }
 }
 
 pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessage> {
-    let observed = status::from_wire(need(record.observed, "observed")?)?;
+    let observed = status::from_wire(require(record.observed, "observed")?)?;
     let some = |ms: u64| Some(Timestamp(ms)).filter(|at| at.0 != 0);
-    let port = |port: v1::AllocPort| Ok((port.name, need(u16::try_from(port.port).ok(), "port")?));
+    let port = |port: v1::AllocPort| Ok((port.name, require(u16::try_from(port.port).ok(), "port")?));
     Ok(Alloc {
         id: AllocId(record.id),
         job: Arc::new(JobKey::new(record.namespace, record.job)),
         version: JobVersion(record.version),
-        work: JobVersion(record.work),
+        spec_version: JobVersion(record.spec_version),
         group: Arc::from(record.group),
         index: record.index,
         node: NodeId(record.node),
@@ -267,9 +294,9 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
         lost_at: some(record.lost_ms),
         healthy: record.healthy,
         running_since: some(record.running_since_ms),
-        well_since: some(record.well_since_ms),
-        counted: record.counted,
-        resources: job::resources_from_wire(need(record.resources, "resources")?),
+        passing_since: some(record.passing_since_ms),
+        holds_resources: record.holds_resources,
+        resources: job::resources_from_wire(require(record.resources, "resources")?),
         ports: record.ports.into_iter().map(port).collect::<Result<Vec<_>, BadMessage>>()?.into(),
         created_at: Timestamp(record.created_ms),
         created: Revision(record.created_revision),
@@ -282,55 +309,58 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
     })
 }
 
-fn reason_to_wire(reason: PlaceReason) -> Option<v1::PlaceReason> {
-    let PlaceReason { nodes, feasible, copies, preferred, same_node, has_data, runner_up } = reason;
-    (reason != PlaceReason::default()).then_some(v1::PlaceReason {
+fn reason_to_wire(reason: PlaceReason) -> Option<v1::PlacementReason> {
+    let PlaceReason { nodes, feasible, anti_affinity, preferred, same_node, has_data, runner_up } = reason;
+    (reason != PlaceReason::default()).then_some(v1::PlacementReason {
         nodes,
         feasible,
-        copies,
+        anti_affinity,
         preferred,
         same_node,
         has_data,
         runner_up: runner_up.map_or(0, |next| next.node.0),
-        edge: runner_up.map_or(v1::PlaceEdge::Unspecified, |next| edge_to_wire(next.edge)).into(),
+        deciding_score: runner_up
+            .map_or(v1::DecidingScore::Unspecified, |next| deciding_score_to_wire(next.deciding_score))
+            .into(),
     })
 }
 
-fn reason_from_wire(reason: Option<v1::PlaceReason>) -> PlaceReason {
+fn reason_from_wire(reason: Option<v1::PlacementReason>) -> PlaceReason {
     reason.map_or(PlaceReason::default(), |reason| PlaceReason {
         nodes: reason.nodes,
         feasible: reason.feasible,
-        copies: reason.copies,
+        anti_affinity: reason.anti_affinity,
         preferred: reason.preferred,
         same_node: reason.same_node,
         has_data: reason.has_data,
-        runner_up: runner_up_from_wire(reason.runner_up, reason.edge),
+        runner_up: runner_up_from_wire(reason.runner_up, reason.deciding_score),
     })
 }
 
-const fn edge_to_wire(edge: DecidingScore) -> v1::PlaceEdge {
-    match edge {
-        DecidingScore::Affinity => v1::PlaceEdge::Liking,
-        DecidingScore::Spread => v1::PlaceEdge::Spread,
-        DecidingScore::Domain => v1::PlaceEdge::Domain,
-        DecidingScore::AntiAffinity => v1::PlaceEdge::Copies,
-        DecidingScore::BinPack => v1::PlaceEdge::Fit,
-        DecidingScore::Id => v1::PlaceEdge::Id,
+const fn deciding_score_to_wire(score: DecidingScore) -> v1::DecidingScore {
+    match score {
+        DecidingScore::Affinity => v1::DecidingScore::Affinity,
+        DecidingScore::Spread => v1::DecidingScore::Spread,
+        DecidingScore::Domain => v1::DecidingScore::Domain,
+        DecidingScore::AntiAffinity => v1::DecidingScore::AntiAffinity,
+        DecidingScore::BinPack => v1::DecidingScore::Fit,
+        DecidingScore::Id => v1::DecidingScore::Id,
     }
 }
 
-/// Reads the next best node. One whose edge is not known here is not told: nothing goes by it.
-fn runner_up_from_wire(node: u64, edge: i32) -> Option<RunnerUp> {
-    let edge = match v1::PlaceEdge::try_from(edge) {
-        Ok(v1::PlaceEdge::Liking) => DecidingScore::Affinity,
-        Ok(v1::PlaceEdge::Spread) => DecidingScore::Spread,
-        Ok(v1::PlaceEdge::Domain) => DecidingScore::Domain,
-        Ok(v1::PlaceEdge::Copies) => DecidingScore::AntiAffinity,
-        Ok(v1::PlaceEdge::Fit) => DecidingScore::BinPack,
-        Ok(v1::PlaceEdge::Id) => DecidingScore::Id,
+/// Decodes the runner-up node. It is dropped if its score is unknown to this version, because it is only
+/// informational.
+fn runner_up_from_wire(node: u64, score: i32) -> Option<RunnerUp> {
+    let score = match v1::DecidingScore::try_from(score) {
+        Ok(v1::DecidingScore::Affinity) => DecidingScore::Affinity,
+        Ok(v1::DecidingScore::Spread) => DecidingScore::Spread,
+        Ok(v1::DecidingScore::Domain) => DecidingScore::Domain,
+        Ok(v1::DecidingScore::AntiAffinity) => DecidingScore::AntiAffinity,
+        Ok(v1::DecidingScore::Fit) => DecidingScore::BinPack,
+        Ok(v1::DecidingScore::Id) => DecidingScore::Id,
         _ => return None,
     };
-    Some(RunnerUp { node: NodeId(node), edge }).filter(|next| next.node.0 != 0)
+    Some(RunnerUp { node: NodeId(node), deciding_score: score }).filter(|next| next.node.0 != 0)
 }
 
 pub(super) fn event_to_wire(event: &Event) -> v1::EventRecord {
@@ -367,7 +397,7 @@ pub(super) fn event_from_wire(record: v1::EventRecord) -> Result<Event, BadMessa
         revision: Revision(record.revision),
         ordinal: record.ordinal,
         time: Timestamp(record.time_ms),
-        kind: need(EventKind::from_number(record.kind), "kind")?,
+        kind: require(EventKind::from_number(record.kind), "kind")?,
         severity,
         subject: Subject {
             job: some(record.job).map(|job| SubjectJob { namespace: record.namespace, job }),

@@ -3,7 +3,6 @@
 use proto::model::StopReason;
 use proto::wire::{BadMessage, v1};
 
-/// Writes it.
 pub(super) fn stop_to_wire(reason: StopReason) -> v1::StopReason {
     match reason {
         StopReason::JobStopped => v1::StopReason::JobStopped,
@@ -14,15 +13,12 @@ pub(super) fn stop_to_wire(reason: StopReason) -> v1::StopReason {
         StopReason::NodeUnsuitable => v1::StopReason::NodeUnsuitable,
         StopReason::Preempted => v1::StopReason::Preempted,
         StopReason::Drained => v1::StopReason::Drained,
-        StopReason::NotMoved => v1::StopReason::NotMoved,
-        StopReason::Refreshed => v1::StopReason::Refreshed,
+        StopReason::MigrationAborted => v1::StopReason::MigrationAborted,
+        StopReason::TemplateChanged => v1::StopReason::TemplateChanged,
     }
 }
 
-/// Reads it.
-///
-/// # Errors
-/// When this version does not know it.
+/// Decodes a stop reason. Fails if this version does not know the value.
 pub(super) fn stop_from_wire(reason: i32) -> Result<StopReason, BadMessage> {
     Ok(match v1::StopReason::try_from(reason) {
         Ok(v1::StopReason::JobStopped) => StopReason::JobStopped,
@@ -33,8 +29,8 @@ pub(super) fn stop_from_wire(reason: i32) -> Result<StopReason, BadMessage> {
         Ok(v1::StopReason::NodeUnsuitable) => StopReason::NodeUnsuitable,
         Ok(v1::StopReason::Preempted) => StopReason::Preempted,
         Ok(v1::StopReason::Drained) => StopReason::Drained,
-        Ok(v1::StopReason::NotMoved) => StopReason::NotMoved,
-        Ok(v1::StopReason::Refreshed) => StopReason::Refreshed,
+        Ok(v1::StopReason::MigrationAborted) => StopReason::MigrationAborted,
+        Ok(v1::StopReason::TemplateChanged) => StopReason::TemplateChanged,
         _ => return Err(BadMessage { field: "stop_reason" }),
     })
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use proto::ids::{Generation, Incarnation, JobKey, NodeId};
-use proto::model::{AllocStatus, HealthInterval, Job, Liveness, Neighbour, NodeIdentity, Resources};
+use proto::ids::{ClusterEpoch, Generation, JobKey, NodeId};
+use proto::model::{AllocStatus, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity, Resources};
 use proto::time::{Timestamp, millis};
-use proto::wire::{BadMessage, agent, job, neighbour, status, v1};
+use proto::wire::{BadMessage, agent, job, monitored, status, v1};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 
 use super::settings::{settings_from_wire, settings_to_wire};
-use super::{from_json, health, json_of, need};
+use super::{from_json, health, require, to_json};
 use crate::state::{AlertChange, LivenessChange, Setting, Settings};
 
 /// A type that is stored as another type.
@@ -52,16 +52,16 @@ macro_rules! stored {
 }
 
 /// An allocation that an agent reports when it registers.
-type Reported = (Incarnation, AllocStatus, Resources);
+type Reported = (ClusterEpoch, AllocStatus, Resources);
 
 stored! {
     Timestamp as u64: |at| at.0, |ms| Ok(Timestamp(ms));
     Duration as u64: |time| millis(*time), |ms| Ok(Duration::from_millis(ms));
     Bytes as ByteBuf: |data| data.to_vec().into(), |data| Ok(data.into_vec().into());
-    Setting as String: |it| it.name().to_owned(), |name| need(Setting::named(&name), "setting");
+    Setting as String: |it| it.name().to_owned(), |name| require(Setting::from_name(&name), "setting");
     Box<Job> as ByteBuf: |it| encode(&job::to_wire(it)), |it| job::from_wire(decode(it)?).map(Box::new);
     AllocStatus as ByteBuf: |it| encode(&status::to_wire(it)), |it| status::from_wire(decode(it)?);
-    Neighbour as ByteBuf: |it| encode(&neighbour::to_wire(it)), |it| neighbour::from_wire(decode(it)?);
+    MonitoredResource as ByteBuf: |it| encode(&monitored::to_wire(it)), |it| monitored::from_wire(decode(it)?);
     Settings as ByteBuf: |it| encode(&settings_to_wire(it)), |it| Ok(settings_from_wire(&decode(it)?));
     Reported as ByteBuf: |it| encode(&reported_to_wire(it)), |it| reported_from_wire(decode(it)?);
     NodeIdentity as ByteBuf:
@@ -70,7 +70,7 @@ stored! {
     (JobKey, HealthInterval) as (JobKey, ByteBuf):
         |(key, interval)| (key.clone(), encode(&health::to_wire(interval))),
         |(key, interval)| Ok((key, health::from_wire(decode(interval)?)?));
-    Box<AlertChange> as ByteBuf: |it| Vec::from(json_of(it)).into(), |it| from_json(&it, "alert change");
+    Box<AlertChange> as ByteBuf: |it| Vec::from(to_json(it)).into(), |it| from_json(&it, "alert change");
     // Without field names, so that the loss of 10,000 nodes fits in one command.
     LivenessChange as (u64, u64, Liveness):
         |it| (it.node.0, it.generation.0, it.liveness),
@@ -102,18 +102,22 @@ fn encode(message: &impl Message) -> ByteBuf {
 }
 
 fn decode<M: Message + Default>(bytes: ByteBuf) -> Result<M, BadMessage> {
-    need(M::decode(Bytes::from(bytes.into_vec())).ok(), "embedded message")
+    require(M::decode(Bytes::from(bytes.into_vec())).ok(), "embedded message")
 }
 
-fn reported_to_wire((incarnation, report, resources): &Reported) -> v1::Held {
-    v1::Held {
-        incarnation: incarnation.0,
+fn reported_to_wire((cluster_epoch, report, resources): &Reported) -> v1::ReportedAlloc {
+    v1::ReportedAlloc {
+        cluster_epoch: cluster_epoch.0,
         status: Some(status::to_wire(report)),
         resources: Some(job::resources_to_wire(*resources)),
     }
 }
 
-fn reported_from_wire(held: v1::Held) -> Result<Reported, BadMessage> {
-    let resources = held.resources.map(job::resources_from_wire).unwrap_or_default();
-    Ok((Incarnation(held.incarnation), status::from_wire(need(held.status, "status")?)?, resources))
+fn reported_from_wire(reported: v1::ReportedAlloc) -> Result<Reported, BadMessage> {
+    let resources = reported.resources.map(job::resources_from_wire).unwrap_or_default();
+    Ok((
+        ClusterEpoch(reported.cluster_epoch),
+        status::from_wire(require(reported.status, "status")?)?,
+        resources,
+    ))
 }

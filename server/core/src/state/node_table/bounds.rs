@@ -4,84 +4,84 @@
 
 use proto::ids::NodeId;
 
-use super::page::{Page, Parts, Row};
-use super::{Need, Rival, Score, bits};
+use super::page::{Page, Row, Utilization};
+use super::{ResourceRequest, Score, ScoreKey, bits};
 
-/// Changes after which bounds are drawn anew: until then each only widens them.
-const STALE: u32 = 16;
+/// The number of updates after which the bounds are recomputed. In between, updates only widen them.
+const RECOMPUTE_AFTER: u32 = 16;
 
-/// The bounds of a page.
+/// The ranges of free capacity and utilization over the schedulable nodes of a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    /// How many take new work.
-    open: u32,
+    /// The number of schedulable nodes.
+    schedulable: u32,
     changes: u32,
-    least: Free,
-    most: Free,
-    /// How full the emptiest is, and how full the fullest, in each.
-    emptiest: Parts,
-    fullest: Parts,
-    /// The lowest id.
+    min_free: Free,
+    max_free: Free,
+    /// The minimum and maximum utilization, per resource.
+    emptiest: Utilization,
+    fullest: Utilization,
+    /// The lowest node id.
     first: NodeId,
 }
 
 impl Default for Bounds {
-    /// Those of a page without nodes.
+    /// Returns the bounds of an empty page.
     fn default() -> Self {
         Self {
-            open: 0,
+            schedulable: 0,
             changes: 0,
-            least: Free::default(),
-            most: Free::default(),
-            emptiest: Parts::default(),
-            fullest: Parts::default(),
+            min_free: Free::default(),
+            max_free: Free::default(),
+            emptiest: Utilization::default(),
+            fullest: Utilization::default(),
             first: NodeId(u64::MAX),
         }
     }
 }
 
-/// What is free.
+/// The free capacity of a node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Free {
     cpu_millis: u64,
     memory_bytes: u64,
     dynamic_ports: u32,
-    places: u32,
+    alloc_slots: u32,
 }
 
-/// How many of a page fit.
+/// How many nodes of a page fit a request, according to the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fitting {
     None,
-    /// Some may: the page knows.
+    /// The bounds are inconclusive, so the page must be scanned.
     Some,
-    /// All that take new work.
+    /// All schedulable nodes fit.
     All(usize),
 }
 
 impl Free {
-    fn of(row: &Row) -> Self {
+    fn from_row(row: &Row) -> Self {
         Self {
             cpu_millis: row.cpu_millis.free,
             memory_bytes: row.memory_bytes.free,
             dynamic_ports: row.dynamic_ports,
-            places: row.places,
+            alloc_slots: row.alloc_slots,
         }
     }
 
-    /// Takes one of two for each.
-    fn with(self, other: Self, one: impl Fn(u64, u64) -> u64) -> Self {
-        let small = |a: u32, b: u32| one(u64::from(a), u64::from(b)) as u32;
+    /// Combines two values field by field.
+    fn combine(self, other: Self, pick: impl Fn(u64, u64) -> u64) -> Self {
+        let small = |a: u32, b: u32| pick(u64::from(a), u64::from(b)) as u32;
         Self {
-            cpu_millis: one(self.cpu_millis, other.cpu_millis),
-            memory_bytes: one(self.memory_bytes, other.memory_bytes),
+            cpu_millis: pick(self.cpu_millis, other.cpu_millis),
+            memory_bytes: pick(self.memory_bytes, other.memory_bytes),
             dynamic_ports: small(self.dynamic_ports, other.dynamic_ports),
-            places: small(self.places, other.places),
+            alloc_slots: small(self.alloc_slots, other.alloc_slots),
         }
     }
 
-    const fn is_enough(&self, need: Need) -> bool {
-        self.places > 0
+    const fn is_enough(&self, need: ResourceRequest) -> bool {
+        self.alloc_slots > 0
             && self.cpu_millis >= need.cpu_millis
             && self.memory_bytes >= need.memory_bytes
             && self.dynamic_ports >= need.dynamic_ports
@@ -89,55 +89,55 @@ impl Free {
 }
 
 impl Bounds {
-    /// Draws the bounds of a page.
-    pub(super) fn of(page: &Page) -> Self {
+    /// Computes the exact bounds of a page.
+    pub(super) fn from_page(page: &Page) -> Self {
         let mut bounds = Self::default();
-        bits(page.open()).for_each(|place| bounds.widen(page, place));
-        bounds.open = page.open().count_ones();
+        bits(page.schedulable()).for_each(|offset| bounds.widen(page, offset));
+        bounds.schedulable = page.schedulable().count_ones();
         bounds
     }
 
-    /// Takes in that a node of the page has changed.
-    pub(super) fn include(&mut self, page: &Page, place: usize) {
+    /// Updates the bounds after the node at `offset` changed.
+    pub(super) fn include(&mut self, page: &Page, offset: usize) {
         self.changes += 1;
-        if self.changes >= STALE || self.open != page.open().count_ones() {
-            *self = Self::of(page);
-        } else if page.open() & (1 << place) != 0 {
-            self.widen(page, place);
+        if self.changes >= RECOMPUTE_AFTER || self.schedulable != page.schedulable().count_ones() {
+            *self = Self::from_page(page);
+        } else if page.schedulable() & (1 << offset) != 0 {
+            self.widen(page, offset);
         }
     }
 
-    fn widen(&mut self, page: &Page, place: usize) {
-        let (row, parts) = (page.row(place), page.parts(place));
-        let free = Free::of(&row);
-        if self.open == 0 {
-            (self.least, self.most, self.first) = (free, free, row.node);
-            (self.emptiest, self.fullest) = (parts, parts);
-            self.open = 1;
+    fn widen(&mut self, page: &Page, offset: usize) {
+        let (row, utilization) = (page.row(offset), page.utilization(offset));
+        let free = Free::from_row(&row);
+        if self.schedulable == 0 {
+            (self.min_free, self.max_free, self.first) = (free, free, row.node);
+            (self.emptiest, self.fullest) = (utilization, utilization);
+            self.schedulable = 1;
             return;
         }
-        self.least = self.least.with(free, u64::min);
-        self.most = self.most.with(free, u64::max);
+        self.min_free = self.min_free.combine(free, u64::min);
+        self.max_free = self.max_free.combine(free, u64::max);
         self.first = self.first.min(row.node);
-        self.emptiest = self.emptiest.each(parts, f32::min);
-        self.fullest = self.fullest.each(parts, f32::max);
+        self.emptiest = self.emptiest.combine(utilization, f32::min);
+        self.fullest = self.fullest.combine(utilization, f32::max);
     }
 
-    /// Returns how many nodes fit, as far as the bounds say it.
-    pub(super) const fn fitting(&self, need: Need) -> Fitting {
-        if self.open == 0 || !self.most.is_enough(need) {
+    /// Returns how many nodes fit, as far as the bounds can determine.
+    pub(super) const fn fitting(&self, need: ResourceRequest) -> Fitting {
+        if self.schedulable == 0 || !self.max_free.is_enough(need) {
             Fitting::None
-        } else if self.least.is_enough(need) {
-            Fitting::All(self.open as usize)
+        } else if self.min_free.is_enough(need) {
+            Fitting::All(self.schedulable as usize)
         } else {
             Fitting::Some
         }
     }
 
-    /// Returns what no node of the page is better than. Every step from what a node has to the parts that are in use keeps the order of
-    /// floats, so that this holds to the last bit.
-    pub(super) fn best(&self, need: Need, score: &impl Score) -> Rival {
-        let (least, most) = (self.emptiest.with(need), self.fullest.with(need));
-        (score.least((least.0, most.0), (least.1, most.1)), self.first)
+    /// Returns a lower bound on the score key of every node in the page. Each floating-point step is
+    /// monotonic, so the bound holds despite rounding.
+    pub(super) fn best(&self, need: ResourceRequest, score: &impl Score) -> ScoreKey {
+        let (min, max) = (self.emptiest.after(need), self.fullest.after(need));
+        (score.lower_bound((min.0, max.0), (min.1, max.1)), self.first)
     }
 }

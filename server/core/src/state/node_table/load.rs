@@ -4,44 +4,44 @@ use std::ops::{AddAssign, SubAssign};
 
 use super::page::Row;
 
-/// What nodes that take new work have, and what of it is in use.
+/// The total and used resources of a set of schedulable nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Thousandths of cores.
+    /// In millicores.
     pub cpu_used: u128,
-    /// See `cpu_used`.
-    pub cpu_all: u128,
-    /// Bytes.
+    /// In millicores.
+    pub cpu_total: u128,
+    /// In bytes.
     pub memory_used: u128,
-    /// See `memory_used`.
-    pub memory_all: u128,
+    /// In bytes.
+    pub memory_total: u128,
 }
 
 impl Load {
-    /// Returns that of one node: nothing where it takes no new work.
-    pub(super) fn of(row: &Row) -> Self {
-        if !row.open {
+    /// Returns the load of one node, or zero if the node is not schedulable.
+    pub(super) fn from_row(row: &Row) -> Self {
+        if !row.schedulable {
             return Self::default();
         }
-        let used = |share: super::Share| u128::from(share.all - share.free.min(share.all));
+        let used = |share: super::Amount| u128::from(share.total - share.free.min(share.total));
         Self {
             cpu_used: used(row.cpu_millis),
-            cpu_all: row.cpu_millis.all.into(),
+            cpu_total: row.cpu_millis.total.into(),
             memory_used: used(row.memory_bytes),
-            memory_all: row.memory_bytes.all.into(),
+            memory_total: row.memory_bytes.total.into(),
         }
     }
 
-    /// Returns how much of the cpu is in use, in thousandths; of nothing, nothing is.
+    /// Returns the CPU utilization in thousandths, or 0 if there is no capacity.
     #[must_use]
     pub fn cpu_permille(&self) -> u64 {
-        permille(self.cpu_used, self.cpu_all)
+        permille(self.cpu_used, self.cpu_total)
     }
 
-    /// Returns the same of memory.
+    /// Returns the memory utilization in thousandths, or 0 if there is no capacity.
     #[must_use]
     pub fn memory_permille(&self) -> u64 {
-        permille(self.memory_used, self.memory_all)
+        permille(self.memory_used, self.memory_total)
     }
 }
 
@@ -52,17 +52,17 @@ fn permille(used: u128, all: u128) -> u64 {
 impl AddAssign for Load {
     fn add_assign(&mut self, more: Self) {
         self.cpu_used += more.cpu_used;
-        self.cpu_all += more.cpu_all;
+        self.cpu_total += more.cpu_total;
         self.memory_used += more.memory_used;
-        self.memory_all += more.memory_all;
+        self.memory_total += more.memory_total;
     }
 }
 
 impl SubAssign for Load {
     fn sub_assign(&mut self, less: Self) {
         self.cpu_used -= less.cpu_used;
-        self.cpu_all -= less.cpu_all;
+        self.cpu_total -= less.cpu_total;
         self.memory_used -= less.memory_used;
-        self.memory_all -= less.memory_all;
+        self.memory_total -= less.memory_total;
     }
 }

@@ -19,253 +19,250 @@ use proto::ids::NodeId;
 
 use super::Class;
 pub use load::Load;
-use page::{Page, SEATS};
-pub use page::{Row, Share};
+pub use page::{Amount, Row};
+use page::{PAGE_ROWS, Page};
 pub use score::Score;
 
-/// Where a node stands in the columns.
+/// The position of a node in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowIndex(u32);
 
 impl RowIndex {
-    /// Returns its number: seats are numbered from 0, and those that are given back are given out again first.
+    /// Returns the zero-based position. Freed positions are reused first.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    const fn of(page: usize, place: usize) -> Self {
-        Self((page * SEATS + place) as u32)
+    const fn new(page: usize, offset: usize) -> Self {
+        Self((page * PAGE_ROWS + offset) as u32)
     }
 
     const fn page(self) -> usize {
-        self.0 as usize / SEATS
+        self.0 as usize / PAGE_ROWS
     }
 
-    const fn place(self) -> usize {
-        self.0 as usize % SEATS
+    const fn offset(self) -> usize {
+        self.0 as usize % PAGE_ROWS
     }
 }
 
-/// What one allocation takes of a node's room.
+/// The resources that one allocation requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Need {
+pub struct ResourceRequest {
     /// Thousandths of a core.
     pub cpu_millis: u64,
-    /// Bytes.
     pub memory_bytes: u64,
-    /// Ports that the server picks.
+    /// The number of dynamic ports.
     pub dynamic_ports: u32,
 }
 
-/// A node that takes new work and has room.
+/// A schedulable node with enough free capacity.
 #[derive(Clone, Copy, Debug)]
-pub struct Fit {
-    /// Where it sits.
-    pub seat: RowIndex,
-    /// Which node.
+pub struct FittingNode {
+    pub row_index: RowIndex,
     pub node: NodeId,
-    /// Its kind.
     pub class: Class,
-    /// What the score says of it.
+    /// The node's score after the placement.
     pub score: u32,
 }
 
-/// The score and the id of a node: what is less is better.
-pub type Rival = (u32, NodeId);
+/// A node's score and id. Lower is better.
+pub type ScoreKey = (u32, NodeId);
 
-/// A page and its bounds, which lie side by side with those of other pages.
+/// A page with its bounds. The bounds are stored inline, so a scan can skip the page without dereferencing
+/// it.
 #[derive(Clone, Debug, Default)]
 struct Leaf {
     bounds: Bounds,
     page: Arc<Page>,
 }
 
-/// The columns.
+/// The capacity of all nodes, stored in columns.
 #[derive(Clone, Debug, Default)]
 pub struct NodeTable {
     leaves: imbl::Vector<Leaf>,
-    seats: imbl::OrdMap<NodeId, RowIndex>,
+    indexes: imbl::OrdMap<NodeId, RowIndex>,
     vacant: imbl::OrdSet<RowIndex>,
-    taken: u32,
+    next_index: u32,
     load: Load,
 }
 
 impl NodeTable {
-    /// Returns where a node sits.
+    /// Returns the position of a node.
     #[must_use]
-    pub fn seat(&self, node: NodeId) -> Option<RowIndex> {
-        self.seats.get(&node).copied()
+    pub fn index_of(&self, node: NodeId) -> Option<RowIndex> {
+        self.indexes.get(&node).copied()
     }
 
-    /// Returns what is known of the node on a seat.
+    /// Returns the row at `row_index`.
     ///
     /// # Panics
-    /// On a seat that this never gave out.
+    /// May panic if the index did not come from this table.
     #[must_use]
-    pub fn row(&self, seat: RowIndex) -> Row {
-        self.leaves[seat.page()].page.row(seat.place())
+    pub fn row(&self, row_index: RowIndex) -> Row {
+        self.leaves[row_index.page()].page.row(row_index.offset())
     }
 
-    /// Returns what kind of node sits there.
+    /// Returns the class of the node at `row_index`.
     ///
     /// # Panics
-    /// On a seat that this never gave out.
+    /// May panic if the index did not come from this table.
     #[must_use]
-    pub fn class(&self, seat: RowIndex) -> Class {
-        self.leaves[seat.page()].page.class(seat.place())
+    pub fn class(&self, row_index: RowIndex) -> Class {
+        self.leaves[row_index.page()].page.class(row_index.offset())
     }
 
-    /// Returns how many seats there are; their numbers are below it.
+    /// Returns an exclusive upper bound on the row indexes.
     #[must_use]
-    pub fn seats(&self) -> usize {
-        self.leaves.len() * SEATS
+    pub fn index_bound(&self) -> usize {
+        self.leaves.len() * PAGE_ROWS
     }
 
-    /// Returns all nodes, in the order of their seats.
+    /// Returns all nodes in row order.
     pub fn all(&self) -> impl Iterator<Item = (RowIndex, Row)> {
-        self.rows(Page::seated)
+        self.rows(Page::occupied)
     }
 
-    /// Returns the nodes that take new work and have room for one allocation, in the order of their seats.
-    pub fn fitting(&self, need: Need) -> impl Iterator<Item = (RowIndex, Row)> {
+    /// Returns the schedulable nodes that have capacity for one allocation, in row order.
+    pub fn fitting(&self, need: ResourceRequest) -> impl Iterator<Item = (RowIndex, Row)> {
         self.rows(move |page| page.fitting(need))
     }
 
-    fn rows(&self, which: impl Fn(&Page) -> u64) -> impl Iterator<Item = (RowIndex, Row)> {
+    fn rows(&self, select: impl Fn(&Page) -> u64) -> impl Iterator<Item = (RowIndex, Row)> {
         self.leaves.iter().enumerate().flat_map(move |(number, Leaf { page, .. })| {
-            bits(which(page)).map(move |place| (RowIndex::of(number, place), page.row(place)))
+            bits(select(page)).map(move |offset| (RowIndex::new(number, offset), page.row(offset)))
         })
     }
 
-    /// Finds the nodes that take new work and have room for one allocation, and returns how many there are. They are given to `take`
-    /// with what `score` makes of the parts of their cpu and memory that would be in use then, and `take` answers which node another
-    /// must be better than to be of any use: a page where none can be is not looked into. None: all are of use.
+    /// Scans the schedulable nodes that have capacity for one allocation, and returns their number.
     ///
-    /// The least cost per node that a decision can have.
+    /// `visit` receives each node with its score after the placement, and may return a threshold. Nodes and
+    /// whole pages that cannot beat the threshold are counted but not visited. This is the scheduler's hot
+    /// loop.
     pub fn each_fitting(
         &self,
-        need: Need,
+        need: ResourceRequest,
         score: &impl Score,
-        mut take: impl FnMut(Fit) -> Option<Rival>,
+        mut visit: impl FnMut(FittingNode) -> Option<ScoreKey>,
     ) -> usize {
-        let (mut count, mut rival) = (0, None);
+        let (mut count, mut threshold) = (0, None);
         for (number, Leaf { bounds, page }) in self.leaves.iter().enumerate() {
-            let known = bounds.fitting(need);
-            if known == Fitting::None {
+            let fitting = bounds.fitting(need);
+            if fitting == Fitting::None {
                 continue;
             }
-            let hopeless = rival.is_some_and(|rival| bounds.best(need, score) >= rival);
-            if let (Fitting::All(all), true) = (known, hopeless) {
+            let can_skip = threshold.is_some_and(|threshold| bounds.best(need, score) >= threshold);
+            if let (Fitting::All(all), true) = (fitting, can_skip) {
                 count += all;
                 continue;
             }
             let fits = page.fitting(need);
             count += fits.count_ones() as usize;
-            if hopeless || fits == 0 {
+            if can_skip || fits == 0 {
                 continue;
             }
             let scores = page.scores(need, score);
-            for place in bits(fits) {
-                let (node, score) = (page.node(place), scores[place]);
-                if rival.is_none_or(|rival| (score, node) < rival) {
-                    let seat = RowIndex::of(number, place);
-                    rival = take(Fit { seat, node, class: page.class(place), score });
+            for offset in bits(fits) {
+                let (node, score) = (page.node(offset), scores[offset]);
+                if threshold.is_none_or(|threshold| (score, node) < threshold) {
+                    let row_index = RowIndex::new(number, offset);
+                    threshold = visit(FittingNode { row_index, node, class: page.class(offset), score });
                 }
             }
         }
         count
     }
 
-    /// Returns what `score` makes of one node once room for one allocation is taken.
+    /// Returns a node's score after placing one allocation on it.
     ///
     /// # Panics
-    /// On a seat that this never gave out.
+    /// May panic if the index did not come from this table.
     #[must_use]
-    pub fn score(&self, seat: RowIndex, need: Need, score: &impl Score) -> u32 {
-        self.leaves[seat.page()].page.score(seat.place(), need, score)
+    pub fn score(&self, row_index: RowIndex, need: ResourceRequest, score: &impl Score) -> u32 {
+        self.leaves[row_index.page()].page.score(row_index.offset(), need, score)
     }
 
-    /// Returns what is in use of all nodes together that take new work.
+    /// Returns the combined usage of all schedulable nodes.
     #[must_use]
     pub const fn load(&self) -> Load {
         self.load
     }
 
-    /// Returns the same of those of some kinds. Cost: one look at every node.
+    /// Returns the combined usage of the schedulable nodes in the selected classes. Scans all nodes.
     #[must_use]
-    pub fn load_of(&self, which: impl Fn(Class) -> bool) -> Load {
+    pub fn load_of(&self, select: impl Fn(Class) -> bool) -> Load {
         let mut load = Load::default();
         for Leaf { page, .. } in &self.leaves {
-            bits(page.open())
-                .filter(|place| which(page.class(*place)))
-                .for_each(|place| load += Load::of(&page.row(place)));
+            bits(page.schedulable())
+                .filter(|offset| select(page.class(*offset)))
+                .for_each(|offset| load += Load::from_row(&page.row(offset)));
         }
         load
     }
 
-    /// Takes room for one allocation; what a node lacks stops at nothing.
-    pub fn take(&mut self, seat: RowIndex, need: Need) {
-        let mut row = self.row(seat);
+    /// Subtracts one allocation from a node's free capacity, saturating at zero.
+    pub fn take(&mut self, row_index: RowIndex, need: ResourceRequest) {
+        let mut row = self.row(row_index);
         row.take(need);
-        self.set(seat, &row);
+        self.set(row_index, &row);
     }
 
-    /// Puts what is known of a node, on the seat that it has or on a new one.
+    /// Inserts or replaces a node's row.
     pub(super) fn put(&mut self, node: NodeId, row: Row, class: Class) {
-        let seat = self.seat(node).unwrap_or_else(|| self.sit_down(node));
-        self.set(seat, &row);
-        if let Some(leaf) = self.leaves.get_mut(seat.page()) {
-            Arc::make_mut(&mut leaf.page).set_class(seat.place(), class);
+        let row_index = self.index_of(node).unwrap_or_else(|| self.allocate_row(node));
+        self.set(row_index, &row);
+        if let Some(leaf) = self.leaves.get_mut(row_index.page()) {
+            Arc::make_mut(&mut leaf.page).set_class(row_index.offset(), class);
         }
     }
 
-    /// Changes what is known of a node; nothing happens when it has no seat.
+    /// Updates a node's row. Does nothing if the node is not in the table.
     pub(super) fn update(&mut self, node: NodeId, row: Row) {
-        if let Some(seat) = self.seat(node) {
-            self.set(seat, &row);
+        if let Some(row_index) = self.index_of(node) {
+            self.set(row_index, &row);
         }
     }
 
-    /// Gives a node's seat back.
-    pub(super) fn leave(&mut self, node: NodeId) {
-        let Some(seat) = self.seats.remove(&node) else { return };
-        self.vacant.insert(seat);
-        if let Some(leaf) = self.leaves.get_mut(seat.page()) {
-            self.load -= Load::of(&leaf.page.row(seat.place()));
-            Arc::make_mut(&mut leaf.page).vacate(seat.place());
-            leaf.bounds = Bounds::of(&leaf.page);
+    /// Removes a node and frees its row.
+    pub(super) fn remove(&mut self, node: NodeId) {
+        let Some(row_index) = self.indexes.remove(&node) else { return };
+        self.vacant.insert(row_index);
+        if let Some(leaf) = self.leaves.get_mut(row_index.page()) {
+            self.load -= Load::from_row(&leaf.page.row(row_index.offset()));
+            Arc::make_mut(&mut leaf.page).vacate(row_index.offset());
+            leaf.bounds = Bounds::from_page(&leaf.page);
         }
     }
 
-    fn sit_down(&mut self, node: NodeId) -> RowIndex {
-        let seat = self.vacant.remove_min().unwrap_or_else(|| {
-            self.taken += 1;
-            RowIndex(self.taken - 1)
+    fn allocate_row(&mut self, node: NodeId) -> RowIndex {
+        let row_index = self.vacant.remove_min().unwrap_or_else(|| {
+            self.next_index += 1;
+            RowIndex(self.next_index - 1)
         });
-        if seat.page() >= self.leaves.len() {
+        if row_index.page() >= self.leaves.len() {
             self.leaves.push_back(Leaf::default());
         }
-        self.seats.insert(node, seat);
-        seat
+        self.indexes.insert(node, row_index);
+        row_index
     }
 
-    fn set(&mut self, seat: RowIndex, row: &Row) {
-        if let Some(Leaf { bounds, page }) = self.leaves.get_mut(seat.page()) {
+    fn set(&mut self, row_index: RowIndex, row: &Row) {
+        if let Some(Leaf { bounds, page }) = self.leaves.get_mut(row_index.page()) {
             let page = Arc::make_mut(page);
-            self.load -= Load::of(&page.row(seat.place()));
-            self.load += Load::of(row);
-            page.set(seat.place(), row);
-            bounds.include(page, seat.place());
+            self.load -= Load::from_row(&page.row(row_index.offset()));
+            self.load += Load::from_row(row);
+            page.set(row_index.offset(), row);
+            bounds.include(page, row_index.offset());
         }
     }
 }
 
-/// Returns the numbers of the bits that are set, ascending.
-fn bits(mut left: u64) -> impl Iterator<Item = usize> {
+/// Returns the positions of the set bits in ascending order.
+fn bits(mut remaining: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
-        let next = (left != 0).then(|| left.trailing_zeros())?;
-        left &= left - 1;
+        let next = (remaining != 0).then(|| remaining.trailing_zeros())?;
+        remaining &= remaining - 1;
         Some(next as usize)
     })
 }

@@ -1,11 +1,11 @@
 //! The score by which nodes are compared.
 
-/// A score of nodes by the parts of their cpu and memory that are in use; what is less is better.
+/// Scores a node by its CPU and memory utilization. Lower is better.
 pub trait Score {
-    /// Returns the score of a node.
-    fn of(&self, cpu: f32, memory: f32) -> u32;
+    /// Returns the score for the given utilization fractions.
+    fn score(&self, cpu: f32, memory: f32) -> u32;
 
-    /// Returns what no score is below while each part is within bounds, the lower one first: to the last bit, since pages are passed
-    /// over by it.
-    fn least(&self, cpu: (f32, f32), memory: (f32, f32)) -> u32;
+    /// Returns a lower bound on the score over the given `(min, max)` utilization ranges. The bound must hold
+    /// despite rounding, because scans use it to skip pages.
+    fn lower_bound(&self, cpu: (f32, f32), memory: (f32, f32)) -> u32;
 }

@@ -7,15 +7,15 @@ use proto::time::Timestamp;
 use proto::wire::v1::LogsUp;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Chunks, Lines, Portion, SourceRequest, Sources, Streams};
+use super::{LineStream, Lines, LogRange, LogSources, SourceRequest, Streams};
 use crate::sessions::{Hub, LogsSpec};
 
-impl Sources for Hub {
-    fn open(&self, wanted: SourceRequest) -> BoxFuture<'static, Result<Chunks, Error>> {
+impl LogSources for Hub {
+    fn open(&self, request: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>> {
         let hub = self.clone();
         async move {
-            let SourceRequest { node, alloc, task, streams, follow, portion, since } = wanted;
-            let Portion { tail, last } = portion;
+            let SourceRequest { node, alloc, task, streams, follow, range, since } = request;
+            let LogRange { tail, last } = range;
             let (both, stderr) = (streams == Streams::Both, streams == Streams::Stderr);
             let spec = LogsSpec { alloc, task, both, stderr, follow, tail, last, since };
             let messages = ReceiverStream::new(hub.open_logs(node, spec).await?);
@@ -25,7 +25,7 @@ impl Sources for Hub {
     }
 }
 
-/// Takes a message apart.
+/// Splits a message from an agent into its segments, followed by its error if it has one.
 fn lines(message: LogsUp) -> Vec<Result<Lines, Error>> {
     let LogsUp { mut data, error, lines, gone, .. } = message;
     let mut found = Vec::with_capacity(lines.len() + 1);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_taken_apart_into_lines_of_one_stream_and_one_time() {
+    fn message_is_split_by_stream_and_time() {
         let parts = vec![
             LogLines { bytes: 4, stderr: false, at_ms: Some(10) },
             LogLines { bytes: 4, stderr: true, at_ms: None },
@@ -61,11 +61,11 @@ mod tests {
         assert_eq!(lines(message), expected);
         let many = vec![LogLines { bytes: u64::MAX, ..LogLines::default() }];
         let wrong = LogsUp { data: "a\n".into(), lines: many, ..LogsUp::default() };
-        assert_eq!(lines(wrong).len(), 1, "more than there is, is what there is");
+        assert_eq!(lines(wrong).len(), 1, "the length is clamped to the available data");
     }
 
     #[test]
-    fn output_that_is_gone_is_told_from_output_that_cannot_be_read_now() {
+    fn deleted_output_is_distinguished_from_unavailable_output() {
         let kind = |gone| {
             let message = LogsUp { error: "x".into(), gone, ..LogsUp::default() };
             lines(message).pop().and_then(Result::err).map(|error| error.kind)

@@ -3,45 +3,45 @@
 use bytes::BytesMut;
 use tokio::sync::mpsc::Sender;
 
-use super::{Lines, Piece};
+use super::{Lines, LogChunk};
 
 /// Bytes of lines that are sent to the client as one chunk.
 const LOG_PIECE_BYTES: usize = 64 << 10;
 
-/// Holds a piece back until the next line does not belong to it.
+/// Accumulates lines into a chunk until the source, stream or timestamp changes, or the chunk is full.
 pub(super) struct Batcher {
-    to: Sender<Piece>,
-    times: bool,
-    piece: Piece,
+    sender: Sender<LogChunk>,
+    timestamps: bool,
+    chunk: LogChunk,
     data: BytesMut,
 }
 
 impl Batcher {
-    /// With `times` a piece is of one time, else none has one.
-    pub(super) fn new(to: Sender<Piece>, times: bool) -> Self {
-        Self { to, times, piece: Piece::notice(String::new(), false), data: BytesMut::new() }
+    /// With `timestamps`, chunks are split by timestamp. Otherwise they carry none.
+    pub(super) fn new(sender: Sender<LogChunk>, timestamps: bool) -> Self {
+        Self { sender, timestamps, chunk: LogChunk::notice(String::new(), false), data: BytesMut::new() }
     }
 
-    /// Takes lines of a source.
-    pub(super) async fn push(&mut self, origin: &Piece, lines: Lines) {
-        let time = lines.time.filter(|_| self.times);
-        let held = &self.piece;
-        let same = (held.alloc, held.stderr, held.time) == (origin.alloc, lines.stderr, time)
-            && held.task == origin.task
+    /// Adds lines from the source that `origin` identifies.
+    pub(super) async fn push(&mut self, origin: &LogChunk, lines: Lines) {
+        let time = lines.time.filter(|_| self.timestamps);
+        let current = &self.chunk;
+        let same = (current.alloc, current.stderr, current.time) == (origin.alloc, lines.stderr, time)
+            && current.task == origin.task
             && self.data.len() + lines.data.len() <= LOG_PIECE_BYTES;
         if !same {
             self.flush().await;
-            self.piece = Piece { stderr: lines.stderr, time, ..origin.clone() };
+            self.chunk = LogChunk { stderr: lines.stderr, time, ..origin.clone() };
         }
         self.data.extend_from_slice(&lines.data);
     }
 
-    /// Sends what is held back.
+    /// Sends the accumulated chunk.
     pub(super) async fn flush(&mut self) {
         if !self.data.is_empty() {
-            let piece = Piece { data: self.data.split().freeze(), ..self.piece.clone() };
-            // Nobody listens any more: the reading ends on its own.
-            self.to.send(piece).await.ok();
+            let piece = LogChunk { data: self.data.split().freeze(), ..self.chunk.clone() };
+            // A failed send means that the client has disconnected, which ends the request anyway.
+            self.sender.send(piece).await.ok();
         }
     }
 }
@@ -55,15 +55,15 @@ mod tests {
 
     async fn pieces(times: bool) -> Vec<(u64, bool, Option<u64>, String)> {
         let (to, mut sent) = tokio::sync::mpsc::channel(32);
-        let mut outbox = Batcher::new(to, times);
+        let mut batcher = Batcher::new(to, times);
         for (alloc, stderr, ms, text) in
             [(1, false, 1, "a\n"), (1, false, 2, "b\n"), (1, true, 2, "c\n"), (2, true, 2, "d\n")]
         {
-            let origin = Piece { alloc: AllocId(alloc), ..Piece::notice(String::new(), false) };
-            outbox.push(&origin, Lines { stderr, time: Some(Timestamp(ms)), data: text.into() }).await;
+            let origin = LogChunk { alloc: AllocId(alloc), ..LogChunk::notice(String::new(), false) };
+            batcher.push(&origin, Lines { stderr, time: Some(Timestamp(ms)), data: text.into() }).await;
         }
-        outbox.flush().await;
-        drop(outbox);
+        batcher.flush().await;
+        drop(batcher);
         let mut all = Vec::new();
         while let Some(piece) = sent.recv().await {
             let text = String::from_utf8(piece.data.to_vec()).expect("text");
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_piece_is_of_one_source_and_stream_and_of_one_time_where_times_are_asked_for() {
+    async fn chunks_are_split_by_source_stream_and_timestamp() {
         let piece = |alloc, stderr, ms, text: &str| (alloc, stderr, ms, text.to_owned());
         let expected =
             [piece(1, false, None, "a\nb\n"), piece(1, true, None, "c\n"), piece(2, true, None, "d\n")];

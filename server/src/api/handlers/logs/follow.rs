@@ -18,219 +18,229 @@ use super::cursor::Cursor;
 use super::lines::LineBuffer;
 use super::select::{self, Source};
 use super::unreadable::Unreadable;
-use super::{Chunks, Piece, Portion, Reading, SourceRequest};
+use super::{LineStream, LogChunk, LogRange, LogReader, SourceRequest};
 
 /// Maximum tasks that one request follows. Each needs a connection from an agent.
 const LOG_SOURCES: usize = 256;
-/// How long after an interruption a source is opened again: its node needs a moment to connect.
-const OPEN_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before an interrupted source is reopened, which gives its node time to reconnect.
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-/// Names one source.
 type SourceKey = (AllocId, String);
 
-/// Where a source that was found once is.
+/// The state of a source.
 enum Progress {
-    /// Being read.
     Reading,
-    /// Being opened again after its reader was told of the interruption.
+    /// Being reopened. The client has already been notified of the interruption.
     Retrying,
-    /// Read to its end.
+    /// Read to the end.
     Done,
-    /// Interrupted; opened again then, from that place on.
-    Again(Instant, Box<Cursor>, Option<Instant>),
+    /// Interrupted. Holds the time at which to reopen, the cursor, and the time at which the source was first
+    /// opened.
+    Interrupted(Instant, Box<Cursor>, Option<Instant>),
 }
 
 pub(super) struct Follow {
-    reading: Reading,
-    known: BTreeMap<SourceKey, Progress>,
-    open: JoinSet<Ended>,
-    told_too_many: bool,
-    /// Nodes that are down, as the reader knows.
-    told_down: BTreeSet<NodeId>,
+    reader: LogReader,
+    progress: BTreeMap<SourceKey, Progress>,
+    running: JoinSet<SourceResult>,
+    notified_limit: bool,
+    /// Down nodes that the client has been notified about.
+    notified_down: BTreeSet<NodeId>,
 }
 
-/// How reading a source ended.
-struct Ended {
+/// The result of reading a source.
+struct SourceResult {
     key: SourceKey,
-    origin: Piece,
+    origin: LogChunk,
     name: String,
     node: NodeId,
-    /// How far it was shown.
-    place: Box<Cursor>,
-    /// Whether it could be opened.
+    cursor: Box<Cursor>,
+    /// Whether the source could be opened.
     opened: bool,
-    /// When it was opened first.
+    /// When the source was first opened.
     since: Option<Instant>,
     result: Result<(), Error>,
 }
 
 impl Follow {
-    pub(super) fn new(reading: Reading) -> Self {
-        let (known, open, told_down) = (BTreeMap::new(), JoinSet::new(), BTreeSet::new());
-        Self { reading, known, open, told_too_many: false, told_down }
+    pub(super) fn new(reader: LogReader) -> Self {
+        let (progress, running, notified_down) = (BTreeMap::new(), JoinSet::new(), BTreeSet::new());
+        Self { reader, progress, running, notified_limit: false, notified_down }
     }
 
-    /// Ends when nothing more can come.
+    /// Runs until no more output can arrive.
     pub(super) async fn run(mut self) {
-        let mut revisions = self.reading.cluster.revisions();
+        let mut revisions = self.reader.cluster.revisions();
         let mut first = true;
         loop {
             revisions.mark_unchanged();
             let more = self.open_new(first).await;
             first = false;
-            if !more && self.open.is_empty() && !self.waits_to_open() {
+            if !more && self.running.is_empty() && !self.has_pending_reopen() {
                 return;
             }
-            // While there is no place, the end of another source is what to wait for.
-            let again = self.next_open().filter(|_| self.open.len() < LOG_SOURCES);
+            // At the source limit, wait for a source to finish instead of for the reopen timer.
+            let reopen_at = self.next_reopen().filter(|_| self.running.len() < LOG_SOURCES);
             tokio::select! {
                 Ok(()) = revisions.changed() => {}
-                Some(ended) = self.open.join_next() => self.note(ended.ok()).await,
-                () = tokio::time::sleep_until(again.unwrap_or_else(Instant::now)), if again.is_some() => {}
+                Some(ended) = self.running.join_next() => self.on_source_finished(ended.ok()).await,
+                () = tokio::time::sleep_until(reopen_at.unwrap_or_else(Instant::now)), if reopen_at.is_some() => {}
                 else => return,
             }
         }
     }
 
-    /// Opens what is new, or due again; returns whether more may come later.
+    /// Opens new sources and those that are due to be reopened. Returns whether more sources may appear
+    /// later.
     async fn open_new(&mut self, first: bool) -> bool {
-        let state = self.reading.cluster.snapshot();
-        let found = select::sources(&state, &self.reading.target, &self.reading.query);
-        if first && self.reading.query.portion != Portion::NOTHING {
-            self.reading.tell_left_out(found.left_out).await;
+        let state = self.reader.cluster.snapshot();
+        let found = select::sources(&state, &self.reader.target, &self.reader.query);
+        if first && self.reader.query.range != LogRange::EMPTY {
+            self.reader.notify_omitted(found.omitted).await;
         }
         let keys: BTreeSet<SourceKey> = found.sources.iter().map(Source::key).collect();
-        // What is interrupted and no longer asked for (a replacement has its slot) would be due for ever.
-        self.known.retain(|key, progress| match progress {
-            Progress::Again(..) => keys.contains(key),
+        // Drop interrupted sources that are no longer selected, for example after a replacement. They would
+        // stay due forever.
+        self.progress.retain(|key, progress| match progress {
+            Progress::Interrupted(..) => keys.contains(key),
             _ => state.allocs.get(key.0).is_some(),
         });
-        self.tell_down(&state, &found.sources).await;
+        self.notify_down_nodes(&state, &found.sources).await;
         for source in found.sources {
             let key = source.key();
-            let (progress, mut place, before) = match self.known.get(&key) {
+            let (progress, mut cursor, before) = match self.progress.get(&key) {
                 None => {
-                    let portion = if first { self.reading.query.portion } else { Portion::default() };
-                    (Progress::Reading, Box::new(Cursor::new(portion)), None)
+                    let range = if first { self.reader.query.range } else { LogRange::default() };
+                    (Progress::Reading, Box::new(Cursor::new(range)), None)
                 }
-                Some(Progress::Again(at, place, before)) if *at <= Instant::now() => {
-                    (Progress::Retrying, place.clone(), *before)
+                Some(Progress::Interrupted(at, cursor, before)) if *at <= Instant::now() => {
+                    (Progress::Retrying, cursor.clone(), *before)
                 }
                 Some(_) => continue,
             };
-            if self.open.len() >= LOG_SOURCES {
-                self.tell_too_many().await;
+            if self.running.len() >= LOG_SOURCES {
+                self.notify_limit().await;
                 break;
             }
-            // What has ended has a last byte; whoever waited for more of it would wait for ever.
-            let (portion, since) = place.again(before.map(|before| before.elapsed()));
-            let wanted = SourceRequest { since, ..source.wanted(portion, !source.has_ended()) };
+            // Do not follow a terminal allocation, because its stream would never end.
+            let (range, since) = cursor.resume(before.map(|before| before.elapsed()));
+            let request = SourceRequest { since, ..source.request(range, !source.has_ended()) };
             let (origin, name, node) = (source.origin(&state), source.name(), source.node());
-            let outbox = Batcher::new(self.reading.to.clone(), self.reading.query.times);
-            let sources = self.reading.sources.clone();
-            self.known.insert(key.clone(), progress);
-            self.open.spawn(async move {
-                let asked = Instant::now();
-                let (opened, result) = match sources.open(wanted).await {
-                    Ok(chunks) => (true, pump(chunks, &origin, outbox, &mut place).await),
+            let batcher = Batcher::new(self.reader.sender.clone(), self.reader.query.timestamps);
+            let sources = self.reader.sources.clone();
+            self.progress.insert(key.clone(), progress);
+            self.running.spawn(async move {
+                let requested_at = Instant::now();
+                let (opened, result) = match sources.open(request).await {
+                    Ok(chunks) => (true, pump(chunks, &origin, batcher, &mut cursor).await),
                     Err(error) => (false, Err(error)),
                 };
-                let since = before.or_else(|| opened.then_some(asked));
-                Ended { key, origin, name, node, place, opened, since, result }
+                let since = before.or_else(|| opened.then_some(requested_at));
+                SourceResult { key, origin, name, node, cursor, opened, since, result }
             });
         }
-        select::more_may_come(&state, &self.reading.target)
+        select::more_may_come(&state, &self.reader.target)
     }
 
-    /// Says of nodes that are down, once, what of them cannot be read.
-    async fn tell_down(&mut self, state: &State, sources: &[Source<'_>]) {
+    /// Notifies the client, once per down node, of the output that cannot be read.
+    async fn notify_down_nodes(&mut self, state: &State, sources: &[Source<'_>]) {
         let is_down =
             |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.liveness == Liveness::Down);
-        self.told_down.retain(is_down);
+        self.notified_down.retain(is_down);
         let mut unreadable = Unreadable::default();
-        let new = |source: &&Source<'_>| !self.known.contains_key(&source.key()) && is_down(&source.node());
+        let new =
+            |source: &&Source<'_>| !self.progress.contains_key(&source.key()) && is_down(&source.node());
         for source in sources.iter().filter(new) {
-            self.told_down.insert(source.node());
-            let error = Error::new(Kind::Unavailable, "it is down");
-            unreadable.note(source.node(), source.name(), &error, source.superseded);
+            self.notified_down.insert(source.node());
+            let error = Error::new(Kind::Unavailable, "the node is down");
+            unreadable.record(source.node(), source.name(), &error, source.superseded);
         }
-        self.tell_unreadable(unreadable, state).await;
+        self.notify_unreadable(unreadable, state).await;
     }
 
-    async fn tell_unreadable(&self, unreadable: Unreadable, state: &State) {
-        for (notice, missing) in unreadable.sentences(state, now()) {
-            self.reading.tell(Piece::notice(notice, missing)).await;
+    async fn notify_unreadable(&self, unreadable: Unreadable, state: &State) {
+        for (notice, missing) in unreadable.into_notices(state, now()) {
+            self.reader.notify(LogChunk::notice(notice, missing)).await;
         }
     }
 
-    /// A source that broke off while its allocation lives is opened again, and goes on behind the last line that was shown.
-    async fn note(&mut self, ended: Option<Ended>) {
-        let Some(Ended { key, origin, name, node, place, opened, since, result }) = ended else { return };
-        let state = self.reading.cluster.snapshot();
-        let lives = state.allocs.get(key.0).is_some_and(|alloc| !alloc.has_ended());
-        let Err(error) = result else {
-            self.known.insert(key, Progress::Done);
+    /// Handles a finished source. If it was interrupted and its allocation is still live, schedules it to
+    /// resume after the last line sent.
+    async fn on_source_finished(&mut self, ended: Option<SourceResult>) {
+        let Some(SourceResult { key, origin, name, node, cursor, opened, since, result }) = ended else {
             return;
         };
-        let rest = if place.is_known() {
-            "it goes on behind the last line as soon as that can be read"
+        let state = self.reader.cluster.snapshot();
+        let is_live = state.allocs.get(key.0).is_some_and(|alloc| !alloc.is_terminal());
+        let Err(error) = result else {
+            self.progress.insert(key, Progress::Done);
+            return;
+        };
+        let rest = if cursor.can_resume() {
+            "resuming after the last line as soon as possible"
         } else {
             "lines may be missing"
         };
-        let again = Instant::now() + OPEN_AGAIN;
-        let progress = if lives { Progress::Again(again, place, since) } else { Progress::Done };
-        let before = self.known.insert(key, progress);
-        let told = !opened && matches!(before, Some(Progress::Retrying)) || self.told_down.contains(&node);
-        match (told, opened) {
+        let reopen_at = Instant::now() + REOPEN_DELAY;
+        let progress = if is_live { Progress::Interrupted(reopen_at, cursor, since) } else { Progress::Done };
+        let before = self.progress.insert(key, progress);
+        let already_notified =
+            !opened && matches!(before, Some(Progress::Retrying)) || self.notified_down.contains(&node);
+        match (already_notified, opened) {
             (true, _) => {}
             (false, false) => {
                 let mut unreadable = Unreadable::default();
-                unreadable.note(node, name, &error, false);
-                self.tell_unreadable(unreadable, &state).await;
+                unreadable.record(node, name, &error, false);
+                self.notify_unreadable(unreadable, &state).await;
             }
             (false, true) => {
                 let gone = error.kind == Kind::NotFound;
-                let notice = if lives {
+                let notice = if is_live {
                     format!("node {}: {}; {rest}", origin.node, error.message)
                 } else {
                     error.message
                 };
-                self.reading.tell(Piece { notice, missing: !lives && !gone, ..origin }).await;
+                self.reader.notify(LogChunk { notice, missing: !is_live && !gone, ..origin }).await;
             }
         }
     }
 
-    fn waits_to_open(&self) -> bool {
-        self.next_open().is_some()
+    fn has_pending_reopen(&self) -> bool {
+        self.next_reopen().is_some()
     }
 
-    fn next_open(&self) -> Option<Instant> {
-        let again = |progress: &Progress| match progress {
-            Progress::Again(at, ..) => Some(*at),
+    fn next_reopen(&self) -> Option<Instant> {
+        let reopen_at = |progress: &Progress| match progress {
+            Progress::Interrupted(at, ..) => Some(*at),
             _ => None,
         };
-        self.known.values().filter_map(again).min()
+        self.progress.values().filter_map(reopen_at).min()
     }
 
-    async fn tell_too_many(&mut self) {
-        if !self.told_too_many {
-            self.told_too_many = true;
-            let notice = format!("only {} tasks are read at once: name an allocation", LOG_SOURCES);
-            self.reading.tell(Piece::notice(notice, true)).await;
+    async fn notify_limit(&mut self) {
+        if !self.notified_limit {
+            self.notified_limit = true;
+            let notice = format!("at most {} tasks can be followed at once: name an allocation", LOG_SOURCES);
+            self.reader.notify(LogChunk::notice(notice, true)).await;
         }
     }
 }
 
-/// Sends one source to its end.
-async fn pump(chunks: Chunks, origin: &Piece, mut outbox: Batcher, place: &mut Cursor) -> Result<(), Error> {
-    let (mut whole, mut result) = (LineBuffer::default(), Ok(()));
+/// Forwards the output of one source until it ends.
+async fn pump(
+    chunks: LineStream,
+    origin: &LogChunk,
+    mut batcher: Batcher,
+    cursor: &mut Cursor,
+) -> Result<(), Error> {
+    let (mut buffer, mut result) = (LineBuffer::default(), Ok(()));
     let mut ready = chunks.ready_chunks(LOG_PIECES_QUEUED);
     'chunks: while let Some(chunks) = ready.next().await {
         for chunk in chunks {
             match chunk {
                 Ok(lines) => {
-                    if let Some(lines) = whole.push(lines).and_then(|lines| place.take(lines)) {
-                        outbox.push(origin, lines).await;
+                    if let Some(lines) = buffer.push(lines).and_then(|lines| cursor.advance(lines)) {
+                        batcher.push(origin, lines).await;
                     }
                 }
                 Err(error) => {
@@ -239,11 +249,11 @@ async fn pump(chunks: Chunks, origin: &Piece, mut outbox: Batcher, place: &mut C
                 }
             }
         }
-        outbox.flush().await;
+        batcher.flush().await;
     }
-    for lines in whole.finish().filter_map(|lines| place.take(lines)) {
-        outbox.push(origin, lines).await;
+    for lines in buffer.finish().filter_map(|lines| cursor.advance(lines)) {
+        batcher.push(origin, lines).await;
     }
-    outbox.flush().await;
+    batcher.flush().await;
     result
 }

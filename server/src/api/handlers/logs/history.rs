@@ -15,111 +15,117 @@ use super::batch::Batcher;
 use super::lines::LineBuffer;
 use super::select::{self, Source};
 use super::unreadable::Unreadable;
-use super::{Chunks, Lines, Piece, Portion, Reading, SourceRequest};
+use super::{LineStream, Lines, LogChunk, LogRange, LogReader, SourceRequest};
 
 /// Maximum tasks whose logs are merged at once. An agent allows 32 log connections in total.
 const LOG_MERGED: usize = 24;
 
-/// Sends what is kept, and then what could not be read.
-pub(super) async fn read(reading: Reading) {
-    let state = reading.cluster.snapshot();
-    let found = select::sources(&state, &reading.target, &reading.query);
-    if reading.query.portion != Portion::NOTHING {
-        reading.tell_left_out(found.left_out).await;
+/// Sends the stored output, followed by notices about output that could not be read.
+pub(super) async fn read(reader: LogReader) {
+    let state = reader.cluster.snapshot();
+    let found = select::sources(&state, &reader.target, &reader.query);
+    if reader.query.range != LogRange::EMPTY {
+        reader.notify_omitted(found.omitted).await;
     }
-    let asked = |source: &Source<'_>| Asked {
-        wanted: source.wanted(reading.query.portion, false),
+    let planned = |source: &Source<'_>| PlannedSource {
+        request: source.request(reader.query.range, false),
         origin: source.origin(&state),
         name: source.name(),
         superseded: source.superseded,
     };
-    let asked: Vec<Asked> = found.sources.iter().map(asked).collect();
-    if asked.len() > LOG_MERGED {
-        let notice = format!("more than {} tasks: so many at a time are in the order of time", LOG_MERGED);
-        reading.tell(Piece::notice(notice, false)).await;
+    let batch: Vec<PlannedSource> = found.sources.iter().map(planned).collect();
+    if batch.len() > LOG_MERGED {
+        let notice = format!(
+            "there are more than {} tasks, so their output is sorted by time only within batches of that size",
+            LOG_MERGED
+        );
+        reader.notify(LogChunk::notice(notice, false)).await;
     }
     let (mut unreadable, mut broken) = (Unreadable::default(), Vec::new());
-    for asked in asked.chunks(LOG_MERGED) {
-        let opened = join_all(asked.iter().map(|asked| reading.sources.open(asked.wanted.clone()))).await;
-        let mut lanes = Vec::new();
-        for (asked, opened) in asked.iter().zip(opened) {
+    for source in batch.chunks(LOG_MERGED) {
+        let opened = join_all(source.iter().map(|source| reader.sources.open(source.request.clone()))).await;
+        let mut inputs = Vec::new();
+        for (source, opened) in source.iter().zip(opened) {
             match opened {
-                Ok(chunks) => lanes.push(Lane::new(asked, chunks)),
-                Err(error) => unreadable.note(asked.node(), asked.name.clone(), &error, asked.superseded),
+                Ok(chunks) => inputs.push(MergeInput::new(source, chunks)),
+                Err(error) => {
+                    unreadable.record(source.node(), source.name.clone(), &error, source.superseded)
+                }
             }
         }
-        merge(&mut lanes, Batcher::new(reading.to.clone(), reading.query.times)).await;
-        broken.extend(lanes.into_iter().filter_map(Lane::trouble));
+        merge(&mut inputs, Batcher::new(reader.sender.clone(), reader.query.timestamps)).await;
+        broken.extend(inputs.into_iter().filter_map(MergeInput::into_error_notice));
     }
-    let sentences = unreadable.sentences(&reading.cluster.snapshot(), now());
-    let sentences = sentences.into_iter().map(|(notice, missing)| Piece::notice(notice, missing));
+    let sentences = unreadable.into_notices(&reader.cluster.snapshot(), now());
+    let sentences = sentences.into_iter().map(|(notice, missing)| LogChunk::notice(notice, missing));
     for notice in broken.into_iter().chain(sentences) {
-        reading.tell(notice).await;
+        reader.notify(notice).await;
     }
 }
 
-/// A source that is asked for.
-struct Asked {
-    wanted: SourceRequest,
-    origin: Piece,
+/// A source that is about to be opened.
+struct PlannedSource {
+    request: SourceRequest,
+    origin: LogChunk,
     name: String,
     superseded: bool,
 }
 
-impl Asked {
+impl PlannedSource {
     fn node(&self) -> NodeId {
-        self.wanted.node
+        self.request.node
     }
 }
 
-async fn merge(lanes: &mut [Lane], mut outbox: Batcher) {
+async fn merge(inputs: &mut [MergeInput], mut batcher: Batcher) {
     loop {
-        for lane in lanes.iter_mut().filter(|lane| lane.is_due()) {
-            outbox.flush().await;
-            lane.fill().await;
+        for input in inputs.iter_mut().filter(|input| input.needs_fill()) {
+            batcher.flush().await;
+            input.fill().await;
         }
-        let first = lanes.iter_mut().filter(|lane| !lane.ready.is_empty()).min_by_key(|lane| lane.key());
-        let Some(lane) = first else { break };
-        if let Some(lines) = lane.take() {
-            outbox.push(&lane.origin, lines).await;
+        let first = inputs.iter_mut().filter(|input| !input.ready.is_empty()).min_by_key(|input| input.key());
+        let Some(input) = first else { break };
+        if let Some(lines) = input.take() {
+            batcher.push(&input.origin, lines).await;
         }
     }
-    outbox.flush().await;
+    batcher.flush().await;
 }
 
-/// A source that is being read.
-struct Lane {
-    origin: Piece,
+/// An open source that takes part in the merge.
+struct MergeInput {
+    origin: LogChunk,
     superseded: bool,
-    chunks: Chunks,
+    chunks: LineStream,
     ended: bool,
     error: Option<Error>,
-    whole: LineBuffer,
+    buffer: LineBuffer,
     ready: VecDeque<Lines>,
-    /// The latest time that it gave.
+    /// The latest timestamp returned so far.
     latest: Option<Timestamp>,
 }
 
-impl Lane {
-    fn new(asked: &Asked, chunks: Chunks) -> Self {
+impl MergeInput {
+    fn new(source: &PlannedSource, chunks: LineStream) -> Self {
         Self {
-            origin: asked.origin.clone(),
-            superseded: asked.superseded,
+            origin: source.origin.clone(),
+            superseded: source.superseded,
             chunks,
             ended: false,
             error: None,
-            whole: LineBuffer::default(),
+            buffer: LineBuffer::default(),
             ready: VecDeque::new(),
             latest: None,
         }
     }
 
-    /// Whether nothing can be said of its next line before more of it is read.
-    fn is_due(&self) -> bool {
+    /// Returns whether more must be read before the next line is known.
+    fn needs_fill(&self) -> bool {
         self.ready.is_empty() && !self.ended
     }
 
-    /// By what it is put in order: never less than what came before it; what has no time comes at once.
+    /// Returns the sort key of the next line. The key never decreases, and lines without a timestamp come
+    /// immediately.
     fn key(&self) -> Option<Timestamp> {
         self.latest.max(self.ready.front().and_then(|lines| lines.time))
     }
@@ -129,13 +135,13 @@ impl Lane {
         self.ready.pop_front()
     }
 
-    /// Reads until there is a line, or the end.
+    /// Reads until a line is available or the source ends.
     async fn fill(&mut self) {
-        while self.is_due() {
+        while self.needs_fill() {
             match self.chunks.next().await {
-                Some(Ok(lines)) => self.ready.extend(self.whole.push(lines)),
+                Some(Ok(lines)) => self.ready.extend(self.buffer.push(lines)),
                 end => {
-                    self.ready.extend(self.whole.finish());
+                    self.ready.extend(self.buffer.finish());
                     self.error = end.and_then(Result::err);
                     self.ended = true;
                 }
@@ -143,12 +149,12 @@ impl Lane {
         }
     }
 
-    /// Says why not all of it could be read. That the output of what was replaced is kept no longer is nothing that a reader of
-    /// the replacement must know.
-    fn trouble(self) -> Option<Piece> {
+    /// Returns a notice if the source ended with an error. Deleted output of a superseded allocation is not
+    /// reported.
+    fn into_error_notice(self) -> Option<LogChunk> {
         let error = self.error?;
         let gone = error.kind == Kind::NotFound;
-        let told = !(gone && self.superseded);
-        told.then(|| Piece { notice: error.message, missing: !gone, ..self.origin })
+        let should_report = !(gone && self.superseded);
+        should_report.then(|| LogChunk { notice: error.message, missing: !gone, ..self.origin })
     }
 }

@@ -1,6 +1,6 @@
 //! Merges the logs of all tasks of a job or allocation into one stream.
 //!
-//! [`Sources`] fetches the bytes from the nodes. This module selects the tasks and reports those that cannot
+//! [`LogSources`] fetches the bytes from the nodes. This module selects the tasks and reports those that cannot
 //! be read. Stored logs are merged by the nodes' timestamps. With `follow`, lines are sent as they arrive,
 //! including those of replacement allocations.
 
@@ -32,124 +32,112 @@ use crate::cluster::Cluster;
 /// Queued chunks per client. A full queue slows the sources down.
 const LOG_PIECES_QUEUED: usize = 32;
 
-/// Whose output.
+/// Selects the logs to read.
 #[derive(Clone, Debug, Default)]
 pub struct LogsQuery {
-    /// Where names are looked up; empty: the caller's own.
+    /// Empty means the caller's own namespace.
     pub namespace: String,
-    /// A job, an allocation's id, a unique beginning of one, or `job.group.index`.
+    /// A job name, an allocation ID, a unique ID prefix, or `job.group.index`.
     pub target: String,
-    /// Only this task; empty: all.
+    /// Empty means all tasks.
     pub task: String,
-    /// Go on with what is written from now on, also by replacements.
+    /// Whether to keep streaming new output, including that of replacement allocations.
     pub follow: bool,
-    /// How much of what was printed before; what a replacement prints comes whole.
-    pub portion: Portion,
-    /// Which streams; neither: both.
+    /// How much stored output to return. The output of later replacements is always returned in full.
+    pub range: LogRange,
+    /// If neither `stdout` nor `stderr` is set, both streams are returned.
     pub stdout: bool,
-    /// See `stdout`.
     pub stderr: bool,
-    /// Of a job or a slot also the older allocations.
+    /// For a job or slot, whether to include all older allocations.
     pub all: bool,
-    /// A piece is of one time; else pieces are as large as they can be and have none.
-    pub times: bool,
+    /// Whether to split chunks by timestamp. Otherwise chunks are as large as possible and have no timestamp.
+    pub timestamps: bool,
 }
 
-/// How much of what is kept is read, per task of an allocation; the less of both.
+/// Limits the stored output that is read per task. If both limits are set, both apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Portion {
-    /// Only so many lines from the end; none: all.
+pub struct LogRange {
+    /// Maximum number of lines, counted from the end.
     pub tail: Option<u32>,
-    /// Only what was printed in this time before now; none: all.
+    /// Maximum age of the output.
     pub last: Option<Duration>,
 }
 
-impl Portion {
-    /// Nothing of it.
-    pub(super) const NOTHING: Self = Self { tail: Some(0), last: None };
+impl LogRange {
+    /// Selects no stored output.
+    pub(super) const EMPTY: Self = Self { tail: Some(0), last: None };
 }
 
-/// Which streams of a task.
+/// The output streams to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Streams {
-    /// Both as one, in the order of time.
+    /// Both streams, merged in time order.
     Both,
-    /// Standard output.
     Stdout,
-    /// Standard error.
     Stderr,
 }
 
-/// The output of one task of one allocation, as a node is asked for it.
+/// A request to a node for the output of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceRequest {
-    /// The node that has it.
     pub node: NodeId,
-    /// The allocation.
     pub alloc: AllocId,
-    /// The task.
     pub task: String,
-    /// Which streams.
     pub streams: Streams,
-    /// Go on until the task has ended.
+    /// Whether to keep streaming until the task ends.
     pub follow: bool,
-    /// How much of what was printed before.
-    pub portion: Portion,
-    /// Of that only what was printed at this time of the node's clock or later.
+    /// How much stored output to return.
+    pub range: LogRange,
+    /// Only output written at or after this time, by the node's clock.
     pub since: Option<Timestamp>,
 }
 
-/// Lines of one stream that were written at one time.
+/// Lines from one stream that share a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lines {
-    /// Which stream.
     pub stderr: bool,
-    /// When, by the clock of the node; none: not known.
+    /// When the lines were written, by the node's clock, if known.
     pub time: Option<Timestamp>,
-    /// Whole lines, except at the end of the output and in very long lines.
+    /// Whole lines, except at the end of the output or within a very long line.
     pub data: Bytes,
 }
 
-/// Output as it comes; ends with the last, or with why there is no more: not found when it is kept no longer, unavailable when it
-/// cannot be read now.
-pub type Chunks = BoxStream<'static, Result<Lines, Error>>;
+/// A stream of task output. It may end with `not_found` if the output has been deleted, or `unavailable` if
+/// it cannot be read now.
+pub type LineStream = BoxStream<'static, Result<Lines, Error>>;
 
-/// Who fetches output from nodes.
-pub trait Sources: Send + Sync + 'static {
-    /// Opens one source.
+/// Fetches task output from nodes.
+pub trait LogSources: Send + Sync + 'static {
+    /// Opens the output of one task.
     ///
     /// # Errors
-    /// When the node cannot be asked: it is not connected, or too many streams are open.
-    fn open(&self, wanted: SourceRequest) -> BoxFuture<'static, Result<Chunks, Error>>;
+    /// If the node is not connected or too many streams are open.
+    fn open(&self, request: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>>;
 }
 
-/// A piece of output, or something that a reader must know about it.
+/// A chunk of task output, or a notice for the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
-    /// The allocation; 0 in a notice that is of no single one.
+pub struct LogChunk {
+    /// 0 in a notice that does not concern a single allocation.
     pub alloc: AllocId,
-    /// Its group; empty in a notice that is of no single allocation.
+    /// Empty in a notice that does not concern a single allocation.
     pub group: String,
-    /// Its slot.
     pub index: u32,
-    /// The task.
     pub task: String,
-    /// The name of the node.
     pub node: String,
-    /// Which stream.
     pub stderr: bool,
-    /// When it was written, where that was asked for and is known.
+    /// When the output was written, if requested and known.
     pub time: Option<Timestamp>,
-    /// Whole lines, except at the end of a stream and in lines longer than `LOG_LINE_BYTES`.
+    /// Whole lines, except at the end of a stream or within a line longer than `LOG_LINE_BYTES`.
     pub data: Bytes,
-    /// What a reader must know, for people; `data` is empty then.
+    /// A human-readable notice. If set, `data` is empty.
     pub notice: String,
-    /// With a notice: output that was asked for could not be read.
+    /// Set with a notice if some of the requested output could not be read.
     pub missing: bool,
 }
 
-impl Piece {
-    /// Says something that is of no single allocation.
+impl LogChunk {
+    /// Creates a notice that does not concern a single allocation.
     fn notice(notice: String, missing: bool) -> Self {
         Self {
             alloc: AllocId(0),
@@ -166,45 +154,45 @@ impl Piece {
     }
 }
 
-/// Opens the output of a target. Of every slot of a job that is wanted the newest allocation is read and, where that is of the same
-/// version, the last one before it; with `all` every allocation that is known.
+/// Streams the logs of a target. For each current slot, reads the newest allocation, and also its predecessor
+/// if that ran the same spec. With `all`, reads every retained allocation.
 ///
-/// Without `follow` the stream ends with what is kept; with it, when nothing more can come: the allocation has ended, or the job
-/// is gone, or is stopped or complete and nothing of it runs.
+/// Without `follow`, the stream ends after the stored output. With `follow`, it ends when the allocation is
+/// terminal, or when the job has been purged, or is stopped or complete and has nothing running.
 ///
 /// # Errors
-/// Forbidden; `not_leader` where this server does not lead, because nodes are connected to the leader; those of naming a target;
-/// not found when no task has that name.
+/// `forbidden`, a lookup error for the target, `not_found` for an unknown task, or `not_leader`, because
+/// agents connect only to the leader.
 pub fn logs(
     cluster: &Cluster,
-    sources: &Arc<dyn Sources>,
+    sources: &Arc<dyn LogSources>,
     caller: &Caller,
     query: LogsQuery,
-) -> Result<impl Stream<Item = Piece> + Send + use<>, Error> {
-    caller.need(Capability::Read)?;
+) -> Result<impl Stream<Item = LogChunk> + Send + use<>, Error> {
+    caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     let target = resolve::target(&state, caller, &query.namespace, &query.target)?;
     select::check_task(&state, &target, &query.task)?;
-    leads(cluster, "output is read")?;
-    let (to, pieces) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);
-    let reading = Reading { cluster: cluster.clone(), sources: sources.clone(), target, query, to };
-    tokio::spawn(reading.run());
-    Ok(ReceiverStream::new(pieces))
+    require_leader(cluster, "log requests")?;
+    let (sender, chunks) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);
+    let reader = LogReader { cluster: cluster.clone(), sources: sources.clone(), target, query, sender };
+    tokio::spawn(reader.run());
+    Ok(ReceiverStream::new(chunks))
 }
 
-/// One reader, and what it asked for.
-struct Reading {
+/// The state of one log request.
+struct LogReader {
     cluster: Cluster,
-    sources: Arc<dyn Sources>,
+    sources: Arc<dyn LogSources>,
     target: Target,
     query: LogsQuery,
-    to: Sender<Piece>,
+    sender: Sender<LogChunk>,
 }
 
-impl Reading {
-    /// Ends when all is read, or nobody listens; dropping it ends what it started.
+impl LogReader {
+    /// Runs until all output is sent or the client disconnects. Dropping the future stops all sources.
     async fn run(self) {
-        let to = self.to.clone();
+        let sender = self.sender.clone();
         let read = async {
             if self.query.follow {
                 follow::Follow::new(self).run().await;
@@ -213,46 +201,49 @@ impl Reading {
             }
         };
         tokio::select! {
-            () = to.closed() => {}
+            () = sender.closed() => {}
             () = read => {}
         }
     }
 
-    /// Says how much of the target's past is not read.
-    async fn tell_left_out(&self, allocs: usize) {
-        if let Some(said) = left_out(allocs) {
-            self.tell(Piece::notice(said, false)).await;
+    /// Notifies the client if older allocations are omitted.
+    async fn notify_omitted(&self, allocs: usize) {
+        if let Some(message) = omitted_notice(allocs) {
+            self.notify(LogChunk::notice(message, false)).await;
         }
     }
 
-    async fn tell(&self, notice: Piece) {
-        // Nobody listens any more: then there is nobody to tell.
-        self.to.send(notice).await.ok();
+    async fn notify(&self, notice: LogChunk) {
+        // A failed send means that the client has disconnected.
+        self.sender.send(notice).await.ok();
     }
 }
 
-/// Returns nothing where this server leads, which is where agents are connected. `what` is what goes through the leader.
+/// Checks that this server is the leader, to which agents connect. `operations` is a plural noun phrase for
+/// the error message.
 ///
 /// # Errors
-/// Not leader, with the address of who leads.
-pub(super) fn leads(cluster: &Cluster, what: &str) -> Result<(), Error> {
+/// `not_leader`, with the leader's address as the hint if it is known.
+pub(super) fn require_leader(cluster: &Cluster, operations: &str) -> Result<(), Error> {
     let leadership = cluster.leadership().borrow().clone();
-    if leadership.leading {
+    if leadership.is_leader {
         return Ok(());
     }
-    let error =
-        Error::new(Kind::NotLeader, format!("{what} through the leader, and this server does not lead"));
+    let error = Error::new(
+        Kind::NotLeader,
+        format!("{operations} must go through the leader, and this server is not the leader"),
+    );
     Err(match leadership.leader {
         Some(leader) => error.hint(leader),
         None => error,
     })
 }
 
-fn left_out(allocs: usize) -> Option<String> {
+fn omitted_notice(allocs: usize) -> Option<String> {
     let which = match allocs {
         0 => return None,
-        1 => "an older allocation is left out: ask for all (`--all`), or name it".to_owned(),
-        count => format!("{count} older allocations is left out: ask for all (`--all`), or name one"),
+        1 => "an older allocation is omitted: use `--all`, or name the allocation".to_owned(),
+        count => format!("{count} older allocations is omitted: use `--all`, or name an allocation"),
     };
     Some(format!("the output of {which}"))
 }

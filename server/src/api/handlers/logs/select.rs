@@ -8,16 +8,16 @@ use proto::model::{Desired, StopReason};
 use server_core::state::{Alloc, State};
 use server_core::{format, health};
 
-use super::{LogsQuery, Piece, Portion, SourceRequest, Streams};
+use super::{LogChunk, LogRange, LogsQuery, SourceRequest, Streams};
 use crate::api::handlers::resolve::{self, Target};
 
-/// A source: an allocation's task that has started at least once.
+/// A task that has started at least once and therefore may have output.
 #[derive(Clone, Debug)]
 pub(super) struct Source<'s> {
     alloc: &'s Alloc,
     task: &'s str,
     streams: Streams,
-    /// Another allocation has its slot.
+    /// Whether a newer allocation occupies the slot.
     pub(super) superseded: bool,
 }
 
@@ -26,67 +26,67 @@ impl Source<'_> {
         (self.alloc.id, self.task.to_owned())
     }
 
-    /// Whether its last byte was written.
+    /// Returns whether the task can produce no more output.
     pub(super) fn has_ended(&self) -> bool {
-        self.alloc.has_ended()
+        self.alloc.is_terminal()
     }
 
     pub(super) fn node(&self) -> NodeId {
         self.alloc.node
     }
 
-    /// Returns what a person calls the allocation.
+    /// Returns the allocation's name as `job.group.index`.
     pub(super) fn name(&self) -> String {
         format!("{}.{}.{}", self.alloc.job.name, self.alloc.group, self.alloc.index)
     }
 
-    pub(super) fn wanted(&self, portion: Portion, follow: bool) -> SourceRequest {
+    pub(super) fn request(&self, range: LogRange, follow: bool) -> SourceRequest {
         let alloc = self.alloc;
         let (task, streams) = (self.task.to_owned(), self.streams);
-        SourceRequest { node: alloc.node, alloc: alloc.id, task, streams, follow, portion, since: None }
+        SourceRequest { node: alloc.node, alloc: alloc.id, task, streams, follow, range, since: None }
     }
 
-    /// Returns a piece of it without content.
-    pub(super) fn origin(&self, state: &State) -> Piece {
-        Piece {
+    /// Returns an empty chunk that identifies this source.
+    pub(super) fn origin(&self, state: &State) -> LogChunk {
+        LogChunk {
             alloc: self.alloc.id,
             group: self.alloc.group.to_string(),
             index: self.alloc.index,
             task: self.task.to_owned(),
             node: format::node_name(state, self.alloc.node).into_owned(),
             stderr: self.streams == Streams::Stderr,
-            ..Piece::notice(String::new(), false)
+            ..LogChunk::notice(String::new(), false)
         }
     }
 }
 
-/// What a target has at the moment.
+/// The current sources of a target.
 #[derive(Debug, Default)]
-pub(super) struct Found<'s> {
-    /// By group, slot, age and task.
+pub(super) struct Selection<'s> {
+    /// Sorted by group, slot, age and task.
     pub(super) sources: Vec<Source<'s>>,
-    /// Older allocations with output that are not among them.
-    pub(super) left_out: usize,
+    /// Number of older allocations with output that are not selected.
+    pub(super) omitted: usize,
 }
 
-/// Returns the sources of a target: of an allocation itself, of a job or slot those that [`choose`] takes.
-pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Found<'s> {
+/// Returns the sources of a target. For a job or slot, [`choose`] selects the allocations.
+pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Selection<'s> {
     let streams = match (query.stdout, query.stderr) {
         (true, false) => Streams::Stdout,
         (false, true) => Streams::Stderr,
         _ => Streams::Both,
     };
-    let mut found = Found::default();
+    let mut found = Selection::default();
     for (alloc, choice) in allocs(state, target, query) {
-        let asked = |name: &str| query.task.is_empty() || query.task == name;
-        let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && asked(&task.name));
+        let is_requested = |name: &str| query.task.is_empty() || query.task == name;
+        let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && is_requested(&task.name));
         let mut tasks: Vec<&str> = tasks.map(|task| task.name.as_str()).collect();
         tasks.sort_unstable();
         let superseded = match choice {
             Choice::Newest => false,
-            Choice::Before => true,
-            Choice::LeftOut => {
-                found.left_out += usize::from(!tasks.is_empty());
+            Choice::Older => true,
+            Choice::Omitted => {
+                found.omitted += usize::from(!tasks.is_empty());
                 continue;
             }
         };
@@ -95,15 +95,15 @@ pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) 
     found
 }
 
-/// What is done with an allocation of a slot.
+/// Whether the logs of an allocation are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Choice {
-    /// It is the newest of its slot, and read.
+    /// Read as the newest allocation of its slot.
     Newest,
-    /// It is read beside a newer one.
-    Before,
-    /// It is not read.
-    LeftOut,
+    /// Read in addition to a newer allocation.
+    Older,
+    /// Not read.
+    Omitted,
 }
 
 fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s Alloc, Choice)> {
@@ -120,7 +120,7 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
         group.is_some_and(|group| group.has_slot(index))
     };
     let mut slots: BTreeMap<(&str, u32), Vec<&Alloc>> = BTreeMap::new();
-    for alloc in resolve::all_of(state, key) {
+    for alloc in resolve::allocs_of(state, key) {
         slots.entry((&alloc.group, alloc.index)).or_default().push(alloc);
     }
     slots.retain(|of, _| slot.is_none_or(|slot| slot == *of));
@@ -128,51 +128,53 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
     for ((group, index), mut allocs) in slots {
         allocs.sort_unstable_by_key(|alloc| alloc.id);
         let newest = allocs.last().map(|alloc| alloc.desired);
-        let given_up =
+        let is_removed =
             matches!(newest, Some(Desired::Stop(StopReason::ScaledDown | StopReason::NodeUnsuitable)));
-        let wanted = slot.is_some() || (has_slot(group, index) && !given_up);
-        let choices = choose(&allocs, wanted, query);
+        let is_desired = slot.is_some() || (has_slot(group, index) && !is_removed);
+        let choices = choose(&allocs, is_desired, query);
         found.extend(allocs.into_iter().zip(choices));
     }
     found
 }
 
-/// Chooses among the allocations of a slot, the oldest first: the newest, and the one before it where that did the same work, which
-/// shows why it was replaced. A follower asks what comes, not what came before. Of a slot that is not wanted any more what still
-/// runs is read.
-fn choose(allocs: &[&Alloc], wanted: bool, query: &LogsQuery) -> Vec<Choice> {
+/// Selects among the allocations of a slot, which are given oldest first.
+///
+/// Reads the newest allocation. Unless following, also reads its predecessor if that ran the same spec,
+/// because its output shows why it was replaced. For a slot that is no longer desired, reads only allocations
+/// that are still running.
+fn choose(allocs: &[&Alloc], is_desired: bool, query: &LogsQuery) -> Vec<Choice> {
     let newest = allocs.len().saturating_sub(1);
     let choose = |(at, alloc): (usize, &&Alloc)| {
         let newer = allocs.get(at + 1);
-        let same = at + 1 == newest && newer.is_some_and(|newer| newer.work == alloc.work);
-        match (at == newest, alloc.has_ended()) {
+        let same = at + 1 == newest && newer.is_some_and(|newer| newer.spec_version == alloc.spec_version);
+        match (at == newest, alloc.is_terminal()) {
             (true, false) => Choice::Newest,
-            (true, true) if wanted || query.all => Choice::Newest,
-            // Both run while one takes over from the other.
-            (false, false) if !alloc.lost => Choice::Before,
-            (false, _) if query.all || (wanted && same && !query.follow) => Choice::Before,
-            _ => Choice::LeftOut,
+            (true, true) if is_desired || query.all => Choice::Newest,
+            // Both allocations run during a replacement.
+            (false, false) if !alloc.lost => Choice::Older,
+            (false, _) if query.all || (is_desired && same && !query.follow) => Choice::Older,
+            _ => Choice::Omitted,
         }
     };
     allocs.iter().enumerate().map(choose).collect()
 }
 
-/// Returns whether more output may come than from the sources of the moment.
+/// Returns whether new sources may appear for the target.
 pub(super) fn more_may_come(state: &State, target: &Target) -> bool {
     let job = |key: &JobKey| state.jobs.get(key);
     match target {
-        Target::Alloc(id) => state.allocs.get(*id).is_some_and(|alloc| !alloc.has_ended()),
+        Target::Alloc(id) => state.allocs.get(*id).is_some_and(|alloc| !alloc.is_terminal()),
         Target::Slot(key, ..) | Target::Job(key) => job(key).is_some_and(|record| {
-            let complete = record.current().job.has_an_end()
+            let complete = record.current().job.is_batch()
                 && health::group_counts(state, record).values().all(health::GroupCounts::is_complete);
-            // A lost allocation may live for ever on a machine that never comes back.
-            let here = |id: &AllocId| state.allocs.get(*id).is_some_and(|alloc| !alloc.lost);
-            record.live.iter().any(here) || !(record.stopped || complete)
+            // Ignore lost allocations, which stay live forever if their node never returns.
+            let is_reachable = |id: &AllocId| state.allocs.get(*id).is_some_and(|alloc| !alloc.lost);
+            record.live.iter().any(is_reachable) || !(record.stopped || complete)
         }),
     }
 }
 
-/// Checks that the target has a task of that name; an empty one means all.
+/// Checks that the target has a task named `task`. An empty name means all tasks.
 pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(), Error> {
     if task.is_empty() {
         return Ok(());
@@ -189,7 +191,7 @@ pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(
         return Ok(());
     }
     let error = Error::new(Kind::NotFound, format!("job `{}` has no task `{task}`", record.key));
-    Err(error.hint(format!("it has {}", Vec::from_iter(names).join(", "))))
+    Err(error.hint(format!("available tasks: {}", Vec::from_iter(names).join(", "))))
 }
 
 #[cfg(test)]
@@ -201,10 +203,10 @@ mod tests {
 
     fn found(world: &World, target: &Target, query: &LogsQuery) -> (Vec<u64>, usize) {
         let found = sources(&world.state, target, query);
-        (found.sources.iter().map(|source| source.alloc.id.0).collect(), found.left_out)
+        (found.sources.iter().map(|source| source.alloc.id.0).collect(), found.omitted)
     }
 
-    /// A job of two slots that run on nodes 1 and 2.
+    /// Returns a job with two allocations that run on nodes 1 and 2.
     fn two_slots() -> (World, Target, [AllocId; 2]) {
         let mut world = World::new(3);
         world.put(&job("web", 2));
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn of_every_slot_the_newest_is_read_and_the_one_that_it_replaced() {
+    fn selects_newest_allocation_and_its_predecessor() {
         let (mut world, target, [first, second]) = two_slots();
         world.lose(2);
         let third = world.place("web", 1, 1);
@@ -227,7 +229,7 @@ mod tests {
         assert_eq!(
             found(&world, &target, &follow),
             (vec![first.0, third.0], 1),
-            "a follower asks what comes"
+            "following omits the predecessor"
         );
         world.lose(1);
         let fourth = world.place("web", 1, 3);
@@ -235,14 +237,18 @@ mod tests {
         assert_eq!(found(&world, &target, &query), (vec![first.0, third.0, fourth.0], 1));
         let all = LogsQuery { all: true, ..LogsQuery::default() };
         assert_eq!(found(&world, &target, &all), (vec![first.0, second.0, third.0, fourth.0], 0));
-        assert_eq!(found(&world, &Target::Alloc(second), &query), (vec![second.0], 0), "it is named");
+        assert_eq!(
+            found(&world, &Target::Alloc(second), &query),
+            (vec![second.0], 0),
+            "it is requested explicitly"
+        );
         let superseded = sources(&world.state, &target, &query).sources;
         let superseded: Vec<bool> = superseded.iter().map(|source| source.superseded).collect();
         assert_eq!(superseded, [false, true, false]);
     }
 
     #[test]
-    fn what_is_scaled_away_is_left_out_as_soon_as_it_has_ended() {
+    fn scaled_down_allocation_is_omitted_once_terminal() {
         let (mut world, target, [first, second]) = two_slots();
         world.put(&job("web", 1));
         let query = LogsQuery::default();
@@ -253,11 +259,11 @@ mod tests {
         let all = LogsQuery { all: true, ..LogsQuery::default() };
         assert_eq!(found(&world, &target, &all).0, [first.0, second.0]);
         let slot = Target::Slot(JobKey::new("default", "web"), "web".into(), 1);
-        assert_eq!(found(&world, &slot, &query), (vec![second.0], 0), "it is named");
+        assert_eq!(found(&world, &slot, &query), (vec![second.0], 0), "it is requested explicitly");
     }
 
     #[test]
-    fn of_an_earlier_version_only_what_nothing_has_replaced_is_read() {
+    fn older_version_is_read_until_replaced() {
         let (mut world, target, [first, second]) = two_slots();
         let mut changed = job("web", 2);
         let task = changed.groups.get_mut("web").and_then(|group| group.tasks.get_mut("web"));
@@ -273,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn one_stream_may_be_asked_for() {
+    fn selects_requested_streams() {
         let (world, target, _) = two_slots();
         let streams = |stdout, stderr| {
             let query = LogsQuery { stdout, stderr, ..LogsQuery::default() };
@@ -284,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn following_ends_when_nothing_more_can_come() {
+    fn follow_ends_when_no_more_sources_can_appear() {
         let mut world = World::new(1);
         world.put(&batch("sum", 1));
         let key = JobKey::new("default", "sum");
@@ -295,7 +301,7 @@ mod tests {
         assert!(more_may_come(&world.state, &Target::Alloc(id)));
         let task = world.state.allocs.get(id).expect("it").tasks.to_vec();
         world.report(id, AllocState::Complete, task);
-        assert!(!more_may_come(&world.state, &target), "its work is done");
+        assert!(!more_may_come(&world.state, &target), "the job is complete");
         assert!(!more_may_come(&world.state, &Target::Alloc(id)));
         world.put(&job("web", 1));
         let web = Target::Job(JobKey::new("default", "web"));
@@ -305,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_task_is_refused_with_the_right_ones() {
+    fn unknown_task_error_lists_available_tasks() {
         let mut world = World::new(1);
         world.put(&job("web", 1));
         let target = Target::Job(JobKey::new("default", "web"));
         assert_eq!(check_task(&world.state, &target, "web"), Ok(()));
         let error = check_task(&world.state, &target, "wb").expect_err("refused");
-        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "it has web"));
+        assert_eq!((error.kind, error.hint.as_str()), (Kind::NotFound, "available tasks: web"));
     }
 }

@@ -11,22 +11,22 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
 use crate::testing::job;
-use crate::testing::live::{Live, SOON};
+use crate::testing::live::{LiveCluster, TIMEOUT};
 
 type Writer = mpsc::Sender<Result<Lines, Error>>;
 
-/// Sources that say what the test writes; every opening is noted.
+/// Sources whose output the test writes. Records every open request.
 #[derive(Default)]
 struct FakeSources {
     opened: Mutex<Vec<SourceRequest>>,
     writers: Mutex<BTreeMap<AllocId, Writer>>,
 }
 
-impl Sources for FakeSources {
-    fn open(&self, wanted: SourceRequest) -> BoxFuture<'static, Result<Chunks, Error>> {
+impl LogSources for FakeSources {
+    fn open(&self, request: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>> {
         let (writer, chunks) = mpsc::channel(8);
-        self.writers.lock().unwrap().insert(wanted.alloc, writer);
-        self.opened.lock().unwrap().push(wanted);
+        self.writers.lock().unwrap().insert(request.alloc, writer);
+        self.opened.lock().unwrap().push(request);
         async move { Ok(ReceiverStream::new(chunks).boxed()) }.boxed()
     }
 }
@@ -41,7 +41,7 @@ impl FakeSources {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         };
-        timeout(SOON, wait).await.expect("the source is opened in time")
+        timeout(TIMEOUT, wait).await.expect("the source is opened in time")
     }
 }
 
@@ -53,141 +53,144 @@ fn out(ms: u64, text: &'static str) -> Result<Lines, Error> {
     line(false, ms, text)
 }
 
-async fn next(pieces: &mut (impl Stream<Item = Piece> + Unpin)) -> Option<Piece> {
-    timeout(SOON, pieces.next()).await.expect("a piece, or the end, in time")
+async fn next(pieces: &mut (impl Stream<Item = LogChunk> + Unpin)) -> Option<LogChunk> {
+    timeout(TIMEOUT, pieces.next()).await.expect("the next chunk or the end of the stream arrives in time")
 }
 
 fn query(follow: bool) -> LogsQuery {
     LogsQuery {
         target: "web".into(),
         follow,
-        portion: Portion { tail: Some(3), last: None },
+        range: LogRange { tail: Some(3), last: None },
         stdout: true,
         ..LogsQuery::default()
     }
 }
 
-/// A job of one slot that runs on node 1.
-async fn running_job() -> (Live, AllocId) {
-    let live = Live::leading().await;
+/// Returns a job with one allocation that runs on node 1.
+async fn running_job() -> (LiveCluster, AllocId) {
+    let live = LiveCluster::leading().await;
     live.node(1).await;
     live.put(&job("web", 1)).await;
     let id = live.placed("web", 1).await;
-    live.all_run(1).await;
+    live.report_running(1).await;
     (live, id)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn following_goes_on_through_a_replacement_and_ends_when_the_job_is_stopped() {
+async fn follow_continues_through_replacement_until_job_stops() {
     let (live, first) = running_job().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(true)).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
-    let writer = desk.writer(first).await;
+    let writer = fake.writer(first).await;
     writer.send(out(0, "one\ntw")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "one\n");
     writer.send(out(0, "o\nrest")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "two\n");
     drop(writer);
-    assert_eq!(next(&mut pieces).await.expect("the rest").data, "rest", "also without its end of line");
+    assert_eq!(next(&mut pieces).await.expect("the rest").data, "rest", "an unterminated line is also sent");
 
     live.node(2).await;
     live.lose(1).await;
     let second = live.placed("web", 2).await;
-    live.all_run(2).await;
-    let writer = desk.writer(second).await;
+    live.report_running(2).await;
+    let writer = fake.writer(second).await;
     writer.send(out(0, "again\n")).await.unwrap();
     let piece = next(&mut pieces).await.expect("a line");
     assert_eq!((piece.alloc, piece.data.as_ref()), (second, b"again\n".as_slice()));
     let tails: Vec<_> =
-        desk.opened.lock().unwrap().iter().map(|wanted| (wanted.alloc, wanted.portion.tail)).collect();
-    assert_eq!(tails, [(first, Some(3)), (second, None)], "of a replacement everything is new");
+        fake.opened.lock().unwrap().iter().map(|request| (request.alloc, request.range.tail)).collect();
+    assert_eq!(tails, [(first, Some(3)), (second, None)], "a replacement is read in full");
 
     live.stop("web").await;
-    live.all_stopped(2).await;
+    live.report_stopped(2).await;
     drop(writer);
-    assert_eq!(next(&mut pieces).await, None, "although the lost one may still run");
+    assert_eq!(
+        next(&mut pieces).await,
+        None,
+        "the stream ends although the lost allocation may still be running"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_that_breaks_off_goes_on_behind_its_last_line_and_its_reader_is_told_once() {
+async fn interrupted_source_resumes_with_one_notice() {
     let (live, id) = running_job().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(true)).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
-    let writer = desk.writer(id).await;
+    let writer = fake.writer(id).await;
     writer.send(out(5_000, "one\n")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "one\n");
     writer.send(Err(Error::new(Kind::Unavailable, "the connection broke"))).await.unwrap();
-    let told = next(&mut pieces).await.expect("a notice");
-    let expected =
-        "node n1: the connection broke; it goes on behind the last line as soon as that can be read";
-    assert_eq!((told.notice.as_str(), told.missing), (expected, false));
-    let writer = desk.writer(id).await;
+    let notice = next(&mut pieces).await.expect("a notice");
+    let expected = "node n1: the connection broke; resuming after the last line as soon as possible";
+    assert_eq!((notice.notice.as_str(), notice.missing), (expected, false));
+    let writer = fake.writer(id).await;
     writer.send(out(5_000, "one\ntwo\n")).await.unwrap();
     writer.send(out(6_000, "three\n")).await.unwrap();
     let mut meanwhile = Vec::new();
     while meanwhile.len() < b"two\nthree\n".len() {
         meanwhile.extend_from_slice(&next(&mut pieces).await.expect("written meanwhile").data);
     }
-    assert_eq!(meanwhile, b"two\nthree\n", "what was shown is not shown again");
+    assert_eq!(meanwhile, b"two\nthree\n", "no line is repeated");
     let opened: Vec<_> =
-        desk.opened.lock().unwrap().iter().map(|wanted| (wanted.portion.tail, wanted.since)).collect();
+        fake.opened.lock().unwrap().iter().map(|request| (request.range.tail, request.since)).collect();
     assert_eq!(opened, [(Some(3), None), (None, Some(Timestamp(4_000)))]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_lines_have_no_times_a_reader_is_told_that_some_may_be_missing() {
+async fn interruption_without_timestamps_warns_of_missing_lines() {
     let (live, id) = running_job().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(true)).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
-    let writer = desk.writer(id).await;
+    let writer = fake.writer(id).await;
     writer.send(out(0, "one\n")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "one\n");
     writer.send(Err(Error::new(Kind::Unavailable, "the connection broke"))).await.unwrap();
-    let told = next(&mut pieces).await.expect("a notice");
-    assert_eq!(told.notice, "node n1: the connection broke; lines may be missing");
-    desk.writer(id).await.send(out(0, "on\n")).await.unwrap();
+    let notice = next(&mut pieces).await.expect("a notice");
+    assert_eq!(notice.notice, "node n1: the connection broke; lines may be missing");
+    fake.writer(id).await.send(out(0, "on\n")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "on\n");
-    let tails: Vec<_> = desk.opened.lock().unwrap().iter().map(|wanted| wanted.portion.tail).collect();
-    assert_eq!(tails, [Some(3), Some(0)], "what was read is not read again");
+    let tails: Vec<_> = fake.opened.lock().unwrap().iter().map(|request| request.range.tail).collect();
+    assert_eq!(tails, [Some(3), Some(0)], "no line is read twice");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_goes_away_ends_the_reading() {
+async fn client_disconnect_closes_sources() {
     let (live, id) = running_job().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(true)).expect("opened");
-    let writer = desk.writer(id).await;
+    let writer = fake.writer(id).await;
     drop(pieces);
-    timeout(SOON, writer.closed()).await.expect("the source is closed in time");
+    timeout(TIMEOUT, writer.closed()).await.expect("the source is closed in time");
 }
 
-/// A job of two slots that run on two nodes.
-async fn two_running() -> (Live, [AllocId; 2]) {
-    let live = Live::leading().await;
+/// Returns a job with two allocations that run on two nodes.
+async fn two_running() -> (LiveCluster, [AllocId; 2]) {
+    let live = LiveCluster::leading().await;
     live.node(1).await;
     live.node(2).await;
     live.put(&job("web", 2)).await;
     let ids = [live.placed("web", 1).await, live.placed("web", 2).await];
-    live.all_run(1).await;
-    live.all_run(2).await;
+    live.report_running(1).await;
+    live.report_running(2).await;
     (live, ids)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_kept_is_merged_in_the_order_of_time_with_each_source_in_its_own_order() {
+async fn stored_logs_are_merged_by_time_preserving_source_order() {
     let (live, [first, second]) = two_running().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
-    let both = LogsQuery { stdout: false, times: true, ..query(false) };
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
+    let both = LogsQuery { stdout: false, timestamps: true, ..query(false) };
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), both).expect("opened");
-    let (one, other) = (desk.writer(first).await, desk.writer(second).await);
+    let (one, other) = (fake.writer(first).await, fake.writer(second).await);
     for lines in [out(10, "a\n"), line(true, 30, "c\n"), out(25, "clock went back\n"), out(0, "no time\n")] {
         one.send(lines).await.unwrap();
     }
@@ -195,8 +198,8 @@ async fn what_is_kept_is_merged_in_the_order_of_time_with_each_source_in_its_own
         other.send(lines).await.unwrap();
     }
     drop((one, other));
-    let pieces: Vec<Piece> = timeout(SOON, pieces.collect()).await.expect("it ends");
-    let shown = |piece: &Piece| {
+    let pieces: Vec<LogChunk> = timeout(TIMEOUT, pieces.collect()).await.expect("it ends");
+    let shown = |piece: &LogChunk| {
         let text = String::from_utf8(piece.data.to_vec()).expect("text");
         (piece.alloc, piece.stderr, piece.time.map(|time| time.0), text)
     };
@@ -211,49 +214,49 @@ async fn what_is_kept_is_merged_in_the_order_of_time_with_each_source_in_its_own
         (second, false, Some(40), "no end"),
     ];
     assert_eq!(shown, expected.map(|(alloc, stderr, ms, text)| (alloc, stderr, ms, text.to_owned())));
-    let opened = desk.opened.lock().unwrap();
-    assert!(opened.iter().all(|wanted| !wanted.follow && wanted.streams == Streams::Both));
+    let opened = fake.opened.lock().unwrap();
+    assert!(opened.iter().all(|request| !request.follow && request.streams == Streams::Both));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn output_that_is_gone_is_told_and_output_that_breaks_off_is_missing() {
+async fn only_unavailable_output_counts_as_missing() {
     for (kind, missing) in [(Kind::NotFound, false), (Kind::Unavailable, true)] {
         let (live, id) = running_job().await;
-        let desk = Arc::new(FakeSources::default());
-        let sources: Arc<dyn Sources> = desk.clone();
+        let fake = Arc::new(FakeSources::default());
+        let sources: Arc<dyn LogSources> = fake.clone();
         let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(false)).expect("opened");
         let mut pieces = std::pin::pin!(pieces);
-        desk.writer(id).await.send(Err(Error::new(kind, "it was removed"))).await.unwrap();
-        let told = next(&mut pieces).await.expect("a notice");
-        assert_eq!((told.notice.as_str(), told.missing), ("it was removed", missing));
+        fake.writer(id).await.send(Err(Error::new(kind, "it was removed"))).await.unwrap();
+        let notice = next(&mut pieces).await.expect("a notice");
+        assert_eq!((notice.notice.as_str(), notice.missing), ("it was removed", missing));
         assert_eq!(next(&mut pieces).await, None);
     }
 }
 
-/// Sources of which none can be opened.
-struct Away;
+/// Sources that always fail to open.
+struct UnreachableSources;
 
-impl Sources for Away {
-    fn open(&self, _: SourceRequest) -> BoxFuture<'static, Result<Chunks, Error>> {
+impl LogSources for UnreachableSources {
+    fn open(&self, _: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>> {
         async { Err(Error::new(Kind::Unavailable, "the node is not connected")) }.boxed()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_node_that_is_down_one_sentence_names_it_and_what_cannot_be_read() {
+async fn down_node_produces_one_notice() {
     let (live, _) = running_job().await;
     live.lose(1).await;
     for follow in [false, true] {
-        let sources: Arc<dyn Sources> = Arc::new(Away);
+        let sources: Arc<dyn LogSources> = Arc::new(UnreachableSources);
         let both = LogsQuery { stdout: false, ..query(follow) };
         let pieces = logs(&live.cluster, &sources, &Caller::operator(), both).expect("opened");
         let mut pieces = std::pin::pin!(pieces);
-        let told = next(&mut pieces).await.expect("a notice");
-        assert!(told.missing && told.notice.contains(" has been down for "), "{told:?}");
-        assert!(told.notice.contains("the output of web.web.0 there cannot be read"), "{told:?}");
+        let notice = next(&mut pieces).await.expect("a notice");
+        assert!(notice.missing && notice.notice.contains(" has been down for "), "{notice:?}");
+        assert!(notice.notice.contains("the output of web.web.0 cannot be read"), "{notice:?}");
         if follow {
             let more = timeout(Duration::from_millis(1500), pieces.next()).await;
-            assert!(more.is_err(), "said once: {more:?}");
+            assert!(more.is_err(), "the notice is sent only once: {more:?}");
         } else {
             assert_eq!(next(&mut pieces).await, None);
         }
@@ -261,30 +264,33 @@ async fn of_a_node_that_is_down_one_sentence_names_it_and_what_cannot_be_read() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_source_of_a_lost_node_does_not_keep_its_reader_busy() {
+async fn interrupted_source_of_replaced_allocation_is_not_reopened() {
     let (live, first) = running_job().await;
-    let desk = Arc::new(FakeSources::default());
-    let sources: Arc<dyn Sources> = desk.clone();
+    let fake = Arc::new(FakeSources::default());
+    let sources: Arc<dyn LogSources> = fake.clone();
     let pieces = logs(&live.cluster, &sources, &Caller::operator(), query(true)).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
-    let writer = desk.writer(first).await;
+    let writer = fake.writer(first).await;
     live.node(2).await;
     live.lose(1).await;
     let second = live.placed("web", 2).await;
-    live.all_run(2).await;
+    live.report_running(2).await;
     writer.send(Err(Error::new(Kind::Unavailable, "gone"))).await.unwrap();
     assert!(next(&mut pieces).await.expect("a notice").notice.starts_with("node n1: gone"));
-    let again = desk.writer(second).await;
+    let again = fake.writer(second).await;
     again.send(out(0, "here\n")).await.unwrap();
     assert_eq!(next(&mut pieces).await.expect("a line").data, "here\n");
-    let opened: Vec<_> = desk.opened.lock().unwrap().iter().map(|wanted| wanted.alloc).collect();
-    assert_eq!(opened, [first, second], "the replaced one is not asked again");
+    let opened: Vec<_> = fake.opened.lock().unwrap().iter().map(|request| request.alloc).collect();
+    assert_eq!(opened, [first, second], "the replaced allocation is not reopened");
 }
 
 #[test]
-fn what_of_the_past_is_left_out_is_said_in_one_number() {
-    assert_eq!(left_out(0), None);
-    let said = |allocs| left_out(allocs).expect("some");
-    assert_eq!(said(1), "the output of an older allocation is left out: ask for all (`--all`), or name it");
-    assert!(said(4).starts_with("the output of 4 older allocations is left out:"), "{}", said(4));
+fn omitted_notice_counts_older_allocations() {
+    assert_eq!(omitted_notice(0), None);
+    let message = |allocs| omitted_notice(allocs).expect("some");
+    assert_eq!(
+        message(1),
+        "the output of an older allocation is omitted: use `--all`, or name the allocation"
+    );
+    assert!(message(4).starts_with("the output of 4 older allocations is omitted:"), "{}", message(4));
 }

@@ -9,47 +9,52 @@ use proto::time::Timestamp;
 use server_core::format;
 use server_core::state::State;
 
-/// Allocations that one sentence names.
-const NAMED: usize = 8;
+/// Maximum number of allocations listed in one notice.
+const MAX_LISTED: usize = 8;
 
-/// Sources that could not be opened, by their node and why.
+/// Sources that could not be opened, grouped by node and error.
 #[derive(Debug, Default)]
 pub(super) struct Unreadable {
-    nodes: BTreeMap<(NodeId, String), Named>,
+    nodes: BTreeMap<(NodeId, String), Affected>,
 }
 
-/// Allocations by their names, and whether the output of any is missing: not that of what runs elsewhere since.
+/// The names of unreadable allocations. `missing` is false if all of them have been superseded.
 #[derive(Debug, Default)]
-struct Named {
+struct Affected {
     names: BTreeSet<String>,
     missing: bool,
 }
 
 impl Unreadable {
-    /// Notes that the output of an allocation of that name could not be opened; `superseded`: another fills its slot.
-    pub(super) fn note(&mut self, node: NodeId, name: String, error: &Error, superseded: bool) {
+    /// Records that the output of the allocation `name` could not be opened. `superseded` means that a newer
+    /// allocation occupies its slot.
+    pub(super) fn record(&mut self, node: NodeId, name: String, error: &Error, superseded: bool) {
         let named = self.nodes.entry((node, error.message.clone())).or_default();
         named.names.insert(name);
         named.missing |= !superseded;
     }
 
-    /// Returns the sentences, each with whether something that was asked for is missing.
-    pub(super) fn sentences(self, state: &State, now: Timestamp) -> Vec<(String, bool)> {
+    /// Returns the notices, each with a flag for whether requested output is missing.
+    pub(super) fn into_notices(self, state: &State, now: Timestamp) -> Vec<(String, bool)> {
         let down = |node: &NodeId| state.nodes.get(node).filter(|node| node.liveness == Liveness::Down);
-        let mut told: BTreeMap<String, Named> = BTreeMap::new();
-        for ((node, why), named) in self.nodes {
-            let why = down(&node).map_or(why, |record| {
-                let length = format::rough(now.since(record.since));
+        let mut by_reason: BTreeMap<String, Affected> = BTreeMap::new();
+        for ((node, reason), named) in self.nodes {
+            let reason = down(&node).map_or(reason, |record| {
+                let length = format::approx_duration(now.since(record.since));
                 format!("node {} has been down for {length}", format::node_name(state, node))
             });
-            let all = told.entry(why).or_default();
+            let all = by_reason.entry(reason).or_default();
             all.names.extend(named.names);
             all.missing |= named.missing;
         }
-        told.into_iter()
-            .map(|(why, Named { names, missing })| {
+        by_reason
+            .into_iter()
+            .map(|(reason, Affected { names, missing })| {
                 (
-                    format!("{why}: the output of {} there cannot be read until it is back", list(&names)),
+                    format!(
+                        "{reason}: the output of {} cannot be read until the node is available again",
+                        list(&names)
+                    ),
                     missing,
                 )
             })
@@ -58,8 +63,8 @@ impl Unreadable {
 }
 
 fn list(names: &BTreeSet<String>) -> String {
-    let shown = names.iter().take(NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(NAMED) {
+    let shown = names.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(MAX_LISTED) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
@@ -73,34 +78,37 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn one_sentence_per_node_names_it_and_what_it_has_and_since_when_it_is_down() {
+    fn one_notice_per_node_lists_allocations_and_downtime() {
         let mut world = World::new(3);
         world.lose(1);
         let since = world.state.nodes.get(&NodeId(1)).expect("it").since;
         let mut unreadable = Unreadable::default();
-        for (node, index, why) in
+        for (node, index, reason) in
             [(1, 0, "node x is not connected"), (1, 1, "it did not dial"), (2, 2, "busy")]
         {
             let superseded = index != 1;
-            let error = Error::new(Kind::Unavailable, why);
-            unreadable.note(NodeId(node), format!("web.web.{index}"), &error, superseded);
+            let error = Error::new(Kind::Unavailable, reason);
+            unreadable.record(NodeId(node), format!("web.web.{index}"), &error, superseded);
         }
         let now = since.plus(std::time::Duration::from_secs(180));
         let name = &world.state.nodes.get(&NodeId(1)).expect("it").identity.name;
         let expected = [
-            ("busy: the output of web.web.2 there cannot be read until it is back".to_owned(), false),
+            (
+                "busy: the output of web.web.2 cannot be read until the node is available again".to_owned(),
+                false,
+            ),
             (
                 format!(
-                    "node {name} has been down for 3m 0s: the output of web.web.0, web.web.1 there cannot be read until it is back"
+                    "node {name} has been down for 3m 0s: the output of web.web.0, web.web.1 cannot be read until the node is available again"
                 ),
                 true,
             ),
         ];
-        assert_eq!(unreadable.sentences(&world.state, now), expected);
+        assert_eq!(unreadable.into_notices(&world.state, now), expected);
     }
 
     #[test]
-    fn of_very_many_the_first_are_named() {
+    fn long_lists_are_truncated() {
         let names: BTreeSet<String> = (10..30).map(|index| format!("w.w.{index}")).collect();
         assert!(list(&names).ends_with("w.w.17 and 12 more"), "{}", list(&names));
     }

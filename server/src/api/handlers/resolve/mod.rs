@@ -11,65 +11,67 @@ use server_core::state::{Alloc, JobRecord, NodeRecord, State};
 
 use super::Caller;
 
-/// Candidates that an ambiguous prefix lists.
+/// Maximum number of candidates listed for an ambiguous name.
 const CANDIDATES: usize = 10;
 
-/// What a text names, where a job, a slot or an allocation may stand.
+/// A job, slot or allocation that a name resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A job by its name.
+    /// A job, given by name.
     Job(JobKey),
-    /// A slot by `job.group.index`, or `job.index` where there is one group.
+    /// A slot, given as `job.group.index`, or as `job.index` if the job has only one group.
     Slot(JobKey, String, u32),
-    /// An allocation by its id, or the beginning of it.
+    /// An allocation, given by ID or ID prefix.
     Alloc(AllocId),
 }
 
-/// Returns a job by its name.
+/// Returns the job with the given key.
 ///
 /// # Errors
-/// Not found, with the nearest name, or the namespace that has one of that name.
+/// `not_found`. The hint names a similar job, or another namespace that has a job of this name.
 pub fn job<'s>(state: &'s State, caller: &Caller, key: &JobKey) -> Result<&'s Arc<JobRecord>, Error> {
     state.jobs.get(key).ok_or_else(|| no_job(state, caller, key))
 }
 
-/// Says that there is no such job, and what there is.
+/// Returns the `not_found` error for a job, with a suggestion as the hint.
 #[must_use]
 pub fn no_job(state: &State, caller: &Caller, key: &JobKey) -> Error {
-    let error = Error::new(Kind::NotFound, format!("there is no job `{key}`"));
-    let seen = || state.jobs.iter().map(|(known, _)| known).filter(|known| caller.sees(&known.namespace));
-    if let Some(other) = seen().find(|known| known.name == key.name) {
+    let error = Error::new(Kind::NotFound, format!("job `{key}` not found"));
+    let visible =
+        || state.jobs.iter().map(|(known, _)| known).filter(|known| caller.can_access(&known.namespace));
+    if let Some(other) = visible().find(|known| known.name == key.name) {
         return error.hint(format!("namespace `{}` has a job `{}`", other.namespace, other.name));
     }
-    let names = seen().filter(|known| known.namespace == key.namespace).map(|known| known.name.as_str());
+    let names = visible().filter(|known| known.namespace == key.namespace).map(|known| known.name.as_str());
     match nearest(&key.name, names) {
         Some(name) => error.hint(format!("did you mean `{name}`?")),
         None => error.hint("`minijob status` lists all jobs"),
     }
 }
 
-/// Returns the name that is most like the given one, if any is like it; of equals the first.
+/// Returns the name that is most similar to `text`, if any is similar enough. The first name wins a tie.
 pub fn nearest<'n>(text: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
-    let most = (text.chars().count() / 3).max(1);
+    let max = (text.chars().count() / 3).max(1);
     let scored = names.map(|name| (strsim::osa_distance(text, name), name));
     scored
-        .filter(|(distance, _)| *distance <= most)
+        .filter(|(distance, _)| *distance <= max)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
 }
 
-/// Returns what a text names: an id, `job.group.index`, a job, or the beginning of an id, in this order.
+/// Resolves `text` as an allocation ID, `job.group.index`, a job name, or an ID prefix, in that order.
 ///
 /// # Errors
-/// Invalid when it is empty, or when several ids begin with it (they are the details); not found otherwise.
+/// `invalid` if `text` is empty or an ambiguous prefix, with the candidates as details. `not_found` if
+/// nothing matches.
 pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Result<Target, Error> {
     let namespace = caller.namespace(namespace)?;
     if text.is_empty() {
-        let error = Error::new(Kind::Invalid, "no allocation is named");
-        return Err(error.hint("name a job, an allocation's id, or job.group.index"));
+        let error = Error::new(Kind::Invalid, "no job or allocation was specified");
+        return Err(error.hint("specify a job, an allocation id, or job.group.index"));
     }
     let known = text.parse().ok().and_then(|id: AllocId| state.allocs.get(id));
-    if let Some(alloc) = known.filter(|alloc| caller.sees(&alloc.job.namespace)) {
+    if let Some(alloc) = known.filter(|alloc| caller.can_access(&alloc.job.namespace)) {
         return Ok(Target::Alloc(alloc.id));
     }
     if let Some(slot) = slot(state, caller, &namespace, text) {
@@ -82,14 +84,16 @@ pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Re
     by_prefix(state, caller, &key)
 }
 
-/// Returns the node that a text names: by its name (of several that had it the newest), its id, or a unique beginning of its id.
+/// Resolves a node by name, ID or unique ID prefix. If several nodes have had the name, returns the most
+/// recently registered one.
 ///
 /// # Errors
-/// Invalid when it is empty, or when several ids begin with it (they are the details); not found with the nearest name.
+/// `invalid` if `text` is empty or an ambiguous prefix, with the candidates as details. `not_found` with the
+/// closest name if nothing matches.
 pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     if text.is_empty() {
         return Err(
-            Error::new(Kind::Invalid, "no node is named").hint("`minijob node status` lists all nodes")
+            Error::new(Kind::Invalid, "no node was specified").hint("`minijob node status` lists all nodes")
         );
     }
     let id: Option<NodeId> = text.parse().ok();
@@ -104,7 +108,7 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     match found.as_slice() {
         [one] => Ok(one),
         [] => {
-            let error = Error::new(Kind::NotFound, format!("there is no node `{text}`"));
+            let error = Error::new(Kind::NotFound, format!("node `{text}` not found"));
             Err(match nearest(text, nodes().map(|node| node.identity.name.as_str())) {
                 Some(name) => error.hint(format!("did you mean `{name}`?")),
                 None => error.hint("`minijob node status` lists all nodes"),
@@ -119,10 +123,11 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     }
 }
 
-/// Returns the one allocation that a text names: of a slot the one that fills it, else the last that did; of a job its only one.
+/// Resolves `text` to a single allocation. A slot resolves to its current allocation, or else its most recent
+/// one. A job must have exactly one.
 ///
 /// # Errors
-/// As [`target`], and invalid when a job has several allocations (they are the details).
+/// As for [`target`], or `invalid` with the candidates if a job has several allocations.
 pub fn one_alloc<'s>(
     state: &'s State,
     caller: &Caller,
@@ -133,18 +138,19 @@ pub fn one_alloc<'s>(
         Target::Alloc(id) => state.allocs.get(id).ok_or_else(|| no_alloc(text)),
         Target::Slot(key, group, index) => {
             let of_slot = |alloc: &&Alloc| *alloc.group == *group && alloc.index == index;
-            let all = all_of(state, &key).filter(of_slot);
+            let all = allocs_of(state, &key).filter(of_slot);
             all.max_by_key(|alloc| (alloc.is_active(), alloc.id)).ok_or_else(|| no_alloc(text))
         }
         Target::Job(key) => only_one(state, &key),
     }
 }
 
-/// Returns the one allocation that a text names, where something is to reach what runs: as [`one_alloc`], but of a job only those
-/// count whose tasks run, else those that have not ended.
+/// Like [`one_alloc`], but for a job considers only allocations with running tasks, or else non-terminal
+/// allocations.
 ///
 /// # Errors
-/// As [`target`]; invalid when several of a job run (they are the details), refused when nothing of it does.
+/// As for [`target`], `invalid` with the candidates if several allocations of the job are running, or
+/// `refused` if none is.
 pub fn running_alloc<'s>(
     state: &'s State,
     caller: &Caller,
@@ -157,48 +163,49 @@ pub fn running_alloc<'s>(
     let runs = |alloc: &&Alloc| {
         alloc.tasks.iter().any(|task| matches!(task.phase, TaskPhase::Running | TaskPhase::Stopping))
     };
-    let live: Vec<&Alloc> = all_of(state, &key).filter(|alloc| !alloc.has_ended()).collect();
+    let live: Vec<&Alloc> = allocs_of(state, &key).filter(|alloc| !alloc.is_terminal()).collect();
     let running: Vec<&Alloc> = live.iter().copied().filter(runs).collect();
     match if running.is_empty() { &live } else { &running }.as_slice() {
         [one] => Ok(one),
         [] => {
-            let error = Error::new(Kind::Refused, format!("nothing of `{key}` runs"));
-            Err(error.hint(format!("`minijob status {key}` says why")))
+            let error = Error::new(Kind::Refused, format!("job `{key}` has no running allocations"));
+            Err(error.hint(format!("run `minijob status {key}` to see why")))
         }
-        several => Err(name_one(state, &key, several)),
+        several => Err(ambiguous_job(state, &key, several)),
     }
 }
 
-fn name_one(state: &State, key: &JobKey, several: &[&Alloc]) -> Error {
+fn ambiguous_job(state: &State, key: &JobKey, several: &[&Alloc]) -> Error {
     let message = format!("job `{key}` has {} allocations: name one", several.len());
     Error::new(Kind::Invalid, message).details(candidates(state, several))
 }
 
 fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
-    let all: Vec<&Alloc> = all_of(state, key).collect();
-    let live: Vec<&Alloc> = all.iter().copied().filter(|alloc| !alloc.has_ended()).collect();
+    let all: Vec<&Alloc> = allocs_of(state, key).collect();
+    let live: Vec<&Alloc> = all.iter().copied().filter(|alloc| !alloc.is_terminal()).collect();
     match (live.as_slice(), all.as_slice()) {
         ([one], _) | ([], [one]) => Ok(one),
         ([], []) => {
             let error = Error::new(Kind::NotFound, format!("job `{key}` has no allocation"));
-            Err(error.hint(format!("`minijob status {}` says why", key.name)))
+            Err(error.hint(format!("run `minijob status {}` to see why", key.name)))
         }
-        ([], several) | (several, _) => Err(name_one(state, key, several)),
+        ([], several) | (several, _) => Err(ambiguous_job(state, key, several)),
     }
 }
 
-/// Returns the allocations of a job, ended ones too.
-pub fn all_of<'s>(state: &'s State, key: &JobKey) -> impl Iterator<Item = &'s Alloc> {
+/// Returns all allocations of a job, including terminal ones.
+pub fn allocs_of<'s>(state: &'s State, key: &JobKey) -> impl Iterator<Item = &'s Alloc> {
     let ids =
-        state.jobs.get(key).into_iter().flat_map(|record| record.live.iter().chain(record.ended.iter()));
+        state.jobs.get(key).into_iter().flat_map(|record| record.live.iter().chain(record.terminal.iter()));
     ids.filter_map(|id| state.allocs.get(*id))
 }
 
 fn no_alloc(text: &str) -> Error {
-    Error::new(Kind::NotFound, format!("there is no allocation `{text}`"))
+    Error::new(Kind::NotFound, format!("allocation `{text}` not found"))
 }
 
-/// Reads `job.group.index`, and `job.index` of a job with one group; none when the text has another form (names hold no dots).
+/// Parses `job.group.index`, or `job.index` for a job with one group. Returns `None` if `text` has neither
+/// form. Job and group names cannot contain dots.
 fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<Result<Target, Error>> {
     let (name, index) = text.rsplit_once('.')?;
     let index = index.parse().ok()?;
@@ -217,23 +224,24 @@ fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<R
         Err(error) => return Some(Err(error)),
     };
     let groups = &record.current().job.groups;
-    if groups.contains_key(group) || all_of(state, &key).any(|alloc| *alloc.group == *group) {
+    if groups.contains_key(group) || allocs_of(state, &key).any(|alloc| *alloc.group == *group) {
         return Some(Ok(Target::Slot(key, group.to_owned(), index)));
     }
     let names: Vec<&str> = groups.keys().map(String::as_str).collect();
     let error = Error::new(Kind::NotFound, format!("job `{key}` has no group `{group}`"));
-    Some(Err(error.hint(format!("it has {}", names.join(", ")))))
+    Some(Err(error.hint(format!("available groups: {}", names.join(", ")))))
 }
 
 fn by_prefix(state: &State, caller: &Caller, key: &JobKey) -> Result<Target, Error> {
     let prefix = key.name.to_ascii_lowercase();
-    let seen = state.allocs.iter().map(|(_, alloc)| alloc).filter(|alloc| caller.sees(&alloc.job.namespace));
-    let found: Vec<&Alloc> = seen.filter(|alloc| alloc.id.to_string().starts_with(&prefix)).collect();
+    let visible =
+        state.allocs.iter().map(|(_, alloc)| alloc).filter(|alloc| caller.can_access(&alloc.job.namespace));
+    let found: Vec<&Alloc> = visible.filter(|alloc| alloc.id.to_string().starts_with(&prefix)).collect();
     match found.as_slice() {
         [one] => Ok(Target::Alloc(one.id)),
         [] => {
             let error = no_job(state, caller, key);
-            let message = format!("there is no job and no allocation `{}`", key.name);
+            let message = format!("job or allocation `{}` not found", key.name);
             Err(Error { message, ..error })
         }
         several => {

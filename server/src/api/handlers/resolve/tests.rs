@@ -15,24 +15,24 @@ fn one(world: &World, text: &str) -> Result<AllocId, Error> {
 }
 
 #[test]
-fn an_allocation_has_five_names() {
+fn allocation_resolves_by_id_prefix_slot_or_job() {
     let (world, ids) = world();
     let shown = ids[1].to_string();
     assert_eq!(one(&world, &shown), Ok(ids[1]));
     assert_eq!(one(&world, &shown.to_uppercase()), Ok(ids[1]));
     assert_eq!(one(&world, &shown[..7]), Ok(ids[1]));
     assert_eq!(one(&world, "web.web.1"), Ok(ids[1]));
-    assert_eq!(one(&world, "web.1"), Ok(ids[1]), "of the only group");
+    assert_eq!(one(&world, "web.1"), Ok(ids[1]), "the job has only one group");
     assert_eq!(one(&world, "db"), Ok(ids[3]));
 }
 
 #[test]
-fn what_is_ambiguous_lists_its_candidates() {
+fn ambiguous_name_lists_candidates() {
     let (mut world, _) = world();
     let error = one(&world, "web").expect_err("three of them");
     assert_eq!((error.kind, error.details.len()), (Kind::Invalid, 3));
     assert!(error.details[0].ends_with(" web.web.0 on n1"), "{error:?}");
-    // Thirty-two digits and more allocations: two begin with the same one.
+    // There are more allocations than the 32 possible first digits, so at least two IDs share one.
     world.put(&job("many", 40));
     let ids: Vec<String> = (0..40).map(|index| world.place("many", index, 1).to_string()).collect();
     let digits = ids.iter().map(|id| &id[..1]);
@@ -45,11 +45,11 @@ fn what_is_ambiguous_lists_its_candidates() {
 }
 
 #[test]
-fn what_is_not_there_names_the_nearest() {
+fn unknown_name_gets_suggestion() {
     let (world, _) = world();
     let hint = |text: &str| one(&world, text).map_err(|error| (error.kind, error.hint));
     assert_eq!(hint("wbe"), Err((Kind::NotFound, "did you mean `web`?".into())));
-    assert_eq!(hint("web.wbe.0"), Err((Kind::NotFound, "it has web".into())));
+    assert_eq!(hint("web.wbe.0"), Err((Kind::NotFound, "available groups: web".into())));
     assert_eq!(hint("wbe.web.0"), Err((Kind::NotFound, "did you mean `web`?".into())));
     assert_eq!(hint("web.web.9").map_err(|error| error.0), Err(Kind::NotFound));
     assert_eq!(hint("completely-else"), Err((Kind::NotFound, "`minijob status` lists all jobs".into())));
@@ -57,19 +57,19 @@ fn what_is_not_there_names_the_nearest() {
 }
 
 #[test]
-fn a_slot_names_what_fills_it_and_then_what_did() {
+fn slot_resolves_to_current_or_most_recent_allocation() {
     let (mut world, ids) = world();
     world.report(ids[3], proto::model::AllocState::Failed, Vec::new());
     assert_eq!(one(&world, "db.db.0"), Ok(ids[3]));
-    assert_eq!(one(&world, "db"), Ok(ids[3]), "its only one, although it has ended");
-    world.pass(6);
+    assert_eq!(one(&world, "db"), Ok(ids[3]), "the only allocation, although it is terminal");
+    world.advance(6);
     let next = world.place("db", 0, 1);
     assert_eq!(one(&world, "db.db.0"), Ok(next));
     assert_eq!(one(&world, "db"), Ok(next));
 }
 
 #[test]
-fn a_job_of_another_namespace_is_pointed_at_but_only_for_who_may_see_it() {
+fn other_namespace_is_suggested_only_if_accessible() {
     let (mut world, ids) = world();
     let mut other = job("cache", 1);
     other.key.namespace = "shop".into();

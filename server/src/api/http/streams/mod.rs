@@ -1,4 +1,4 @@
-//! Facts and output over HTTP: whole, or as they come.
+//! HTTP endpoints for events and logs, optionally streamed.
 
 mod sse;
 
@@ -14,14 +14,13 @@ use proto::ids::Revision;
 use proto::view::EventList;
 use serde::Deserialize;
 
-use super::Failure;
-use super::query::{Params, Span, switch};
+use super::HttpError;
+use super::query::{DurationParam, Params, switch};
 use crate::api::Context;
 use crate::api::handlers::EVENTS_PER_LIST;
-use crate::api::handlers::logs::{LogsQuery, Piece, Portion};
+use crate::api::handlers::logs::{LogChunk, LogRange, LogsQuery};
 use crate::api::handlers::{self, Caller, EventsQuery};
 
-/// Which facts.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EventsParams {
@@ -40,10 +39,9 @@ pub(crate) struct EventsParams {
     #[serde(default)]
     kinds: String,
     #[serde(default)]
-    since: Option<Span>,
+    since: Option<DurationParam>,
 }
 
-/// Which output.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LogsParams {
@@ -56,7 +54,7 @@ pub(crate) struct LogsParams {
     #[serde(default)]
     tail: Option<u32>,
     #[serde(default)]
-    since: Option<Span>,
+    since: Option<DurationParam>,
     #[serde(default, deserialize_with = "switch")]
     stdout: bool,
     #[serde(default, deserialize_with = "switch")]
@@ -67,22 +65,23 @@ pub(crate) struct LogsParams {
     timestamps: bool,
 }
 
-/// One list of the most recent facts; with `follow` one fact per line, without end.
+/// Returns one list of the most recent events. With `follow`, streams one event per line indefinitely.
 pub(crate) async fn events(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Params(params): Params<EventsParams>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
-    let most = EVENTS_PER_LIST;
+) -> Result<Response, HttpError> {
+    let max = EVENTS_PER_LIST;
     let (is_sse, seen) = (sse::is_accepted(&headers), sse::last_event_id(&headers));
     let query = EventsQuery {
         namespace: params.namespace,
         subject: params.subject,
         follow: params.follow || is_sse,
-        // A change may have several facts, of which the last were not sent.
+        // Resume at the last revision that the client saw, because it may not have received all events of
+        // that revision.
         after: seen.map_or(Revision(params.after), |(revision, _)| Revision(revision.0.saturating_sub(1))),
-        limit: params.limit.unwrap_or(most).clamp(1, most),
+        limit: params.limit.unwrap_or(max).clamp(1, max),
         severity: params.severity,
         kinds: params.kinds.split(',').filter(|kind| !kind.is_empty()).map(str::to_owned).collect(),
         last: params.since.map(|since| since.0),
@@ -95,14 +94,14 @@ pub(crate) async fn events(
         return Ok(streamed("application/x-ndjson", lists.map(|list| lines(&list))));
     }
     let list = std::pin::pin!(lists).next().await;
-    let none = || Failure(Error::new(Kind::Internal, "the events gave no list"));
+    let none = || HttpError(Error::new(Kind::Internal, "the event stream ended without a list"));
     list.map(|list| Json(list).into_response()).ok_or_else(none)
 }
 
 fn lines(list: &EventList) -> Bytes {
     let mut text = Vec::new();
     for event in &list.items {
-        // Plain data always becomes JSON.
+        // Serializing an event cannot fail.
         if serde_json::to_writer(&mut text, event).is_ok() {
             text.push(b'\n');
         }
@@ -110,41 +109,41 @@ fn lines(list: &EventList) -> Bytes {
     text.into()
 }
 
-/// The output of a job or an allocation as plain text; what could not be read is a line that begins with `minijob: `.
+/// Returns the logs of a job or allocation as plain text. Notices are lines that start with `minijob: `.
 pub(crate) async fn logs(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(target): Path<String>,
     Params(params): Params<LogsParams>,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     let query = LogsQuery {
         namespace: params.namespace,
         target,
         task: params.task,
         follow: params.follow,
-        portion: Portion { tail: params.tail, last: params.since.map(|since| since.0) },
+        range: LogRange { tail: params.tail, last: params.since.map(|since| since.0) },
         stdout: params.stdout,
         stderr: params.stderr,
         all: params.all,
-        times: params.timestamps,
+        timestamps: params.timestamps,
     };
     let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
     let times = params.timestamps;
     Ok(streamed("text/plain; charset=utf-8", pieces.map(move |piece| text(piece, times))))
 }
 
-fn text(piece: Piece, times: bool) -> Bytes {
-    let Piece { group, index, task, notice, .. } = &piece;
+fn text(piece: LogChunk, times: bool) -> Bytes {
+    let LogChunk { group, index, task, notice, .. } = &piece;
     if notice.is_empty() {
-        return if times { timed(&piece) } else { piece.data };
+        return if times { with_timestamps(&piece) } else { piece.data };
     }
-    // What is of no single task speaks for itself.
+    // A notice that does not concern a single task needs no prefix.
     let text = if group.is_empty() { notice.clone() } else { format!("{group}.{index} {task}: {notice}") };
     format!("minijob: {text}\n").into()
 }
 
-/// Every line with its time before it; `-` where that is not known.
-fn timed(piece: &Piece) -> Bytes {
+/// Prefixes every line with its timestamp, or with `-` if it is unknown.
+fn with_timestamps(piece: &LogChunk) -> Bytes {
     let time = piece.time.map_or_else(|| "-".to_owned(), |time| time.to_string());
     let mut text = BytesMut::with_capacity(piece.data.len() + 64);
     for line in piece.data.split_inclusive(|byte| *byte == b'\n') {

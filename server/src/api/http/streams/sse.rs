@@ -30,7 +30,7 @@ pub(super) fn response(
         let new = list.items.into_iter().filter(move |event| Some((event.revision, event.ordinal)) > last);
         stream::iter(new.map(|event| {
             let id = format!("{}.{}", event.revision, event.ordinal);
-            Event::default().id(id).event(event.kind.word()).json_data(&event)
+            Event::default().id(id).event(event.kind.as_str()).json_data(&event)
         }))
     });
     let sse = Sse::new(events).keep_alive(KeepAlive::default());

@@ -1,84 +1,95 @@
 //! Explains the state of a node.
 
-use proto::model::{Eligibility, Event, Liveness, NeighbourState};
+use proto::model::{Eligibility, Event, Liveness, MonitoredState};
 use proto::time::Timestamp;
-use proto::view::{Sentence, Story};
+use proto::view::{Explanation, ExplanationLine};
 use server_core::alerts::conditions::node_lost;
 use server_core::state::{Alloc, NodeRecord, State};
 
 use super::MAX_ALLOCS_EXPLAINED;
-use super::{in_short, past};
+use super::{past, status_phrase};
 
-/// Tells the story of a node.
+/// Explains the state of a node.
 #[must_use]
-pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Story {
+pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Explanation {
     let name = record.identity.name.clone();
     let here: Vec<&Alloc> = record.allocs.iter().filter_map(|id| state.allocs.get(*id)).collect();
-    let mut live: Vec<&Alloc> = here.into_iter().filter(|alloc| !alloc.has_ended()).collect();
+    let mut live: Vec<&Alloc> = here.into_iter().filter(|alloc| !alloc.is_terminal()).collect();
     live.sort_by_key(|alloc| (alloc.healthy, alloc.name()));
-    let trouble = node_lost(state, record, now).map(|trouble| trouble.alert);
-    let headline = match (&trouble, record.liveness) {
+    let lost_alert = node_lost(state, record, now).map(|lost_alert| lost_alert.alert);
+    let headline = match (&lost_alert, record.liveness) {
         (Some(alert), _) => alert.summary.clone(),
         (None, Liveness::Down) => {
-            format!("{name} is lost with many others: its work is not replaced at once")
+            format!(
+                "{name} was lost along with many other nodes, so rescheduling of its allocations is paused"
+            )
         }
         (None, Liveness::Up) => format!("{name} is up and runs {}", allocations(live.len())),
     };
-    let mut present = vec![Sentence::new(Some(record.since), whether_it_takes_work(record))];
+    let mut present = vec![ExplanationLine::new(Some(record.since), eligibility_text(record))];
     present.extend(
-        trouble.iter().flat_map(|alert| &alert.details).map(|line| Sentence::new(None, line.clone())),
+        lost_alert
+            .iter()
+            .flat_map(|alert| &alert.details)
+            .map(|line| ExplanationLine::new(None, line.clone())),
     );
-    let left_out = live.len().saturating_sub(MAX_ALLOCS_EXPLAINED);
-    let told = live.iter().take(MAX_ALLOCS_EXPLAINED);
-    present.extend(
-        told.map(|alloc| {
-            Sentence::new(Some(alloc.created_at), format!("{} {}", alloc.name(), in_short(alloc)))
-        }),
-    );
-    present.extend((left_out > 0).then(|| {
-        Sentence::new(None, format!("and {left_out} more; `minijob node status {name}` lists them"))
+    let omitted = live.len().saturating_sub(MAX_ALLOCS_EXPLAINED);
+    let listed = live.iter().take(MAX_ALLOCS_EXPLAINED);
+    present.extend(listed.map(|alloc| {
+        ExplanationLine::new(Some(alloc.created_at), format!("{} {}", alloc.name(), status_phrase(alloc)))
     }));
-    let down = record.neighbours.iter().filter(|one| one.state == NeighbourState::Down);
+    present.extend((omitted > 0).then(|| {
+        ExplanationLine::new(None, format!("and {omitted} more; `minijob node status {name}` lists them"))
+    }));
+    let down = record.monitored.iter().filter(|one| one.state == MonitoredState::Down);
     present.extend(down.map(|one| {
-        Sentence::new(Some(one.since), format!("{} {} is down: {}", one.kind.word(), one.name, one.why))
+        ExplanationLine::new(
+            Some(one.since),
+            format!("{} {} is down: {}", one.kind.as_str(), one.name, one.message),
+        )
     }));
     let next = match record.liveness {
         Liveness::Up if record.eligibility == Eligibility::Cordoned && record.drain.is_none() => {
-            vec![Sentence::new(None, format!("`minijob node uncordon {name}` lets it take work again"))]
+            vec![ExplanationLine::new(
+                None,
+                format!("run `minijob node uncordon {name}` to let it accept new allocations"),
+            )]
         }
         Liveness::Up => Vec::new(),
-        Liveness::Down => vec![Sentence::new(
+        Liveness::Down => vec![ExplanationLine::new(
             None,
             format!(
-                "when its agent answers it takes work again; `minijob node purge {name}` forgets it for good"
+                "it will accept allocations again when its agent reconnects; to remove it permanently, run `minijob node purge {name}`"
             ),
         )],
     };
     let events = state.events.of_node(record.identity.id);
     let past = past(state, events, |_: &Event| true);
-    Story { name, headline, past, present, next, revision: state.revision }
+    Explanation { name, headline, past, present, next, revision: state.revision }
 }
 
 fn allocations(number: usize) -> String {
     match number {
-        0 => "nothing".to_owned(),
+        0 => "no allocations".to_owned(),
         1 => "1 allocation".to_owned(),
         more => format!("{more} allocations"),
     }
 }
 
-fn whether_it_takes_work(record: &NodeRecord) -> String {
+fn eligibility_text(record: &NodeRecord) -> String {
     let NodeRecord { identity, .. } = record;
     let drain = record.drain.as_ref();
     match (record.liveness, drain) {
-        (Liveness::Down, _) => format!("its agent at {} does not answer", identity.address),
-        (_, Some(drain)) if drain.complete.is_some() => {
-            format!("it was drained by {}, and has nothing left", drain.actor)
+        (Liveness::Down, _) => format!("its agent at {} is not responding", identity.address),
+        (_, Some(drain)) if drain.completed_at.is_some() => {
+            format!("it was drained by {} and has no allocations left", drain.actor)
         }
-        (_, Some(drain)) => format!("it is being drained by {}: its work moves to others", drain.actor),
+        (_, Some(drain)) => {
+            format!("it is being drained by {}: its allocations are migrating to other nodes", drain.actor)
+        }
         _ if record.eligibility == Eligibility::Cordoned => {
-            "it is cordoned: it keeps what it has and takes nothing new".to_owned()
+            "it is cordoned: it keeps its allocations but accepts no new ones".to_owned()
         }
-        _ => format!("its agent at {} answers, and it takes work", identity.address),
+        _ => format!("its agent at {} is responding, and the node accepts new allocations", identity.address),
     }
 }

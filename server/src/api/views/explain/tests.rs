@@ -3,48 +3,48 @@
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
-use proto::model::{AllocState, EndReason, TaskPhase, TaskStatus};
-use proto::view::{Sentence, Story};
+use proto::model::{AllocState, ExitReason, TaskPhase, TaskStatus};
+use proto::view::{Explanation, ExplanationLine};
 use server_core::state::Kind;
 
 use super::*;
-use crate::testing::{START, World, batch, end, job, running};
+use crate::testing::{START, World, batch, job, running, task_exit};
 
-/// A story line by line, with the seconds since the world began.
-fn told(story: &Story) -> String {
-    let mut lines = vec![story.headline.clone()];
-    let parts = [("past", &story.past), ("present", &story.present), ("next", &story.next)];
-    for (heading, sentences) in parts {
-        lines.extend(sentences.iter().map(|one| format!("{heading} {} {}", second(one), one.text)));
+/// Renders an explanation line by line, with times in seconds since the start of the test.
+fn text(explanation: &Explanation) -> String {
+    let mut lines = vec![explanation.headline.clone()];
+    let parts = [("past", &explanation.past), ("present", &explanation.present), ("next", &explanation.next)];
+    for (heading, entries) in parts {
+        lines.extend(entries.iter().map(|one| format!("{heading} {} {}", second(one), one.text)));
     }
     lines.join("\n")
 }
 
-fn second(sentence: &Sentence) -> String {
-    sentence.at.map_or_else(|| "-".to_owned(), |at| at.since(START).as_secs().to_string())
+fn second(line: &ExplanationLine) -> String {
+    line.at.map_or_else(|| "-".to_owned(), |at| at.since(START).as_secs().to_string())
 }
 
 #[track_caller]
-fn check(story: &Story, expected: &str) {
+fn check(explanation: &Explanation, expected: &str) {
     let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    assert_eq!(told(story), expected.join("\n"), "\n{}\n", told(story));
+    assert_eq!(text(explanation), expected.join("\n"), "\n{}\n", text(explanation));
 }
 
-fn of_web(world: &World) -> Story {
+fn of_web(world: &World) -> Explanation {
     of_job(&world.state, world.state.jobs.get(&JobKey::new("default", "web")).expect("the job"), world.now)
 }
 
-fn of_one(world: &World, id: AllocId) -> Story {
+fn of_one(world: &World, id: AllocId) -> Explanation {
     of_alloc(&world.state, world.state.allocs.get(id).expect("the allocation"))
 }
 
 fn failed(world: &World, phase: TaskPhase) -> TaskStatus {
-    let last_end = Some(end(EndReason::Exit(7), world.now, Duration::from_secs(9)));
-    TaskStatus { phase, window_try: 2, attempt: 2, pid: 0, last_end, ..running("web", world.now) }
+    let last_exit = Some(task_exit(ExitReason::Exit(7), world.now, Duration::from_secs(9)));
+    TaskStatus { phase, restart_attempt: 2, attempt: 2, pid: 0, last_exit, ..running("web", world.now) }
 }
 
 #[test]
-fn a_healthy_allocation_tells_why_it_is_where_it_is() {
+fn healthy_allocation_explains_its_placement() {
     let mut world = World::new(3);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 2);
@@ -55,7 +55,7 @@ fn a_healthy_allocation_tells_why_it_is_where_it_is() {
             "
         web.web.0 ({id}) on n2 is healthy
         past 0 task web of web.web.0 started (pid 4711)
-        present 0 web.web.0 was placed on n2; 3 of 3 nodes could take it, and n2 had none of its group and is filled best by it
+        present 0 web.web.0 was placed on n2; 3 of 3 nodes could run it, and n2 had none of this group's allocations and was the best fit
         present 0 web.web.0 is healthy
         "
         ),
@@ -63,150 +63,159 @@ fn a_healthy_allocation_tells_why_it_is_where_it_is() {
 }
 
 #[test]
-fn a_crash_loop_tells_how_it_ended_and_when_it_is_tried_again() {
+fn crash_loop_shows_last_exit_and_next_attempt() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
     world.healthy(id);
-    world.pass(60);
+    world.advance(60);
     let until = world.now.plus(Duration::from_secs(2));
     world.report(id, AllocState::Running, vec![failed(&world, TaskPhase::Backoff(until))]);
-    let story = of_web(&world);
+    let explanation = of_web(&world);
     check(
-        &story,
+        &explanation,
         "
-        web is failing: web.web.0 on n1: task web: exit code 7; try 2 of 4 at 2023-11-14T22:14:23.000Z
+        web is failing: web.web.0 on n1: task web: exit code 7; attempt 2 of 4 at 2023-11-14T22:14:23.000Z
         past 0 job `web` was submitted
-        past 61 task web of web.web.0 ended: exit code 7; try 2 of 4 at 2023-11-14T22:14:23.000Z
-        present 0 version 1 was made by server
+        past 61 task web of web.web.0 ended: exit code 7; attempt 2 of 4 at 2023-11-14T22:14:23.000Z
+        present 0 version 1 was submitted by server
         present 0 web.web.0 was placed on n1; it is the only node
-        present 61 task web of web.web.0 waits for try 2 of 4; its last try ended after 9s: exit code 7
-        next 63 try 2 of 4 of task web of web.web.0
+        present 61 task web of web.web.0 is waiting to start attempt 2 of 4; its last attempt ended after 9s: exit code 7
+        next 63 attempt 2 of 4 of task web of web.web.0
         ",
     );
-    assert_eq!(story.present[2].tail, "boom\n", "the last lines of output belong to the end");
+    assert_eq!(explanation.present[2].tail, "boom\n", "the output is attached to the exit");
 }
 
 #[test]
-fn what_has_no_place_says_why_and_when_it_gets_one() {
+fn unplaced_job_shows_reason_and_next_step() {
     let mut world = World::new(2);
     world.put(&job("web", 1));
-    world.wait("web", 1, "2 of 2 nodes lack memory (16GiB asked)");
+    world.wait("web", 1, "2 of 2 nodes lack memory (16GiB requested)");
     check(
         &of_web(&world),
         "
-        web is waiting: 1 allocation of web cannot be placed: 2 of 2 nodes lack memory (16GiB asked)
+        web is waiting: 1 allocation of web cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
         past 0 job `web` was submitted
-        past 0 1 allocation of job `web` cannot be placed: 2 of 2 nodes lack memory (16GiB asked)
-        present 0 version 1 was made by server
-        present 0 1 of web.web has no place: 2 of 2 nodes lack memory (16GiB asked)
-        next - web.web is placed as soon as a node can take it
+        past 0 1 allocation of job `web` cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
+        present 0 version 1 was submitted by server
+        present 0 1 allocation of web.web cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
+        next - web.web will be placed as soon as a node can run it
         ",
     );
 }
 
 #[test]
-fn a_replacement_tells_what_it_replaces_and_the_lost_one_where_it_went() {
+fn replacement_and_lost_allocation_refer_to_each_other() {
     let mut world = World::new(2);
     world.put(&job("web", 1));
     let first = world.place("web", 0, 1);
     world.healthy(first);
-    world.pass(10);
+    world.advance(10);
     world.lose(1);
     let second = world.place("web", 0, 2);
-    let story = told(&of_one(&world, second));
+    let explanation = text(&of_one(&world, second));
     assert!(
-        story.contains(&format!("present 11 it replaces {first}, which was lost with node n1")),
-        "{story}"
+        explanation.contains(&format!("present 11 it replaces {first}, which was lost with node n1")),
+        "{explanation}"
     );
-    let story = told(&of_one(&world, first));
-    assert!(story.contains("present 11 web.web.0 is lost: its node does not answer"), "{story}");
+    let explanation = text(&of_one(&world, first));
     assert!(
-        story.ends_with(&format!("next - {second} took its place: `minijob why web.web.0` tells of that")),
-        "{story}"
+        explanation.contains("present 11 web.web.0 is lost: its node is not responding"),
+        "{explanation}"
+    );
+    assert!(
+        explanation.ends_with(&format!(
+            "next - it was replaced by {second}; run `minijob why web.web.0` for details"
+        )),
+        "{explanation}"
     );
 }
 
 #[test]
-fn what_was_given_up_says_what_a_person_can_do() {
+fn exhausted_allocation_suggests_restart_command() {
     let mut world = World::new(1);
-    let mut hopeless = job("web", 1);
-    hopeless
+    let mut no_retry = job("web", 1);
+    no_retry
         .groups
         .values_mut()
         .for_each(|group| group.restart.on_exhausted = proto::model::OnExhausted::Fail);
-    world.put(&hopeless);
+    world.put(&no_retry);
     let id = world.place("web", 0, 1);
     world.report(id, AllocState::Failed, vec![failed(&world, TaskPhase::Ended)]);
-    let story = told(&of_one(&world, id));
-    let next = "next - web.web.0 is not tried again: once the cause is gone, `minijob restart web.web.0`";
-    assert!(story.ends_with(next), "{story}");
-    assert!(told(&of_web(&world)).ends_with(next));
+    let explanation = text(&of_one(&world, id));
+    let next = "next - web.web.0: will not be retried: fix the cause, then run `minijob restart web.web.0`";
+    assert!(explanation.ends_with(next), "{explanation}");
+    assert!(text(&of_web(&world)).ends_with(next));
 }
 
 #[test]
-fn what_the_only_node_cannot_start_promises_nothing() {
+fn start_failure_on_only_node_shows_no_retry() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
-    let reason = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
-    let last_end = Some(end(reason, world.now, Duration::ZERO));
-    world.report(id, AllocState::Failed, vec![TaskStatus { last_end, ..failed(&world, TaskPhase::Ended) }]);
-    world.pass(60);
+    let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let last_exit = Some(task_exit(reason, world.now, Duration::ZERO));
+    world.report(id, AllocState::Failed, vec![TaskStatus { last_exit, ..failed(&world, TaskPhase::Ended) }]);
+    world.advance(60);
     world.wait("web", 1, "1 of 1 node cannot start it (could not start: no such file)");
-    let next = "next - web.web.0 is not tried again: n1 is left out for this version, and there is no other node; mend the cause, then `minijob restart web`, or run the mended file";
-    for story in [of_web(&world), of_one(&world, id)] {
-        assert!(told(&story).ends_with(next), "{}", told(&story));
-        assert_eq!(story.next.len(), 1, "{}", told(&story));
-        let present = story.present.iter().filter(|one| one.text.contains("no place"));
-        assert_eq!(present.count(), 0, "it does not wait for a place: {}", told(&story));
+    let next = "next - web.web.0: will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
+    for explanation in [of_web(&world), of_one(&world, id)] {
+        assert!(text(&explanation).ends_with(next), "{}", text(&explanation));
+        assert_eq!(explanation.next.len(), 1, "{}", text(&explanation));
+        let present = explanation.present.iter().filter(|one| one.text.contains("cannot be placed"));
+        assert_eq!(present.count(), 0, "it is not waiting for placement: {}", text(&explanation));
     }
 }
 
 #[test]
-fn an_allocation_between_two_tries_begins_with_that_and_shows_its_output_once() {
+fn backoff_is_in_headline_and_output_appears_once() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
     let until = world.now.plus(Duration::from_secs(8));
     world.report(id, AllocState::Running, vec![failed(&world, TaskPhase::Backoff(until))]);
-    let story = of_one(&world, id);
-    let headline = format!("web.web.0 ({id}) on n1 waits for try 2 of 4 at 2023-11-14T22:13:28.000Z");
-    assert_eq!(story.headline, headline);
-    let sentences = [&story.past, &story.present, &story.next].into_iter().flatten();
-    assert_eq!(sentences.filter(|one| one.tail == "boom\n").count(), 1, "{story:?}");
+    let explanation = of_one(&world, id);
+    let headline =
+        format!("web.web.0 ({id}) on n1 is waiting to start attempt 2 of 4 at 2023-11-14T22:13:28.000Z");
+    assert_eq!(explanation.headline, headline);
+    let lines = [&explanation.past, &explanation.present, &explanation.next].into_iter().flatten();
+    assert_eq!(lines.filter(|one| one.tail == "boom\n").count(), 1, "{explanation:?}");
 }
 
 #[test]
-fn an_end_while_the_agent_was_away_has_the_time_of_the_end() {
+fn late_report_uses_actual_exit_time() {
     let mut world = World::new(1);
     world.put(&batch("web", 1));
     let id = world.place("web", 0, 1);
     world.report(id, AllocState::Running, vec![running("web", world.now)]);
-    world.pass(12);
-    let last_end = Some(end(EndReason::Exit(0), world.now, Duration::from_secs(12)));
-    let ended = TaskStatus { phase: TaskPhase::Ended, pid: 0, last_end, ..running("web", START) };
-    world.pass(30);
+    world.advance(12);
+    let last_exit = Some(task_exit(ExitReason::Exit(0), world.now, Duration::from_secs(12)));
+    let ended = TaskStatus { phase: TaskPhase::Ended, pid: 0, last_exit, ..running("web", START) };
+    world.advance(30);
     world.report(id, AllocState::Complete, vec![ended]);
-    let story = of_one(&world, id);
-    let told = told(&story);
-    assert!(told.contains("present 12 web.web.0 has ended: complete"), "{told}");
+    let explanation = of_one(&world, id);
+    let text = text(&explanation);
+    assert!(text.contains("present 12 web.web.0 has ended: complete"), "{text}");
     let past = "task web of web.web.0 ended: exit code 0 (2023-11-14T22:13:32.000Z, reported later)";
-    assert!(told.contains(past), "{told}");
+    assert!(text.contains(past), "{text}");
 }
 
 #[test]
-fn a_service_that_ends_well_is_told_of_batch_jobs() {
+fn service_exiting_with_0_gets_batch_hint() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
-    let last_end = Some(end(EndReason::Exit(0), world.now, Duration::from_secs(1)));
+    let last_exit = Some(task_exit(ExitReason::Exit(0), world.now, Duration::from_secs(1)));
     let until = world.now.plus(Duration::from_secs(2));
-    let between = TaskStatus { last_end, ..failed(&world, TaskPhase::Backoff(until)) };
+    let between = TaskStatus { last_exit, ..failed(&world, TaskPhase::Backoff(until)) };
     world.report(id, AllocState::Running, vec![between.clone()]);
-    let advice = |story: &Story| {
-        let last = story.next.last().map(|one| one.text.clone()).unwrap_or_default();
-        assert!(last.contains("`type: batch`") && last.contains("`minijob run --batch -- CMD`"), "{story:?}");
+    let advice = |explanation: &Explanation| {
+        let last = explanation.next.last().map(|one| one.text.clone()).unwrap_or_default();
+        assert!(
+            last.contains("`type: batch`") && last.contains("`minijob run --batch -- CMD`"),
+            "{explanation:?}"
+        );
     };
     advice(&of_web(&world));
     advice(&of_one(&world, id));
@@ -223,23 +232,29 @@ fn a_job_that_is_scaled_to_0_is_not_called_healthy() {
 }
 
 #[test]
-fn a_stop_and_a_restart_are_told_with_who_asked() {
+fn stop_and_restart_show_who_requested_them() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
     world.healthy(id);
     world.apply(Kind::RestartAlloc { alloc: id });
-    let story = told(&of_one(&world, id));
-    assert!(story.contains("past 1 web.web.0 is to stop: a person asked for a restart"), "{story}");
-    assert!(story.contains("present - servers want web.web.0 to end: restarted"), "{story}");
+    let explanation = text(&of_one(&world, id));
+    assert!(explanation.contains("past 1 stopping web.web.0: restart requested by a user"), "{explanation}");
+    assert!(
+        explanation.contains("present - the servers requested that web.web.0 stop: restarted"),
+        "{explanation}"
+    );
     world.stop("web");
-    let story = told(&of_web(&world));
-    assert!(story.contains("past 1 job `web` was stopped by server"), "{story}");
-    assert!(story.ends_with("next - it stays stopped; `minijob start web` starts it again"), "{story}");
+    let explanation = text(&of_web(&world));
+    assert!(explanation.contains("past 1 job `web` was stopped by server"), "{explanation}");
+    assert!(
+        explanation.ends_with("next - the job is stopped; start it with `minijob start web`"),
+        "{explanation}"
+    );
 }
 
 #[test]
-fn the_story_of_a_large_job_stays_short() {
+fn explanation_of_large_job_is_bounded() {
     let mut world = World::new(1);
     let mut large = job("web", 30);
     large.groups.values_mut().for_each(|group| group.ports.clear());
@@ -247,10 +262,10 @@ fn the_story_of_a_large_job_stays_short() {
     for index in 0..30 {
         world.place("web", index, 1);
     }
-    let story = of_web(&world);
-    assert_eq!(story.present.len(), 1 + MAX_ALLOCS_EXPLAINED + 1);
+    let explanation = of_web(&world);
+    assert_eq!(explanation.present.len(), 1 + MAX_ALLOCS_EXPLAINED + 1);
     assert_eq!(
-        story.present.last().map(|one| one.text.as_str()),
+        explanation.present.last().map(|one| one.text.as_str()),
         Some("and 20 more; `minijob status web` lists them")
     );
 }

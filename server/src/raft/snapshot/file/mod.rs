@@ -1,16 +1,17 @@
-//! One snapshot file: written whole or not at all, read only if intact.
+//! The snapshot file format. Files are written atomically and verified when they are read.
 //!
 //! ```text
 //! 0   magic       8 bytes "mjSNAP\r\n"
 //! 8   format      u32
 //! 12  length      u64   of the content
 //! 20  meta length u32
-//! 24  meta crc32  u32   of bytes 8 to 24 and the meta data
-//! 28  meta data: a protobuf message, opaque here
+//! 24  meta crc32  u32   of bytes 8 to 24 and the metadata
+//! 28  metadata: a protobuf message, opaque here
 //! ..  blocks (`core/blocks.rs`)
 //! ```
 //!
-//! Numbers are little-endian. The file is written under a temporary name, synced, renamed, and its directory synced.
+//! Numbers are little-endian. The file is written under a temporary name, synced and renamed, and then its
+//! directory is synced.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -20,26 +21,24 @@ use server_core::blocks::{self, le_u32, read_exact};
 
 use crate::raft::storage::durable;
 
-/// The format written, and the newest that is read.
+/// The format version that is written, and the highest that can be read.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"mjSNAP\r\n";
 const HEADER_BYTES: usize = 28;
 
-/// No meta data is larger; a damaged length must not allocate memory.
+/// Maximum metadata size. Keeps a corrupt length from causing a huge allocation.
 const META_BYTES_MAX: u32 = 16 << 20;
 
-/// Why a snapshot could not be written or read.
+/// An error writing or reading a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file operation failed.
-    #[error("cannot {doing} the snapshot {}", path.display())]
+    #[error("cannot {action} the snapshot {}", path.display())]
     Io {
-        /// What was attempted.
-        doing: &'static str,
-        /// On which file.
+        /// The operation that failed.
+        action: &'static str,
         path: PathBuf,
-        /// What the system said.
         source: io::Error,
     },
     /// The file was written by a later release.
@@ -48,26 +47,24 @@ pub enum Error {
         path.display()
     )]
     Newer {
-        /// The file.
         path: PathBuf,
-        /// The format it names.
+        /// The format version of the file.
         found: u32,
     },
-    /// The file is not what was written.
-    #[error("the snapshot {} is damaged: {what}", path.display())]
+    /// The file is corrupt.
+    #[error("the snapshot {} is damaged: {reason}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
-        what: String,
+        /// A description of the damage.
+        reason: String,
     },
 }
 
-/// Writes a snapshot; returns its size in bytes once it is durable under `path`.
+/// Writes a snapshot to `path` atomically and durably. Returns its size in bytes.
 ///
 /// # Errors
 ///
-/// [`Error::Io`]; nothing is left under `path` then, or what was there before.
+/// [`Error::Io`]. No partial file is left at `path`.
 pub fn write(
     path: &Path,
     meta: &[u8],
@@ -80,9 +77,9 @@ pub fn write(
         Ok(size)
     });
     result.map_err(|source| {
-        // A full disk should not stay full because of us; the error that counts is the first.
+        // Remove the temporary file to free disk space, and report the original error.
         std::fs::remove_file(&temporary).ok();
-        Error::Io { doing: "write", path: path.to_path_buf(), source }
+        Error::Io { action: "write", path: path.to_path_buf(), source }
     })
 }
 
@@ -107,7 +104,7 @@ fn write_temporary(
 
 fn header(length: u64, meta: &[u8]) -> io::Result<[u8; HEADER_BYTES]> {
     let meta_len = u32::try_from(meta.len()).ok().filter(|len| *len <= META_BYTES_MAX);
-    let meta_len = meta_len.ok_or_else(|| io::Error::other("the snapshot's meta data is too large"))?;
+    let meta_len = meta_len.ok_or_else(|| io::Error::other("the snapshot metadata is too large"))?;
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(MAGIC);
     header[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -125,32 +122,30 @@ fn meta_checksum(header: &[u8; HEADER_BYTES], meta: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// An open snapshot; reading it gives the content, and an error at the first block that is not what was written.
+/// Reads the content of a snapshot. Fails at the first corrupt block.
 #[derive(Debug)]
 pub struct Reader {
     path: PathBuf,
     meta: Vec<u8>,
-    /// Of the content, as the header says.
+    /// The content length according to the header.
     length: u64,
     blocks: blocks::Reader<BufReader<File>>,
 }
 
 impl Reader {
-    /// Opens a snapshot and reads its meta data.
+    /// Opens a snapshot and reads its metadata.
     ///
     /// # Errors
     ///
-    /// [`Error::Newer`] by name, [`Error::Damaged`] for a header that is not ours, [`Error::Io`].
+    /// [`Error::Newer`] for a newer format, [`Error::Damaged`] for an invalid header, or [`Error::Io`].
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let io = |source| Error::Io { doing: "open", path: path.to_path_buf(), source };
-        let damaged = |what: &str| Error::Damaged { path: path.to_path_buf(), what: what.into() };
+        let io = |source| Error::Io { action: "open", path: path.to_path_buf(), source };
+        let damaged = |reason: &str| Error::Damaged { path: path.to_path_buf(), reason: reason.into() };
         let mut file = BufReader::new(File::open(path).map_err(io)?);
         let mut header = [0; HEADER_BYTES];
-        read_exact(&mut file, &mut header)
-            .map_err(io)?
-            .ok_or_else(|| damaged("it ends inside its header"))?;
+        read_exact(&mut file, &mut header).map_err(io)?.ok_or_else(|| damaged("the header is truncated"))?;
         if &header[..8] != MAGIC {
-            return Err(damaged("it is not a snapshot of minijob"));
+            return Err(damaged("not a minijob snapshot"));
         }
         let found = le_u32(&header, 8);
         if found > FORMAT {
@@ -158,38 +153,38 @@ impl Reader {
         }
         let meta_len = le_u32(&header, 20);
         if meta_len > META_BYTES_MAX {
-            return Err(damaged("its header names an impossible length"));
+            return Err(damaged("the header has an invalid metadata length"));
         }
         let mut meta = vec![0; meta_len as usize];
-        read_exact(&mut file, &mut meta).map_err(io)?.ok_or_else(|| damaged("it ends inside its header"))?;
+        read_exact(&mut file, &mut meta).map_err(io)?.ok_or_else(|| damaged("the header is truncated"))?;
         if meta_checksum(&header, &meta) != le_u32(&header, 24) {
-            return Err(damaged("the checksum of its header does not match"));
+            return Err(damaged("header checksum mismatch"));
         }
         let length = u64::from(le_u32(&header, 12)) | u64::from(le_u32(&header, 16)) << 32;
         Ok(Reader { path: path.to_path_buf(), meta, length, blocks: blocks::Reader::new(file) })
     }
 
-    /// What `write` was given as meta data.
+    /// Returns the metadata that was passed to `write`.
     pub fn meta(&self) -> &[u8] {
         &self.meta
     }
 
-    /// Bytes of the content.
+    /// Returns the content length in bytes.
     pub fn content_bytes(&self) -> u64 {
         self.length
     }
 
-    /// Reads the rest, so that every block is checked; returns how many bytes of content were left.
+    /// Reads and verifies the remaining blocks. Returns the number of content bytes that were left.
     ///
     /// # Errors
     ///
-    /// [`Error::Damaged`] or [`Error::Io`].
+    /// [`Error::Damaged`] for a corrupt block, or [`Error::Io`].
     pub fn drain(&mut self) -> Result<u64, Error> {
         io::copy(self, &mut io::sink()).map_err(|source| match source.kind() {
             io::ErrorKind::InvalidData => {
-                Error::Damaged { path: self.path.clone(), what: source.to_string() }
+                Error::Damaged { path: self.path.clone(), reason: source.to_string() }
             }
-            _ => Error::Io { doing: "read", path: self.path.clone(), source },
+            _ => Error::Io { action: "read", path: self.path.clone(), source },
         })
     }
 }
@@ -198,8 +193,8 @@ impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let taken = self.blocks.read(out)?;
         if taken == 0 && !out.is_empty() && self.blocks.content_bytes() != self.length {
-            let what = "it is longer or shorter than its header says";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+            let reason = "the content length does not match the header";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(taken)
     }

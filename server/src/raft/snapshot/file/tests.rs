@@ -19,7 +19,7 @@ fn read(path: &Path) -> Result<(Vec<u8>, Vec<u8>), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn contents_of_every_size_come_back() {
+fn contents_of_every_size_round_trip() {
     for len in [0, 1, SNAPSHOT_BLOCK_BYTES - 1, SNAPSHOT_BLOCK_BYTES, SNAPSHOT_BLOCK_BYTES * 2 + 1] {
         let content: Vec<u8> = (0..len).map(|i| (i % 253) as u8).collect();
         let (_dir, path) = written(b"meta", &content);
@@ -41,7 +41,7 @@ fn a_writer_that_fails_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_format_is_rejected() {
     let (_dir, path) = written(b"meta", b"content");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[8] = 9;

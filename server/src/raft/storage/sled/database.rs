@@ -10,20 +10,20 @@ use super::super::Error;
 use super::super::format::LOCK_RETRY;
 use crate::raft::storage::durable;
 
-/// Blobs are written for values above a quarter of this.
+/// sled's segment size. sled writes a blob file for any value larger than a quarter of it.
 const SEGMENT_BYTES: usize = 8 << 20;
 
 /// sled's page cache; the log is written once and read rarely.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// How long sled may keep its lock after it was closed.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for sled to release its lock after it was closed.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens the database and makes durable what sled does not.
+/// Opens the database and syncs the files and directories that sled does not sync.
 pub(super) fn open(dir: &Path) -> Result<(Db, File), Error> {
     let config = ::sled::Config::new()
         .path(dir)
-        // No thread of sled's own: durability is ours, and errors come to us.
+        // Disable sled's background flusher, so that this store controls durability and sees every error.
         .flush_every_ms(None)
         .segment_size(SEGMENT_BYTES)
         .mode(::sled::Mode::HighThroughput)
@@ -51,31 +51,32 @@ fn remove_partial_snapshots(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Opens the database. sled keeps its own lock for a moment after the last handle in this process is gone, and we hold
-/// the lock of the directory already, so its lock is only a matter of time.
+/// Opens the database, retrying while sled's lock is held. sled releases it shortly after the last handle is
+/// dropped. No other process can hold it, because this process has the directory lock.
 fn open_when_unlocked(config: &::sled::Config, dir: &Path) -> Result<Db, Error> {
-    let give_up = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match config.open() {
             Err(::sled::Error::Io(error))
-                if error.to_string().contains("could not acquire lock") && Instant::now() < give_up =>
+                if error.to_string().contains("could not acquire lock") && Instant::now() < deadline =>
             {
                 std::thread::sleep(LOCK_RETRY);
             }
-            opened => return opened.map_err(|error| failed("open", dir, error)),
+            opened => return opened.map_err(|error| convert_error("open", dir, error)),
         }
     }
 }
 
-/// Makes an error of sled ours.
-pub(super) fn failed(doing: &'static str, dir: &Path, error: ::sled::Error) -> Error {
+/// Converts a sled error into a store error.
+pub(super) fn convert_error(action: &'static str, dir: &Path, error: ::sled::Error) -> Error {
     let path = PathBuf::from(dir);
     match error {
         ::sled::Error::Corruption { at, .. } => {
-            let place = at.map_or_else(|| "its configuration".to_owned(), |at| format!("its record at {at}"));
-            Error::Corrupt { path, what: format!("sled cannot read {place}") }
+            let location =
+                at.map_or_else(|| "its configuration".to_owned(), |at| format!("its record at {at}"));
+            Error::Corrupt { path, reason: format!("sled cannot read {location}") }
         }
-        ::sled::Error::Io(source) => Error::Io { doing, path, source },
-        other => Error::Sled { doing, path, source: Box::new(other) },
+        ::sled::Error::Io(source) => Error::Io { action, path, source },
+        other => Error::Sled { action, path, source: Box::new(other) },
     }
 }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use ::sled::{Batch, Db, Tree};
 use bytes::Bytes;
 
-use super::format::Claim;
+use super::format::LockedDir;
 use super::{Error, LogStore, State, Usage, check_append, check_truncate};
 use crate::raft::storage::durable;
 
@@ -28,18 +28,18 @@ const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 
-/// The log in sled, open.
+/// An open sled log store.
 #[derive(Debug)]
 pub(super) struct Store {
-    claim: Claim,
+    locked_dir: LockedDir,
     db: Db,
     /// A second descriptor of the database file: sled gives no access to its own.
     file: File,
     meta: Tree,
-    /// Trees by their number: the index of their first entry divided by their size.
+    /// The trees by number, which is an entry's index divided by `SLED_TREE_ENTRIES`.
     trees: BTreeMap<u64, Tree>,
     state: State,
-    /// Length of each entry present.
+    /// The length of each stored entry.
     lengths: VecDeque<u32>,
     log_bytes: u64,
     blobs: u64,
@@ -48,12 +48,12 @@ pub(super) struct Store {
 
 impl Store {
     /// Opens the database and checks every entry.
-    pub(super) fn open(claim: Claim) -> Result<Self, Error> {
-        let dir = claim.data.clone();
+    pub(super) fn open(locked_dir: LockedDir) -> Result<Self, Error> {
+        let dir = locked_dir.data.clone();
         let (db, file) = database::open(&dir)?;
-        let meta = db.open_tree(META).map_err(|error| database::failed("open", &dir, error))?;
+        let meta = db.open_tree(META).map_err(|error| database::convert_error("open", &dir, error))?;
         let mut store = Store {
-            claim,
+            locked_dir,
             db,
             file,
             meta,
@@ -75,22 +75,20 @@ impl Store {
         self.state.committed = self.get_meta(COMMITTED)?;
         if let Some(value) = self.get_meta(PURGED)? {
             let Some(index) = value.first_chunk() else {
-                return Err(Error::corrupt(&self.claim.data, "what was purged is not readable"));
+                return Err(Error::corrupt(&self.locked_dir.data, "the purge marker is unreadable"));
             };
             self.state.purged = Some((u64::from_be_bytes(*index), value.slice(8..)));
         }
         Ok(())
     }
 
-    /// Finds the entries and drops what an interrupted purge left behind.
+    /// Indexes the stored entries and drops trees left behind by an interrupted purge.
     fn load_log(&mut self) -> Result<(), Error> {
         let mut numbers = Vec::new();
         for name in self.db.tree_names() {
             if let Some(hex) = name.strip_prefix(TREE_PREFIX.as_bytes()) {
                 let number = std::str::from_utf8(hex).ok().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-                numbers.push(
-                    number.ok_or_else(|| self.corrupt("a tree with a name that the log did not give"))?,
-                );
+                numbers.push(number.ok_or_else(|| self.corrupt("a tree has an invalid name"))?);
             }
         }
         numbers.sort_unstable();
@@ -100,7 +98,7 @@ impl Store {
                 self.drop_tree(number)?;
                 continue;
             }
-            let tree = self.db.open_tree(name(number)).map_err(self.failed_to("open"))?;
+            let tree = self.db.open_tree(tree_name(number)).map_err(self.failed_to("open"))?;
             self.load_tree(&tree, purged)?;
             self.trees.insert(number, tree);
         }
@@ -119,7 +117,8 @@ impl Store {
             if parts::index_of(&key).is_some_and(|index| Some(index) <= purged) {
                 continue;
             }
-            let Some((index, record)) = joiner.push(&key, &value).map_err(|what| self.corrupt(what))? else {
+            let Some((index, record)) = joiner.push(&key, &value).map_err(|reason| self.corrupt(reason))?
+            else {
                 continue;
             };
             if let Some(last) = self.state.last
@@ -127,12 +126,12 @@ impl Store {
             {
                 return Err(self.corrupt(format!("entries {} to {} are missing", last + 1, index - 1)));
             }
-            self.note_appended(index, record.len());
+            self.record_appended(index, record.len());
         }
-        joiner.finish().map_err(|what| self.corrupt(what))
+        joiner.finish().map_err(|reason| self.corrupt(reason))
     }
 
-    fn note_appended(&mut self, index: u64, len: usize) {
+    fn record_appended(&mut self, index: u64, len: usize) {
         self.state.first.get_or_insert(index);
         self.state.last = Some(index);
         self.lengths.push_back(len as u32);
@@ -161,20 +160,20 @@ impl Store {
 
     fn drop_tree(&mut self, number: u64) -> Result<(), Error> {
         self.trees.remove(&number);
-        self.db.drop_tree(name(number)).map_err(self.failed_to("write"))?;
+        self.db.drop_tree(tree_name(number)).map_err(self.failed_to("write"))?;
         Ok(())
     }
 
-    /// The tree of an entry, created where it is missing.
+    /// Returns the tree with this number, creating it if necessary.
     fn tree(&mut self, number: u64) -> Result<&Tree, Error> {
         if !self.trees.contains_key(&number) {
-            let tree = self.db.open_tree(name(number)).map_err(self.failed_to("write"))?;
+            let tree = self.db.open_tree(tree_name(number)).map_err(self.failed_to("write"))?;
             self.trees.insert(number, tree);
         }
         Ok(&self.trees[&number])
     }
 
-    /// Deletes the keys of entries that are present, all in one tree.
+    /// Deletes a range of stored entries, which must all be in one tree.
     fn remove_entries(&mut self, range: Range<u64>) -> Result<(), Error> {
         let Some(first) = self.state.first.filter(|_| !range.is_empty()) else { return Ok(()) };
         let mut batch = Batch::default();
@@ -186,7 +185,7 @@ impl Store {
         self.trees[&(range.start / SLED_TREE_ENTRIES)].apply_batch(batch).map_err(self.failed_to("write"))
     }
 
-    /// Runs a write; after one that failed there is no other.
+    /// Runs a write unless an earlier write has failed.
     fn guarded<T>(&mut self, write: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.failed {
             return Err(Error::Failed);
@@ -198,7 +197,7 @@ impl Store {
 
     fn truncate(&mut self, index: u64, first: u64, last: u64) -> Result<(), Error> {
         let from = index.max(first);
-        // From the end, so that a power cut in between leaves no hole.
+        // Remove from the end, so that a power loss leaves no gap.
         for number in (from / SLED_TREE_ENTRIES..=last / SLED_TREE_ENTRIES).rev() {
             let start = number * SLED_TREE_ENTRIES;
             if start >= from {
@@ -231,9 +230,9 @@ impl Store {
         Ok(())
     }
 
-    /// Makes blob files durable, of which there should be none.
+    /// Syncs and counts sled's blob files. There should be none.
     fn sync_blobs(&mut self) -> std::io::Result<()> {
-        let dir = self.claim.data.join("blobs");
+        let dir = self.locked_dir.data.join("blobs");
         let mut blobs = 0;
         for entry in std::fs::read_dir(&dir)? {
             File::open(entry?.path())?.sync_all()?;
@@ -247,13 +246,13 @@ impl Store {
         Ok(())
     }
 
-    fn corrupt(&self, what: impl Into<String>) -> Error {
-        Error::corrupt(&self.claim.data, what)
+    fn corrupt(&self, reason: impl Into<String>) -> Error {
+        Error::corrupt(&self.locked_dir.data, reason)
     }
 
-    fn failed_to(&self, doing: &'static str) -> impl Fn(::sled::Error) -> Error + use<> {
-        let dir = self.claim.data.clone();
-        move |error| database::failed(doing, &dir, error)
+    fn failed_to(&self, action: &'static str) -> impl Fn(::sled::Error) -> Error + use<> {
+        let dir = self.locked_dir.data.clone();
+        move |error| database::convert_error(action, &dir, error)
     }
 }
 
@@ -265,15 +264,15 @@ impl LogStore for Store {
             let mut index = first_index;
             while !rest.is_empty() {
                 let number = index / SLED_TREE_ENTRIES;
-                let room = ((number + 1) * SLED_TREE_ENTRIES - index) as usize;
-                let (here, later) = rest.split_at(room.min(rest.len()));
+                let capacity = ((number + 1) * SLED_TREE_ENTRIES - index) as usize;
+                let (here, later) = rest.split_at(capacity.min(rest.len()));
                 let mut batch = Batch::default();
                 for (i, record) in here.iter().enumerate() {
                     parts::split(index + i as u64, record).for_each(|(key, value)| batch.insert(&key, value));
                 }
                 store.tree(number)?.apply_batch(batch).map_err(store.failed_to("write"))?;
                 for record in here {
-                    store.note_appended(index, record.len());
+                    store.record_appended(index, record.len());
                     index += 1;
                 }
                 rest = later;
@@ -308,7 +307,8 @@ impl LogStore for Store {
         if self.state.purged.as_ref().is_some_and(|(purged, _)| index <= *purged) {
             return Ok(());
         }
-        // First the fact, then the removal: what is left after a power cut in between is dropped at open.
+        // Store the marker before removing entries. After a power loss in between, `open` drops the
+        // leftovers.
         let value = [&index.to_be_bytes()[..], last_purged].concat();
         self.put_meta(PURGED, &value)?;
         self.state.purged = Some((index, Bytes::copy_from_slice(last_purged)));
@@ -337,7 +337,7 @@ impl LogStore for Store {
                 let key = parts::key(index, part);
                 let value = tree.get(key).map_err(self.failed_to("read"))?;
                 let value = value.ok_or_else(|| self.corrupt(format!("entry {index} is missing")))?;
-                let whole = joiner.push(&key, &value).map_err(|what| self.corrupt(what))?;
+                let whole = joiner.push(&key, &value).map_err(|reason| self.corrupt(reason))?;
                 records.extend(whole.map(|(_, record)| Bytes::from(record)));
             }
         }
@@ -351,9 +351,9 @@ impl LogStore for Store {
     fn sync(&mut self) -> Result<(), Error> {
         self.guarded(|store| {
             store.db.flush().map_err(store.failed_to("sync"))?;
-            let path = store.claim.data.join("db");
+            let path = store.locked_dir.data.join("db");
             store.file.sync_data().map_err(Error::io("sync", &path))?;
-            store.sync_blobs().map_err(Error::io("sync", &store.claim.data.join("blobs")))
+            store.sync_blobs().map_err(Error::io("sync", &store.locked_dir.data.join("blobs")))
         })
     }
 
@@ -362,6 +362,6 @@ impl LogStore for Store {
     }
 }
 
-fn name(number: u64) -> String {
+fn tree_name(number: u64) -> String {
     format!("{TREE_PREFIX}{number:08x}")
 }

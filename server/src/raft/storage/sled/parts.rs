@@ -1,8 +1,9 @@
-//! An entry as the values of sled keys.
+//! Splits a log entry into sled values.
 //!
-//! sled writes a blob file, which it never syncs, when a leaf outgrows a quarter of a segment. So a record is cut into
-//! parts; part `n` of entry `i` is stored under the key `i` (8 bytes) `n` (2 bytes), big-endian, in one batch.
-//! A value is: crc32 of key and all that follows it (4 bytes), length of the whole record (4 bytes), the part.
+//! sled writes a blob file, which it never syncs, when a leaf outgrows a quarter of a segment. Records are
+//! therefore split into parts, which are written in one batch. The key of a part is the entry index (8 bytes)
+//! and the part number (2 bytes), big-endian. The value is a CRC-32 of the key and the rest of the value (4
+//! bytes), the length of the whole record (4 bytes), and the data.
 
 use crate::raft::storage::RECORD_BYTES_MAX;
 
@@ -12,7 +13,6 @@ pub(crate) const SLED_PART_BYTES: usize = 100 << 10;
 const VALUE_HEADER_BYTES: usize = 8;
 const _: () = assert!(RECORD_BYTES_MAX / SLED_PART_BYTES < u16::MAX as usize);
 
-/// The key of a part.
 pub(super) fn key(index: u64, part: u16) -> [u8; 10] {
     let mut key = [0; 10];
     key[..8].copy_from_slice(&index.to_be_bytes());
@@ -20,7 +20,7 @@ pub(super) fn key(index: u64, part: u16) -> [u8; 10] {
     key
 }
 
-/// The index in a key, or `None` if it is no key of ours.
+/// Returns the entry index of a key, or `None` if the key is invalid.
 pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     let key: [u8; 10] = key.try_into().ok()?;
     Some(u64::from_be_bytes(std::array::from_fn(|i| key[i])))
@@ -31,7 +31,7 @@ pub(super) fn count(len: usize) -> u16 {
     len.div_ceil(SLED_PART_BYTES).max(1) as u16
 }
 
-/// The keys and values of a record.
+/// Splits a record into key-value pairs.
 pub(super) fn split(index: u64, record: &[u8]) -> impl Iterator<Item = ([u8; 10], Vec<u8>)> + '_ {
     (0..count(record.len())).map(move |part| {
         let start = usize::from(part) * SLED_PART_BYTES;
@@ -47,7 +47,7 @@ pub(super) fn split(index: u64, record: &[u8]) -> impl Iterator<Item = ([u8; 10]
     })
 }
 
-/// Puts parts together again, in the order of their keys.
+/// Reassembles records from their parts, which must arrive in key order.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
     index: u64,
@@ -57,13 +57,13 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
-    /// Takes the next part; answers with index and record when it was the last one.
+    /// Adds the next part. Returns the index and the record once it is complete.
     ///
     /// # Errors
     ///
-    /// Says what is wrong when the value is damaged or is not the next part.
+    /// Returns a description if the value is corrupt or is not the expected part.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<Option<(u64, Vec<u8>)>, String> {
-        let index = index_of(key).ok_or("a key of another length")?;
+        let index = index_of(key).ok_or("a key has an invalid length")?;
         if value.len() < VALUE_HEADER_BYTES || checksum(key, value).to_le_bytes() != value[..4] {
             return Err(format!("the checksum of entry {index} does not match"));
         }
@@ -84,11 +84,11 @@ impl Joiner {
         if record.len() == self.expected {
             Ok(Some((index, record)))
         } else {
-            Err(format!("entry {index} is cut"))
+            Err(format!("entry {index} is truncated"))
         }
     }
 
-    /// Says what is missing if the parts ended inside a record.
+    /// Fails if the last record is incomplete.
     pub(super) fn finish(&self) -> Result<(), String> {
         if self.next_part == 0 { Ok(()) } else { Err(format!("a part of entry {} is missing", self.index)) }
     }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_every_size_come_back() {
+    fn records_of_every_size_round_trip() {
         for len in [0, 1, SLED_PART_BYTES - 1, SLED_PART_BYTES, SLED_PART_BYTES + 1, 3 * SLED_PART_BYTES] {
             let parts: Vec<_> = split(5, &record(len)).chain(split(6, b"next")).collect();
             assert_eq!(join(parts.iter()), Ok(vec![(5, record(len)), (6, b"next".to_vec())]), "length {len}");
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_doubled_part_is_seen() {
+    fn missing_or_duplicate_part_is_detected() {
         let parts: Vec<_> = split(5, &record(2 * SLED_PART_BYTES + 9)).collect();
         for missing in 0..parts.len() {
             let rest = parts.iter().enumerate().filter(|(part, _)| *part != missing).map(|(_, part)| part);

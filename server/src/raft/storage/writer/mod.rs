@@ -15,9 +15,9 @@ use super::{Error, LogStore, State};
 /// Capacity of the job queue. It only needs to exceed a burst of reads by replication.
 const STORE_JOBS_QUEUED: usize = 256;
 
-/// Why the store stopped; shared by all who waited for it.
+/// The reason that the store stopped. Cloned for every waiting caller.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Failure {
+pub enum WriterError {
     /// A write or sync failed; fatal.
     #[error("the log store failed")]
     Store(#[source] Arc<Error>),
@@ -26,67 +26,59 @@ pub enum Failure {
     Closed,
 }
 
-/// Called once the job is durable, or will never be.
-pub type Done = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+/// A callback that runs once the job is durable or has failed.
+pub type Callback = Box<dyn FnOnce(Result<(), WriterError>) + Send>;
 
-/// What the thread is asked to do; see [`LogStore`] for the meaning.
+/// A request to the writer thread. See [`LogStore`] for the semantics of each operation.
 pub enum Job {
-    /// Appends records.
     Append {
-        /// Index of the first of them.
+        /// Index of the first record.
         first_index: u64,
-        /// The records.
         records: Vec<Bytes>,
         /// Called when they are durable.
-        done: Done,
+        done: Callback,
     },
-    /// Remembers the vote.
     SaveVote {
-        /// The vote.
         vote: Bytes,
         /// Called when it is durable.
-        done: Done,
+        done: Callback,
     },
-    /// Writes what [`Writer::note_committed`] was given, if no other job has since; durable with the next job that is.
+    /// Writes the mark passed to [`Writer::set_committed`], unless another job already has. It becomes
+    /// durable with the next sync.
     SaveCommitted,
     /// Removes entries from the end.
     TruncateFrom {
-        /// The first that goes.
+        /// The first index to remove.
         index: u64,
-        /// Called when they are gone for good.
-        done: Done,
+        /// Called when the removal is durable.
+        done: Callback,
     },
     /// Removes entries from the beginning.
     PurgeThrough {
-        /// The last that goes.
+        /// The last index to remove.
         index: u64,
-        /// Kept in their place.
+        /// The encoded id of the last purged entry.
         last_purged: Bytes,
-        /// Called when they are gone for good.
-        done: Done,
+        /// Called when the removal is durable.
+        done: Callback,
     },
-    /// Reads entries; answered before the sync.
+    /// Reads entries. Replies without waiting for the sync.
     Read {
-        /// Which.
         range: Range<u64>,
-        /// At most about this many bytes, but one entry at least.
+        /// Maximum total size. The first entry is returned regardless of its size.
         max_bytes: usize,
-        /// Takes the answer.
-        reply: oneshot::Sender<Result<Vec<Bytes>, Failure>>,
+        reply: oneshot::Sender<Result<Vec<Bytes>, WriterError>>,
     },
-    /// Asks what the store holds.
-    State {
-        /// Takes the answer.
-        reply: oneshot::Sender<State>,
-    },
-    /// Syncs, closes the store and ends the thread.
+    /// Returns the store's `State`.
+    State { reply: oneshot::Sender<State> },
+    /// Syncs and closes the store, and ends the thread.
     Stop {
-        /// Called when the store is closed and another may open it.
+        /// Signaled when the store is closed and can be reopened.
         done: oneshot::Sender<()>,
     },
 }
 
-/// What the thread has done so far; for metrics and for the decision to take a snapshot.
+/// Counters of the writer thread, used for metrics and for deciding when to take a snapshot.
 #[derive(Debug, Default)]
 pub struct Counters {
     appended_bytes: AtomicU64,
@@ -96,179 +88,180 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Bytes of all records appended since the store was opened, plus those it held then.
+    /// Returns the size of the log when it was opened, plus all bytes appended since.
     pub fn appended_bytes(&self) -> u64 {
         self.appended_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes of the records present.
+    /// Returns the total size of the stored records in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.log_bytes.load(Ordering::Relaxed)
     }
 
-    /// Syncs since the store was opened.
+    /// Returns the number of syncs since the store was opened.
     pub fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// Files outside the log; 0 unless something is wrong.
+    /// Returns the number of sled blob files, which should be 0.
     pub fn blobs(&self) -> u64 {
         self.blobs.load(Ordering::Relaxed)
     }
 }
 
-/// How far the log is committed, on its way to the store. It comes after every entry and needs no sync of its own, so the thread is not
-/// woken for it: the next job takes it along.
+/// The commit mark that is waiting to be written. It changes after every entry and needs no sync, so it is
+/// written with the next job instead of waking the thread.
 #[derive(Debug, Default)]
-struct Committed {
+struct PendingCommit {
     mark: Option<Bytes>,
-    /// Whether a [`Job::SaveCommitted`] will come.
-    is_seen_to: bool,
+    /// Whether a [`Job::SaveCommitted`] is already scheduled.
+    is_scheduled: bool,
 }
 
-/// The way to the thread. Clones lead to the same thread; it ends when the last one is gone or with [`Job::Stop`].
+/// A handle to the writer thread. The thread ends on [`Job::Stop`] or when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Writer {
     jobs: mpsc::Sender<Job>,
-    committed: Arc<Mutex<Committed>>,
-    failure: watch::Receiver<Option<Failure>>,
+    committed: Arc<Mutex<PendingCommit>>,
+    failure: watch::Receiver<Option<WriterError>>,
     counters: Arc<Counters>,
 }
 
 impl Writer {
-    /// Starts the thread for a store.
+    /// Starts the writer thread for a store.
     ///
     /// # Errors
     ///
-    /// When the system has no thread to give.
+    /// Fails if the thread cannot be spawned.
     pub fn start(store: Box<dyn LogStore>) -> std::io::Result<Self> {
         let (jobs, queue) = mpsc::channel(STORE_JOBS_QUEUED);
         let (failed, failure) = watch::channel(None);
         let counters = Arc::new(Counters::default());
         counters.appended_bytes.store(store.usage().log_bytes, Ordering::Relaxed);
-        let committed = Arc::<Mutex<Committed>>::default();
-        let owner = Owner { store, queue, committed: committed.clone(), failed, counters: counters.clone() };
-        owner.count();
-        std::thread::Builder::new().name("log-store".into()).spawn(move || owner.run())?;
+        let committed = Arc::<Mutex<PendingCommit>>::default();
+        let worker =
+            Worker { store, queue, committed: committed.clone(), failed, counters: counters.clone() };
+        worker.update_counters();
+        std::thread::Builder::new().name("log-store".into()).spawn(move || worker.run())?;
         Ok(Writer { jobs, committed, failure, counters })
     }
 
-    /// Sends a job; waits while the queue is full.
+    /// Queues a job, waiting while the queue is full.
     ///
     /// # Errors
     ///
-    /// [`Failure::Closed`] when the thread has ended; the job and its callback are dropped.
-    pub async fn send(&self, job: Job) -> Result<(), Failure> {
-        self.jobs.send(job).await.map_err(|_| Failure::Closed)
+    /// [`WriterError::Closed`] if the thread has ended. The job and its callback are dropped.
+    pub async fn send(&self, job: Job) -> Result<(), WriterError> {
+        self.jobs.send(job).await.map_err(|_| WriterError::Closed)
     }
 
-    /// Like [`Writer::send`], for callers outside of async code.
+    /// The blocking version of [`Writer::send`].
     ///
     /// # Errors
     ///
-    /// As [`Writer::send`].
-    pub fn blocking_send(&self, job: Job) -> Result<(), Failure> {
-        self.jobs.blocking_send(job).map_err(|_| Failure::Closed)
+    /// The same as [`Writer::send`].
+    pub fn blocking_send(&self, job: Job) -> Result<(), WriterError> {
+        self.jobs.blocking_send(job).map_err(|_| WriterError::Closed)
     }
 
-    /// Notes how far the log is committed; the next job writes it. Returns whether the caller must see to it that there is one, by a
-    /// [`Job::SaveCommitted`] before long; who is told no has a predecessor that does. One that comes in the very moment of that job waits
-    /// for the job after it.
+    /// Sets the commit mark for the next job to write. Returns true if the caller must send a
+    /// [`Job::SaveCommitted`] soon, and false if one is already scheduled. A mark that is set while that job
+    /// runs waits for a later job.
     #[must_use]
-    pub fn note_committed(&self, mark: Bytes) -> bool {
+    pub fn set_committed(&self, mark: Bytes) -> bool {
         let mut committed = lock(&self.committed);
         committed.mark = Some(mark);
-        !std::mem::replace(&mut committed.is_seen_to, true)
+        !std::mem::replace(&mut committed.is_scheduled, true)
     }
 
-    /// Sends a job made from a callback and waits for the callback.
+    /// Queues the job that `job` builds from a callback, and waits until it is durable.
     ///
     /// # Errors
     ///
-    /// The failure that the callback was given, or [`Failure::Closed`].
-    pub async fn complete(&self, job: impl FnOnce(Done) -> Job) -> Result<(), Failure> {
+    /// The job's error, or [`WriterError::Closed`] if the thread has ended.
+    pub async fn complete(&self, job: impl FnOnce(Callback) -> Job) -> Result<(), WriterError> {
         let (done, wait) = oneshot::channel();
         self.send(job(Box::new(move |result| drop(done.send(result))))).await?;
-        wait.await.unwrap_or(Err(Failure::Closed))
+        wait.await.unwrap_or(Err(WriterError::Closed))
     }
 
-    /// Reads entries, after all that was sent before.
+    /// Reads entries. The read sees all jobs that were queued earlier.
     ///
     /// # Errors
     ///
-    /// [`Failure`] of this read or of an earlier write.
-    pub async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Bytes>, Failure> {
+    /// [`WriterError`] if the read fails or the thread has ended.
+    pub async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Bytes>, WriterError> {
         let (reply, wait) = oneshot::channel();
         self.send(Job::Read { range, max_bytes, reply }).await?;
-        wait.await.unwrap_or(Err(Failure::Closed))
+        wait.await.unwrap_or(Err(WriterError::Closed))
     }
 
-    /// What the store holds, after all that was sent before.
+    /// Returns the store's state after all jobs that were queued earlier.
     ///
     /// # Errors
     ///
-    /// [`Failure::Closed`] when the thread has ended.
-    pub async fn state(&self) -> Result<State, Failure> {
+    /// [`WriterError::Closed`] if the thread has ended.
+    pub async fn state(&self) -> Result<State, WriterError> {
         let (reply, wait) = oneshot::channel();
         self.send(Job::State { reply }).await?;
-        wait.await.map_err(|_| Failure::Closed)
+        wait.await.map_err(|_| WriterError::Closed)
     }
 
-    /// Syncs and closes the store; returns when another may open it. A second call returns at once.
+    /// Syncs and closes the store, and returns once it can be reopened. A second call returns immediately.
     pub async fn stop(&self) {
         let (done, wait) = oneshot::channel();
         if self.send(Job::Stop { done }).await.is_ok() {
-            // An error means that the thread ended for another reason, which is as good.
+            // An error means that the thread has already ended.
             wait.await.ok();
         }
     }
 
-    /// Becomes `Some` when a write or sync has failed, and stays so.
-    pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
+    /// Becomes `Some` permanently when a write or sync fails.
+    pub fn failure(&self) -> watch::Receiver<Option<WriterError>> {
         self.failure.clone()
     }
 
-    /// What the thread has done so far.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 }
 
-fn lock(committed: &Mutex<Committed>) -> MutexGuard<'_, Committed> {
-    // Both of its fields are right by themselves, whatever panicked meanwhile.
+fn lock(committed: &Mutex<PendingCommit>) -> MutexGuard<'_, PendingCommit> {
+    // Each field is valid by itself, so a poisoned lock is safe to use.
     committed.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Owner {
+struct Worker {
     store: Box<dyn LogStore>,
     queue: mpsc::Receiver<Job>,
-    committed: Arc<Mutex<Committed>>,
-    failed: watch::Sender<Option<Failure>>,
+    committed: Arc<Mutex<PendingCommit>>,
+    failed: watch::Sender<Option<WriterError>>,
     counters: Arc<Counters>,
 }
 
-/// What is left to do after the jobs of one round were written.
+/// The sync and callbacks that are pending after a round of jobs.
 #[derive(Default)]
 struct Round {
     must_sync: bool,
-    written: Vec<(Done, Result<(), Failure>)>,
+    written: Vec<(Callback, Result<(), WriterError>)>,
     stop: Option<oneshot::Sender<()>>,
 }
 
-impl Owner {
+impl Worker {
     fn run(mut self) {
         let mut stop = None;
         while let Some(job) = self.queue.blocking_recv() {
             let mut round = Round::default();
-            // Before the jobs are taken: all entries that it speaks of were sent earlier, so they are in this round or an earlier one.
+            // Take the mark before draining the queue. The entries that it covers were queued earlier, so
+            // they are in this round or a previous one.
             let committed = self.take_committed();
-            self.work(job, &mut round);
+            self.run_job(job, &mut round);
             for _ in 0..STORE_JOBS_QUEUED {
                 if round.stop.is_some() {
                     break;
                 }
                 let Ok(job) = self.queue.try_recv() else { break };
-                self.work(job, &mut round);
+                self.run_job(job, &mut round);
             }
             self.save_committed(committed);
             self.finish(&mut round);
@@ -279,7 +272,7 @@ impl Owner {
         }
         let committed = self.take_committed();
         self.save_committed(committed);
-        // The last way to be committed but not synced; a failure here loses nothing that was acknowledged.
+        // Sync the final commit mark. A failure here loses no acknowledged data.
         if self.failed.borrow().is_none()
             && let Err(error) = self.store.sync()
         {
@@ -288,7 +281,7 @@ impl Owner {
         drop(self.store);
         drop(self.queue);
         if let Some(stop) = stop {
-            // Whoever asked for the end may have stopped waiting for it.
+            // The caller may have stopped waiting.
             stop.send(()).ok();
         }
     }
@@ -299,12 +292,12 @@ impl Owner {
 
     fn save_committed(&mut self, mark: Option<Bytes>) {
         if let Some(mark) = mark {
-            // Its failure is kept: it is reported to the next job, and to the watch at once.
+            // `write` records a failure, which is then reported to the watch channel and the next job.
             self.write(|store| store.save_committed(&mark)).ok();
         }
     }
 
-    fn work(&mut self, job: Job, round: &mut Round) {
+    fn run_job(&mut self, job: Job, round: &mut Round) {
         match job {
             Job::Append { first_index, records, done } => {
                 let bytes = records.iter().map(|record| record.len() as u64).sum::<u64>();
@@ -315,7 +308,7 @@ impl Owner {
                 round.add(result, done);
             }
             Job::SaveVote { vote, done } => round.add(self.write(|store| store.save_vote(&vote)), done),
-            Job::SaveCommitted => lock(&self.committed).is_seen_to = false,
+            Job::SaveCommitted => lock(&self.committed).is_scheduled = false,
             Job::TruncateFrom { index, done } => {
                 round.add(self.write(|store| store.truncate_from(index)), done)
             }
@@ -324,8 +317,8 @@ impl Owner {
             }
             Job::Read { range, max_bytes, reply } => {
                 let result =
-                    self.store.read(range, max_bytes).map_err(|error| Failure::Store(Arc::new(error)));
-                // The reader may have given up.
+                    self.store.read(range, max_bytes).map_err(|error| WriterError::Store(Arc::new(error)));
+                // The reader may have stopped waiting.
                 reply.send(result).ok();
             }
             Job::State { reply } => {
@@ -336,7 +329,10 @@ impl Owner {
     }
 
     /// Writes unless an earlier write failed; remembers the first failure.
-    fn write(&mut self, write: impl FnOnce(&mut dyn LogStore) -> Result<(), Error>) -> Result<(), Failure> {
+    fn write(
+        &mut self,
+        write: impl FnOnce(&mut dyn LogStore) -> Result<(), Error>,
+    ) -> Result<(), WriterError> {
         if let Some(failure) = &*self.failed.borrow() {
             return Err(failure.clone());
         }
@@ -345,25 +341,25 @@ impl Owner {
                 error = &error as &dyn std::error::Error,
                 "the log store failed; the server must stop"
             );
-            let failure = Failure::Store(Arc::new(error));
+            let failure = WriterError::Store(Arc::new(error));
             self.failed.send_replace(Some(failure.clone()));
             failure
         })
     }
 
-    /// One sync for the round, then its callbacks in order.
+    /// Syncs once for the round, then runs its callbacks in order.
     fn finish(&mut self, round: &mut Round) {
         let synced = if round.must_sync { self.write(|store| store.sync()) } else { Ok(()) };
         if round.must_sync {
             self.counters.syncs.fetch_add(1, Ordering::Relaxed);
         }
-        self.count();
+        self.update_counters();
         for (done, written) in round.written.drain(..) {
             done(written.and_then(|()| synced.clone()));
         }
     }
 
-    fn count(&self) {
+    fn update_counters(&self) {
         let usage = self.store.usage();
         self.counters.log_bytes.store(usage.log_bytes, Ordering::Relaxed);
         self.counters.blobs.store(usage.blobs, Ordering::Relaxed);
@@ -371,7 +367,7 @@ impl Owner {
 }
 
 impl Round {
-    fn add(&mut self, result: Result<(), Failure>, done: Done) {
+    fn add(&mut self, result: Result<(), WriterError>, done: Callback) {
         self.must_sync |= result.is_ok();
         self.written.push((done, result));
     }

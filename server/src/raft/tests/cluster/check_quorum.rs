@@ -1,14 +1,14 @@
 use super::*;
 use crate::raft::ReadError;
 
-/// How long a leader may hear nobody before it says so: the longest silence before others stand, two heartbeats, and whoever else is on this
-/// machine. Far less than a proposal waits for its outcome.
-const SOON: Duration = Duration::from_millis(2500);
+/// Upper bound for a leader to notice that it has lost its quorum: the election timeout, two heartbeats, and
+/// slack for a busy host. Far below the proposal timeout.
+const STEP_DOWN_LIMIT: Duration = Duration::from_millis(2500);
 
-/// Promise: a leader that no majority hears lets go of whoever waits with it, at once. What it says is true whatever follows: refused is never
-/// applied, acknowledged always, and the rest is called unknown.
+/// A leader without a quorum fails its pending proposals promptly. Rejected writes are never applied,
+/// acknowledged writes always are, and the others are reported as unknown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_no_majority_answers_keeps_nobody_waiting() {
+async fn leader_without_quorum_fails_proposals_promptly() {
     let cluster = TestCluster::formed().await;
     let old = cluster.leader().await;
     let mut writers = Vec::new();
@@ -18,33 +18,37 @@ async fn a_leader_that_no_majority_answers_keeps_nobody_waiting() {
         }
         let handle = cluster.servers[&old].handle.clone();
         writers.push(tokio::spawn(async move {
-            let asked_at = Instant::now();
-            let answer = handle.propose(add(1 << number)).await;
-            (answer, asked_at.elapsed())
+            let started = Instant::now();
+            let response = handle.propose(add(1 << number)).await;
+            (response, started.elapsed())
         }));
         sleep(Duration::from_millis(20)).await;
     }
-    let (mut acknowledged, mut refused, mut unknown) = (0, 0, 0);
+    let (mut acknowledged, mut rejected, mut unknown) = (0, 0, 0);
     for (number, writer) in writers.into_iter().enumerate() {
-        let (answer, took) = writer.await.unwrap();
-        assert!(took < SOON, "{number}: {answer:?} after {took:?}");
-        match answer {
+        let (response, took) = writer.await.unwrap();
+        assert!(took < STEP_DOWN_LIMIT, "{number}: {response:?} after {took:?}");
+        match response {
             Ok(_) => acknowledged |= 1 << number,
             Err(ProposeError::Unknown) => unknown |= 1 << number,
-            Err(ProposeError::NotLeader { addr: None }) => refused |= 1 << number,
+            Err(ProposeError::NotLeader { addr: None }) => rejected |= 1 << number,
             Err(error) => panic!("{number}: {error:?}"),
         }
     }
-    assert!(acknowledged != 0 && unknown != 0 && refused != 0, "{acknowledged:b} {unknown:b} {refused:b}");
-    assert!(!cluster.servers[&old].leads(), "it knows that another one may lead; seen: {}", cluster.seen());
-    let asked_at = Instant::now();
+    assert!(acknowledged != 0 && unknown != 0 && rejected != 0, "{acknowledged:b} {unknown:b} {rejected:b}");
+    assert!(
+        !cluster.servers[&old].is_leader(),
+        "the partitioned leader has stepped down; seen: {}",
+        cluster.dump()
+    );
+    let started = Instant::now();
     assert_eq!(cluster.servers[&old].handle.read_index().await, Err(ReadError::NotLeader { addr: None }));
-    assert!(asked_at.elapsed() < TIMINGS.heartbeat, "nobody asks in vain");
+    assert!(started.elapsed() < TIMINGS.heartbeat, "the read fails immediately");
 
     let last = 1 << 60;
     cluster
-        .wait_for("the others have elected one", |cluster| {
-            cluster.others(old).iter().any(|id| cluster.servers[id].leads())
+        .wait_for("the other servers elect a leader", |cluster| {
+            cluster.others(old).iter().any(|id| cluster.servers[id].is_leader())
         })
         .await;
     cluster.set_cut_off(old, false);
@@ -55,51 +59,52 @@ async fn a_leader_that_no_majority_answers_keeps_nobody_waiting() {
         })
         .await;
     let total = cluster.servers[&old].sum().total;
-    cluster.all_have(total).await;
+    cluster.wait_for_total(total).await;
     assert_eq!(total & acknowledged, acknowledged, "{total:b}");
-    assert_eq!(total & refused, 0, "{total:b}");
+    assert_eq!(total & rejected, 0, "{total:b}");
 }
 
-/// Promise: where nobody could take its place, a leader that was alone for a while leads again as soon as it is heard, or another one does.
+/// When all servers are partitioned, there is no leader. After the partition heals, the old leader resumes or
+/// a new one is elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_that_do_not_hear_each_other_have_no_leader_until_they_do() {
+async fn fully_partitioned_cluster_has_no_leader_until_healed() {
     let cluster = TestCluster::formed().await;
     cluster.add(1).await;
-    cluster.all_have(1).await;
+    cluster.wait_for_total(1).await;
     (1..=3).for_each(|id| cluster.set_cut_off(id, true));
     cluster
-        .wait_for("nobody leads, as far as anybody knows", |cluster| {
+        .wait_for("no server knows a leader", |cluster| {
             cluster.servers.values().all(|server| {
                 let now = server.handle.leadership().borrow().clone();
-                !now.leading && now.leader.is_none() && now.is_cut_off
+                !now.is_leader && now.leader.is_none() && now.is_cut_off
             })
         })
         .await;
-    let (server, asked_at) = (&cluster.servers[&1].handle, Instant::now());
+    let (server, started) = (&cluster.servers[&1].handle, Instant::now());
     assert_eq!(server.propose(add(2)).await, Err(ProposeError::NotLeader { addr: None }));
-    assert!(asked_at.elapsed() < TIMINGS.heartbeat, "{:?}", asked_at.elapsed());
+    assert!(started.elapsed() < TIMINGS.heartbeat, "{:?}", started.elapsed());
     (1..=3).for_each(|id| cluster.set_cut_off(id, false));
-    // The old one may be confirmed by one of the others while the third stands already.
+    // One follower may confirm the old leader while the other has already started an election.
     cluster
-        .wait_for("all hear the same leader", |cluster| {
+        .wait_for("all servers agree on the leader", |cluster| {
             let leader_of = |id| cluster.servers[&id].handle.leadership().borrow().leader.clone();
             leader_of(1)
                 .is_some_and(|leader| [2, 3].iter().all(|id| leader_of(*id).as_ref() == Some(&leader)))
         })
         .await;
     cluster.add(4).await;
-    cluster.all_have(5).await;
+    cluster.wait_for_total(5).await;
 }
 
-/// Promise: a leader that has given itself up, and is answered again before it asks anybody, leads on: the others hear it and elect nobody.
+/// A leader that was marked as lost resumes if its followers respond before the next quorum check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_answered_again_leads_again() {
+async fn leader_resumes_when_followers_respond_again() {
     let cluster = TestCluster::formed().await;
     let leader = cluster.leader().await;
     let handle = &cluster.servers[&leader].handle;
     for _ in 0..20 {
         handle.lose_followers(TIMINGS.election_min);
-        cluster.wait_for("it leads again", |cluster| cluster.servers[&leader].leads()).await;
+        cluster.wait_for("the leader resumes", |cluster| cluster.servers[&leader].is_leader()).await;
         sleep(TIMINGS.heartbeat / 3).await;
     }
     cluster.add(1).await;

@@ -17,12 +17,12 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use self::network::Lines;
+use self::network::TestNetwork;
 use crate::raft::storage;
 use crate::raft::testing::{Adder, Sum, add};
 use crate::raft::{Bootstrap, ClusterId, Config, Handle, Member, ProposeError, StartError, Timings};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(100),
     election_min: Duration::from_millis(400),
@@ -33,14 +33,14 @@ struct Server {
     handle: Handle<Adder>,
     published: Arc<Mutex<Sum>>,
     cluster: ClusterId,
-    port: Option<Runtime>,
+    rpc_runtime: Option<Runtime>,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Connections and all: the others see it vanish.
-        if let Some(port) = self.port.take() {
-            port.shutdown_background();
+        // Close all connections abruptly, as a crash would.
+        if let Some(rpc_runtime) = self.rpc_runtime.take() {
+            rpc_runtime.shutdown_background();
         }
     }
 }
@@ -50,8 +50,8 @@ impl Server {
         *self.published.lock().unwrap()
     }
 
-    fn leads(&self) -> bool {
-        self.handle.leadership().borrow().leading
+    fn is_leader(&self) -> bool {
+        self.handle.leadership().borrow().is_leader
     }
 }
 
@@ -59,35 +59,35 @@ impl Server {
 struct TestCluster {
     dirs: BTreeMap<u64, tempfile::TempDir>,
     addrs: BTreeMap<u64, SocketAddr>,
-    lines: Lines,
+    network: TestNetwork,
     servers: BTreeMap<u64, Server>,
-    /// Of every snapshot.
-    ballast: usize,
+    /// Filler bytes added to every snapshot.
+    padding: usize,
 }
 
 impl TestCluster {
-    /// Three servers that wait.
-    async fn waiting() -> Self {
+    /// Starts three servers that are not bootstrapped yet.
+    async fn unbootstrapped() -> Self {
         let mut cluster = TestCluster {
             dirs: (1..=3).map(|id| (id, tempfile::tempdir().unwrap())).collect(),
             addrs: BTreeMap::new(),
-            lines: Lines::default(),
+            network: TestNetwork::default(),
             servers: BTreeMap::new(),
-            ballast: 0,
+            padding: 0,
         };
         for id in 1..=3 {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let addr = listener.local_addr().unwrap();
             cluster.addrs.insert(id, addr);
-            cluster.lines.name(id, addr);
+            cluster.network.register(id, addr);
             cluster.start_with(id, listener, Bootstrap::Wait).await;
         }
         cluster
     }
 
-    /// One cluster of three, and a leader.
+    /// Bootstraps a cluster of three servers and waits for a leader.
     async fn formed() -> Self {
-        let cluster = Self::waiting().await;
+        let cluster = Self::unbootstrapped().await;
         cluster.servers[&2].handle.bootstrap(&cluster.members()).await.unwrap();
         cluster.leader().await;
         cluster
@@ -101,18 +101,18 @@ impl TestCluster {
         Member { id, addr: self.addrs[&id].to_string(), name: format!("s{id}") }
     }
 
-    /// Starts a server again where it was.
+    /// Restarts a server with its previous address and data directory.
     async fn start(&mut self, id: u64) {
         let listener = self.listen(id).await;
         self.start_with(id, listener, Bootstrap::Wait).await;
     }
 
     async fn listen(&self, id: u64) -> TcpListener {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match TcpListener::bind(self.addrs[&id]) {
                 Ok(listener) => return listener,
-                Err(error) => assert!(Instant::now() < deadline, "the address stays taken: {error}"),
+                Err(error) => assert!(Instant::now() < deadline, "the address is still in use: {error}"),
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -125,42 +125,43 @@ impl TestCluster {
             timings: TIMINGS,
             bootstrap,
             cluster: cluster_id.clone(),
-            dial: self.lines.dial_of(id),
+            dial: self.network.dialer(id),
             propose_timeout: Duration::from_secs(5),
             ..Config::new(self.dirs[&id].path(), id, &addr, &name)
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let (handle, published) = loop {
-            let mut machine = Adder::default();
-            machine.ballast = self.ballast;
-            let published = machine.published.clone();
-            match Handle::start(config.clone(), machine).await {
+            let mut fsm = Adder::default();
+            fsm.padding = self.padding;
+            let published = fsm.published.clone();
+            match Handle::start(config.clone(), fsm).await {
                 Ok(handle) => break (handle, published),
-                // Its predecessor, dropped and not stopped, still closes its store.
+                // The killed instance is still closing its store.
                 Err(StartError::Store(storage::Error::Locked { .. })) => {}
                 Err(error) => panic!("{error:?}"),
             }
             assert!(Instant::now() < deadline, "a dropped server closes its store");
             sleep(Duration::from_millis(10)).await;
         };
-        let port =
+        let rpc_runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let service = handle.service();
-        port.spawn(async move {
+        rpc_runtime.spawn(async move {
             listener.set_nonblocking(true).unwrap();
             let incoming = TcpListenerStream::new(tokio::net::TcpListener::from_std(listener).unwrap());
             let router = tonic::transport::Server::builder().add_service(service);
             router.serve_with_incoming(incoming).await.unwrap();
         });
-        self.servers.insert(id, Server { handle, published, cluster: cluster_id, port: Some(port) });
+        self.servers
+            .insert(id, Server { handle, published, cluster: cluster_id, rpc_runtime: Some(rpc_runtime) });
     }
 
-    /// Ends a server as a crash does: nothing is said to anybody.
+    /// Simulates a crash of a server, without notifying its peers.
     fn kill(&mut self, id: u64) {
         self.servers.remove(&id).unwrap();
     }
 
-    /// Waits until a server that was killed has closed its store.
+    /// Waits until a killed server has closed its store.
     async fn wait_closed(&self, id: u64) {
         let dir = self.dirs[&id].path().join("raft");
         let is_open = || matches!(storage::open(&dir), Err(storage::Error::Locked { .. }));
@@ -169,37 +170,37 @@ impl TestCluster {
         }
     }
 
-    /// Cuts a server off from both others, or mends it.
+    /// Partitions a server from both others, or heals the partition.
     fn set_cut_off(&self, id: u64, is_cut: bool) {
-        (1..=3).filter(|other| *other != id).for_each(|other| self.lines.set_cut(id, other, is_cut));
+        (1..=3).filter(|other| *other != id).for_each(|other| self.network.set_cut(id, other, is_cut));
     }
 
-    async fn wait_for(&self, what: &str, condition: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+    async fn wait_for(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
         while !condition(self) {
-            assert!(Instant::now() < deadline, "{what}; seen: {}", self.seen());
+            assert!(Instant::now() < deadline, "{description}; seen: {}", self.dump());
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    fn seen(&self) -> String {
-        let seen = |(id, server): (&u64, &Server)| {
+    fn dump(&self) -> String {
+        let describe = |(id, server): (&u64, &Server)| {
             let leadership = server.handle.leadership().borrow().clone();
             format!("\n{id}: {leadership:?} {:?} {:?}", server.handle.metrics(), server.sum())
         };
-        self.servers.iter().map(seen).collect()
+        self.servers.iter().map(describe).collect()
     }
 
-    /// Waits until one leads and a majority has confirmed it.
+    /// Waits for a leader that a quorum confirms, and returns its id.
     async fn leader(&self) -> u64 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for (id, server) in &self.servers {
-                if server.leads() && server.handle.read_index().await.is_ok() {
+                if server.is_leader() && server.handle.read_index().await.is_ok() {
                     return *id;
                 }
             }
-            assert!(Instant::now() < deadline, "one leads; seen: {}", self.seen());
+            assert!(Instant::now() < deadline, "a leader is elected; seen: {}", self.dump());
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -208,9 +209,9 @@ impl TestCluster {
         (1..=3).filter(|other| *other != id).collect()
     }
 
-    /// Adds a number on whoever leads.
+    /// Proposes adding a number on the current leader.
     async fn add(&self, number: u64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.leader().await;
             match self.servers[&leader].handle.propose(add(number)).await {
@@ -219,15 +220,17 @@ impl TestCluster {
                     return;
                 }
                 Err(ProposeError::NotLeader { .. }) => {}
-                Err(error) => panic!("{error}; seen: {}", self.seen()),
+                Err(error) => panic!("{error}; seen: {}", self.dump()),
             }
-            assert!(Instant::now() < deadline, "a write succeeds; seen: {}", self.seen());
+            assert!(Instant::now() < deadline, "a write succeeds; seen: {}", self.dump());
         }
     }
 
-    async fn all_have(&self, total: u64) {
-        let what = format!("all have {total}");
-        self.wait_for(&what, |cluster| cluster.servers.values().all(|server| server.sum().total == total))
-            .await;
+    async fn wait_for_total(&self, total: u64) {
+        let description = format!("all servers have the total {total}");
+        self.wait_for(&description, |cluster| {
+            cluster.servers.values().all(|server| server.sum().total == total)
+        })
+        .await;
     }
 }

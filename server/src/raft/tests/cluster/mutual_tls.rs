@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use pki::tls::{Accepted, Credentials, Peer, Trust};
-use pki::{Ca, Member as Certified, Pending, Role};
+use pki::{Ca, Member as Certified, PendingIdentity, Role};
 use proto::wire::v1::{self, raft_client::RaftClient};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -16,12 +16,12 @@ use tonic::{Code, Status};
 
 use super::*;
 use crate::raft::require_role;
-use crate::raft::{Dial, Plain, Purpose, Secured, codec};
+use crate::raft::{Dial, PlainDialer, Purpose, TlsDialer, codec};
 
-/// A connection whose other end is known.
-struct Known(Accepted<TcpStream>, Peer);
+/// A TLS connection and the identity of its peer.
+struct PeerStream(Accepted<TcpStream>, Peer);
 
-impl Connected for Known {
+impl Connected for PeerStream {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
@@ -29,7 +29,7 @@ impl Connected for Known {
     }
 }
 
-impl AsyncRead for Known {
+impl AsyncRead for PeerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -39,7 +39,7 @@ impl AsyncRead for Known {
     }
 }
 
-impl AsyncWrite for Known {
+impl AsyncWrite for PeerStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
@@ -54,28 +54,28 @@ impl AsyncWrite for Known {
 }
 
 fn credentials(ca: &Ca, role: Role, name: &str, id: u64) -> Credentials {
-    let (pending, member) = (Pending::new().unwrap(), Certified { role, name: name.into(), id });
+    let (pending, member) = (PendingIdentity::new().unwrap(), Certified { role, name: name.into(), id });
     let certificate = ca.issue(pending.request(), &member, &[], proto::time::now()).unwrap();
-    let own = pending.certified(certificate).unwrap();
-    Credentials::of_member(own, Trust::from_pem(&ca.certificate_pem()).unwrap())
+    let own = pending.with_certificate(certificate).unwrap();
+    Credentials::for_member(own, Trust::from_pem(&ca.certificate_pem()).unwrap())
 }
 
-struct Mutual {
+struct TlsCluster {
     ca: Ca,
     servers: BTreeMap<u64, (Handle<Adder>, Arc<Mutex<Sum>>)>,
     members: Vec<Member>,
     _dirs: Vec<tempfile::TempDir>,
 }
 
-impl Mutual {
+impl TlsCluster {
     async fn formed() -> Self {
         let ca = Ca::create("c1", proto::time::now()).unwrap();
-        let mut mutual = Self { ca, servers: BTreeMap::new(), members: vec![], _dirs: vec![] };
+        let mut cluster = Self { ca, servers: BTreeMap::new(), members: vec![], _dirs: vec![] };
         for id in 1..=3 {
-            mutual.start(id).await;
+            cluster.start(id).await;
         }
-        mutual.servers[&1].0.bootstrap(&mutual.members).await.unwrap();
-        mutual
+        cluster.servers[&1].0.bootstrap(&cluster.members).await.unwrap();
+        cluster
     }
 
     async fn start(&mut self, id: u64) {
@@ -86,19 +86,19 @@ impl Mutual {
         let config = Config {
             timings: TIMINGS,
             bootstrap: Bootstrap::Wait,
-            dial: Arc::new(Secured::new(credentials.clone())),
+            dial: Arc::new(TlsDialer::new(credentials.clone())),
             ..Config::new(dir.path(), id, &addr, &name)
         };
-        let machine = Adder::default();
-        let published = machine.published.clone();
-        let handle = Handle::start(config, machine).await.unwrap();
+        let fsm = Adder::default();
+        let published = fsm.published.clone();
+        let handle = Handle::start(config, fsm).await.unwrap();
         let service = InterceptedService::new(handle.service(), require_role(Role::Server));
         let acceptor = credentials.acceptor();
         let incoming = TcpListenerStream::new(listener).then(move |accepted| {
             let acceptor = acceptor.clone();
             async move {
                 let (stream, peer) = acceptor.accept(accepted?).await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>(Known(stream, peer))
+                Ok::<_, io::Error>(PeerStream(stream, peer))
             }
         });
         let router = tonic::transport::Server::builder().add_service(service);
@@ -113,7 +113,7 @@ impl Mutual {
     }
 
     async fn add(&self, number: u64) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for (handle, _) in self.servers.values() {
                 if matches!(handle.propose(add(number)).await, Ok(Ok(_))) {
@@ -125,64 +125,73 @@ impl Mutual {
         }
     }
 
-    async fn all_have(&self, total: u64) {
-        let deadline = Instant::now() + PATIENCE;
+    async fn wait_for_total(&self, total: u64) {
+        let deadline = Instant::now() + TIMEOUT;
         while !self.servers.values().all(|(_, published)| published.lock().unwrap().total == total) {
             assert!(Instant::now() < deadline, "all have {total}");
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Asks a server for its vote, as a candidate that nobody could refuse for what it says.
-    async fn ask_for_a_vote(&self, dial: &dyn Dial) -> Status {
-        let route = v1::Route { wire: 1, wire_least: 1, cluster: 0, from: 2, to: 1 };
+    /// Sends server 1 a vote request that only authentication can reject, and returns the error.
+    async fn request_vote(&self, dial: &dyn Dial) -> Status {
+        let route = v1::Route { wire: 1, min_wire: 1, cluster: 0, from: 2, to: 1 };
         let vote = codec::encode_vote(&openraft::Vote::new(99, 2));
-        let asked = v1::RaftVote { route: Some(route), vote, last_log: codec::encode_mark(None) };
+        let request = v1::VoteRequest { route: Some(route), vote, last_log: codec::encode_mark(None) };
         let channel = dial.dial_server(1, self.addr(1), Purpose::Log).unwrap();
-        RaftClient::new(channel).vote(asked).await.unwrap_err()
+        RaftClient::new(channel).vote(request).await.unwrap_err()
     }
 }
 
-/// Promise: servers that have certificates of one CA form a cluster and replicate; who has none, or an agent's, is refused and changes nothing.
+/// Servers with certificates from one CA form a cluster and replicate. Callers with no certificate or an
+/// agent's certificate are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_replicate_over_mutual_tls_and_refuse_everybody_else() {
-    let mutual = Mutual::formed().await;
+async fn mutual_tls_admits_only_servers() {
+    let cluster = TlsCluster::formed().await;
     for number in 1..=10 {
-        mutual.add(number).await;
+        cluster.add(number).await;
     }
-    mutual.all_have(55).await;
-    let term = mutual.servers[&1].0.metrics().term;
+    cluster.wait_for_total(55).await;
+    let term = cluster.servers[&1].0.metrics().term;
 
-    let person = Credentials::of_person(Trust::from_pem(&mutual.ca.certificate_pem()).unwrap());
-    let refused = mutual.ask_for_a_vote(&Secured::new(person)).await;
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    assert!(refused.message().contains("only a server of this cluster"), "{refused:?}");
-    let agent = credentials(&mutual.ca, Role::Agent, "vm7", 2);
-    let refused = mutual.ask_for_a_vote(&Secured::new(agent)).await;
-    assert!(refused.message().contains("not agent `vm7`"), "{refused:?}");
-    let refused = mutual.ask_for_a_vote(&Plain).await;
-    assert_ne!(refused.code(), Code::PermissionDenied, "without TLS nothing is spoken at all: {refused:?}");
+    let operator = Credentials::for_client(Trust::from_pem(&cluster.ca.certificate_pem()).unwrap());
+    let rejected = cluster.request_vote(&TlsDialer::new(operator)).await;
+    assert_eq!(rejected.code(), Code::PermissionDenied);
+    assert!(rejected.message().contains("only a server of this cluster"), "{rejected:?}");
+    let agent = credentials(&cluster.ca, Role::Agent, "vm7", 2);
+    let rejected = cluster.request_vote(&TlsDialer::new(agent)).await;
+    assert!(rejected.message().contains("not agent `vm7`"), "{rejected:?}");
+    let rejected = cluster.request_vote(&PlainDialer).await;
+    assert_ne!(
+        rejected.code(),
+        Code::PermissionDenied,
+        "a connection without TLS fails before authorization: {rejected:?}"
+    );
 
-    mutual.add(45).await;
-    mutual.all_have(100).await;
-    assert_eq!(mutual.servers[&1].0.metrics().term, term, "nobody has voted for them");
+    cluster.add(45).await;
+    cluster.wait_for_total(100).await;
+    assert_eq!(cluster.servers[&1].0.metrics().term, term, "the rejected requests did not change the term");
 }
 
-/// Promise: a server that took another one's address is not taken for it, and a server of another cluster for none.
+/// Connecting fails if the server at an address has a different id or belongs to another cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_not_meant_is_not_spoken_to() {
-    let mutual = Mutual::formed().await;
-    mutual.add(1).await;
+async fn dialing_the_wrong_server_fails() {
+    let cluster = TlsCluster::formed().await;
+    cluster.add(1).await;
     let other = Ca::create("c2", proto::time::now()).unwrap();
-    let ours = Secured::new(credentials(&mutual.ca, Role::Server, "s2", 2));
-    let theirs = Secured::new(credentials(&other, Role::Server, "s2", 2));
-    let asked = || v1::RaftPreVote { route: None, last_log: codec::encode_mark(None) };
+    let ours = TlsDialer::new(credentials(&cluster.ca, Role::Server, "s2", 2));
+    let theirs = TlsDialer::new(credentials(&other, Role::Server, "s2", 2));
+    let request = || v1::PreVoteRequest { route: None, last_log: codec::encode_mark(None) };
     for (dial, id) in [(&ours, 3), (&theirs, 1)] {
-        let channel = dial.dial_server(id, mutual.addr(1), Purpose::Log).unwrap();
-        let refused = RaftClient::new(channel).pre_vote(asked()).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
+        let channel = dial.dial_server(id, cluster.addr(1), Purpose::Log).unwrap();
+        let rejected = RaftClient::new(channel).pre_vote(request()).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::Unavailable, "{rejected:?}");
     }
-    let channel = ours.dial_server(1, mutual.addr(1), Purpose::Log).unwrap();
-    let refused = RaftClient::new(channel).pre_vote(asked()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition, "who is meant reads it: {refused:?}");
+    let channel = ours.dial_server(1, cluster.addr(1), Purpose::Log).unwrap();
+    let rejected = RaftClient::new(channel).pre_vote(request()).await.unwrap_err();
+    assert_eq!(
+        rejected.code(),
+        Code::FailedPrecondition,
+        "the correct server receives the request: {rejected:?}"
+    );
 }

@@ -18,28 +18,28 @@ use tower::service_fn;
 
 use crate::raft::{BadAddress, Dial, Purpose, endpoint};
 
-/// What a slow line takes at once.
-const SLOW_PIECE: usize = 8 << 10;
+/// Maximum bytes per write on a rate-limited link.
+const THROTTLED_WRITE_BYTES: usize = 8 << 10;
 
-/// One direction of dialling between two servers.
+/// The fault settings for connections from one server to another.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct FaultyLink {
     pub(super) is_cut: AtomicBool,
-    /// Whether answers wait on their way back.
-    pub(super) holds_answers: AtomicBool,
-    /// Bytes of the log that go over it in a second; 0 for any.
+    /// Whether responses are held back.
+    pub(super) holds_responses: AtomicBool,
+    /// Rate limit of the log connection in bytes per second, or 0 for none.
     pub(super) log_rate: AtomicU64,
-    /// Bytes of snapshots that went over it.
+    /// Bytes sent over the snapshot connection.
     pub(super) snapshot_bytes: AtomicU64,
-    /// The connection for snapshots breaks, once, when that many have gone.
+    /// The snapshot connection breaks once, when `snapshot_bytes` reaches this value.
     pub(super) breaks_at: AtomicU64,
 }
 
-impl Default for Line {
+impl Default for FaultyLink {
     fn default() -> Self {
         Self {
             is_cut: AtomicBool::default(),
-            holds_answers: AtomicBool::default(),
+            holds_responses: AtomicBool::default(),
             log_rate: AtomicU64::default(),
             snapshot_bytes: AtomicU64::default(),
             breaks_at: AtomicU64::new(u64::MAX),
@@ -47,61 +47,61 @@ impl Default for Line {
     }
 }
 
-impl Line {
+impl FaultyLink {
     fn check(&self) -> io::Result<()> {
         if self.is_cut.load(SeqCst) { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 }
 
-type Pairs = BTreeMap<(u64, u64), Arc<Line>>;
+type Pairs = BTreeMap<(u64, u64), Arc<FaultyLink>>;
 
-/// All lines. Clones share them.
+/// The links between all test servers. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lines {
-    lines: Arc<Mutex<Pairs>>,
+pub(super) struct TestNetwork {
+    links: Arc<Mutex<Pairs>>,
     ids: Arc<Mutex<BTreeMap<SocketAddr, u64>>>,
 }
 
-impl Lines {
-    pub(super) fn name(&self, id: u64, addr: SocketAddr) {
+impl TestNetwork {
+    pub(super) fn register(&self, id: u64, addr: SocketAddr) {
         self.ids.lock().unwrap().insert(addr, id);
     }
 
-    pub(super) fn line(&self, from: u64, to: u64) -> Arc<Line> {
-        self.lines.lock().unwrap().entry((from, to)).or_default().clone()
+    pub(super) fn link(&self, from: u64, to: u64) -> Arc<FaultyLink> {
+        self.links.lock().unwrap().entry((from, to)).or_default().clone()
     }
 
-    /// Cuts or mends everything between two servers.
+    /// Cuts or restores both directions between two servers.
     pub(super) fn set_cut(&self, one: u64, other: u64, is_cut: bool) {
-        for line in [self.line(one, other), self.line(other, one)] {
-            line.is_cut.store(is_cut, SeqCst);
+        for link in [self.link(one, other), self.link(other, one)] {
+            link.is_cut.store(is_cut, SeqCst);
         }
     }
 
-    pub(super) fn dial_of(&self, own: u64) -> Arc<dyn Dial> {
-        Arc::new(Dialer { own, lines: self.clone() })
+    pub(super) fn dialer(&self, own: u64) -> Arc<dyn Dial> {
+        Arc::new(Dialer { own, network: self.clone() })
     }
 }
 
 #[derive(Debug)]
 struct Dialer {
     own: u64,
-    lines: Lines,
+    network: TestNetwork,
 }
 
 impl Dial for Dialer {
     fn dial(&self, addr: &str, purpose: Purpose) -> Result<Channel, BadAddress> {
-        let addr_of: SocketAddr = addr.parse().unwrap();
-        let id = self.lines.ids.lock().unwrap()[&addr_of];
-        let line = self.lines.line(self.own, id);
+        let socket_addr: SocketAddr = addr.parse().unwrap();
+        let id = self.network.ids.lock().unwrap()[&socket_addr];
+        let link = self.network.link(self.own, id);
         let connector = service_fn(move |_| {
-            let line = line.clone();
+            let link = link.clone();
             async move {
-                line.check()?;
-                let stream = TcpStream::connect(addr_of).await?;
-                Ok::<_, io::Error>(TokioIo::new(Tapped {
+                link.check()?;
+                let stream = TcpStream::connect(socket_addr).await?;
+                Ok::<_, io::Error>(TokioIo::new(FaultyStream {
                     stream,
-                    line,
+                    link,
                     purpose,
                     pause: Box::pin(sleep(Duration::ZERO)),
                 }))
@@ -111,23 +111,23 @@ impl Dial for Dialer {
     }
 }
 
-/// A connection that looks at its line first.
-struct Tapped {
+/// A TCP stream that applies the faults of its link.
+struct FaultyStream {
     stream: TcpStream,
-    line: Arc<Line>,
+    link: Arc<FaultyLink>,
     purpose: Purpose,
-    /// Until what was written has gone over a slow line, or until answers that wait are looked at again.
+    /// The timer for rate limiting and for polling held responses.
     pause: Pin<Box<Sleep>>,
 }
 
-impl AsyncRead for Tapped {
+impl AsyncRead for FaultyStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.line.check()?;
-        while self.line.holds_answers.load(SeqCst) {
+        self.link.check()?;
+        while self.link.holds_responses.load(SeqCst) {
             ready!(self.pause.as_mut().poll(context));
             self.pause.as_mut().reset(Instant::now() + Duration::from_millis(1));
         }
@@ -135,32 +135,32 @@ impl AsyncRead for Tapped {
     }
 }
 
-impl AsyncWrite for Tapped {
+impl AsyncWrite for FaultyStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.line.check()?;
+        self.link.check()?;
         if self.purpose == Purpose::Snapshots {
-            let breaks_at = self.line.breaks_at.load(SeqCst);
-            if self.line.snapshot_bytes.load(SeqCst) >= breaks_at {
-                self.line.breaks_at.store(u64::MAX, SeqCst);
+            let breaks_at = self.link.breaks_at.load(SeqCst);
+            if self.link.snapshot_bytes.load(SeqCst) >= breaks_at {
+                self.link.breaks_at.store(u64::MAX, SeqCst);
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
         }
-        let rate = if self.purpose == Purpose::Log { self.line.log_rate.load(SeqCst) } else { 0 };
+        let rate = if self.purpose == Purpose::Log { self.link.log_rate.load(SeqCst) } else { 0 };
         if rate > 0 {
             ready!(self.pause.as_mut().poll(context));
         }
-        let bytes = if rate > 0 { &bytes[..bytes.len().min(SLOW_PIECE)] } else { bytes };
+        let bytes = if rate > 0 { &bytes[..bytes.len().min(THROTTLED_WRITE_BYTES)] } else { bytes };
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if let (Poll::Ready(Ok(count)), true) = (&written, rate > 0) {
-            let gone_in = Duration::from_secs_f64(*count as f64 / rate as f64);
-            self.pause.as_mut().reset(Instant::now() + gone_in);
+            let send_time = Duration::from_secs_f64(*count as f64 / rate as f64);
+            self.pause.as_mut().reset(Instant::now() + send_time);
         }
         if let (Poll::Ready(Ok(count)), Purpose::Snapshots) = (&written, self.purpose) {
-            self.line.snapshot_bytes.fetch_add(*count as u64, SeqCst);
+            self.link.snapshot_bytes.fetch_add(*count as u64, SeqCst);
         }
         written
     }

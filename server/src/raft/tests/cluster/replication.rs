@@ -2,25 +2,25 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use super::*;
 
-/// Promise: a server that was away for so long that the log it needs is gone gets a snapshot, in pieces, and on from where the connection
-/// broke.
+/// A server whose missing entries were purged receives a snapshot in chunks. The transfer resumes after a
+/// broken connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_far_behind_gets_a_snapshot_that_survives_a_broken_connection() {
-    const BALLAST: usize = 4 << 20;
-    let mut cluster = TestCluster::waiting().await;
+async fn snapshot_transfer_resumes_after_broken_connection() {
+    const PADDING: usize = 4 << 20;
+    let mut cluster = TestCluster::unbootstrapped().await;
     for id in 1..=3 {
         cluster.kill(id);
     }
-    cluster.ballast = BALLAST;
+    cluster.padding = PADDING;
     for id in 1..=3 {
         cluster.start(id).await;
     }
     cluster.servers[&1].handle.bootstrap(&cluster.members()).await.unwrap();
     cluster.add(1).await;
-    cluster.all_have(1).await;
+    cluster.wait_for_total(1).await;
     let leader = cluster.leader().await;
-    let away = cluster.others(leader)[0];
-    cluster.kill(away);
+    let follower = cluster.others(leader)[0];
+    cluster.kill(follower);
     for _ in 0..2 {
         for _ in 0..30 {
             cluster.add(1).await;
@@ -31,37 +31,40 @@ async fn a_server_that_is_far_behind_gets_a_snapshot_that_survives_a_broken_conn
         .wait_for("the log is purged", |cluster| cluster.servers[&leader].handle.metrics().purged > Some(20))
         .await;
     cluster.add(1).await;
-    let line = cluster.lines.line(leader, away);
-    line.breaks_at.store(3 << 20, SeqCst);
-    cluster.start(away).await;
-    cluster.all_have(62).await;
-    assert_eq!(line.breaks_at.load(SeqCst), u64::MAX, "the connection broke");
-    let sent = line.snapshot_bytes.load(SeqCst);
-    assert!(sent < BALLAST as u64 + (2 << 20), "{sent} bytes were sent: more than what was lost on the way");
+    let link = cluster.network.link(leader, follower);
+    link.breaks_at.store(3 << 20, SeqCst);
+    cluster.start(follower).await;
+    cluster.wait_for_total(62).await;
+    assert_eq!(link.breaks_at.load(SeqCst), u64::MAX, "the connection broke");
+    let sent = link.snapshot_bytes.load(SeqCst);
+    assert!(
+        sent < PADDING as u64 + (2 << 20),
+        "{sent} bytes were sent, so the transfer restarted instead of resuming"
+    );
     cluster
-        .wait_for("it has the snapshot", |cluster| {
-            cluster.servers[&away].handle.metrics().snapshot > Some(20)
+        .wait_for("the follower has the snapshot", |cluster| {
+            cluster.servers[&follower].handle.metrics().snapshot > Some(20)
         })
         .await;
-    assert_eq!(cluster.leader().await, leader, "meanwhile the leader kept its followers");
+    assert_eq!(cluster.leader().await, leader, "the leader did not change");
 
-    // What it got is on its disk.
-    cluster.kill(away);
-    cluster.start(away).await;
+    // The received snapshot survives a restart.
+    cluster.kill(follower);
+    cluster.start(follower).await;
     cluster.add(1).await;
-    cluster.all_have(63).await;
+    cluster.wait_for_total(63).await;
 }
 
-/// Promise: a write that needs longer than a heartbeat on its way arrives, and nobody stands for election meanwhile.
+/// A write that takes longer than a heartbeat interval to send is replicated without causing an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_write_goes_over_a_slow_link() {
     let cluster = TestCluster::formed().await;
     cluster.add(1).await;
-    cluster.all_have(1).await;
+    cluster.wait_for_total(1).await;
     let leader = cluster.leader().await;
     let term = cluster.servers[&leader].handle.metrics().term;
     for other in cluster.others(leader) {
-        cluster.lines.line(leader, other).log_rate.store(300 << 10, SeqCst);
+        cluster.network.link(leader, other).log_rate.store(300 << 10, SeqCst);
     }
     let mut large = add(2).to_vec();
     large.resize(200 << 10, 0);
@@ -71,31 +74,31 @@ async fn a_large_write_goes_over_a_slow_link() {
     let mut totals = [one.unwrap().unwrap(), other.unwrap().unwrap()];
     totals.sort_unstable();
     assert_eq!(totals, [3, 5]);
-    cluster.all_have(5).await;
+    cluster.wait_for_total(5).await;
     assert_eq!(cluster.servers[&leader].handle.metrics().term, term);
 }
 
-/// Promise: one server becomes three and two again, while it works.
+/// A cluster grows from one server to three and shrinks to two while accepting writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_and_shrinks() {
-    let mut cluster = TestCluster::waiting().await;
+    let mut cluster = TestCluster::unbootstrapped().await;
     cluster.kill(1);
     let listener = cluster.listen(1).await;
-    // A fresh directory, because the first start makes the cluster.
+    // Use a new directory, because only the first start bootstraps a cluster.
     cluster.dirs.insert(1, tempfile::tempdir().unwrap());
-    cluster.start_with(1, listener, Bootstrap::Alone).await;
+    cluster.start_with(1, listener, Bootstrap::SingleServer).await;
     cluster.add(1).await;
     let first = cluster.servers[&1].handle.clone();
     for id in [2, 3] {
         first.add_learner(&cluster.member(id)).await.unwrap();
     }
-    cluster.all_have(1).await;
-    assert_eq!(first.members().iter().filter(|status| status.votes).count(), 1, "who learns does not vote");
+    cluster.wait_for_total(1).await;
+    assert_eq!(first.members().iter().filter(|status| status.is_voter).count(), 1, "learners do not vote");
     first.promote(&[2, 3]).await.unwrap();
     first.promote(&[2, 3]).await.unwrap();
     cluster.add(2).await;
-    cluster.all_have(3).await;
-    assert!(first.members().iter().all(|status| status.votes));
+    cluster.wait_for_total(3).await;
+    assert!(first.members().iter().all(|status| status.is_voter));
     assert!(first.members().iter().all(|status| status.member.id == 1 || status.matched.is_some()));
 
     first.remove(3).await.unwrap();
@@ -103,11 +106,11 @@ async fn a_cluster_grows_and_shrinks() {
     cluster.kill(3);
     cluster.add(4).await;
     assert_eq!(first.members().len(), 2);
-    cluster.all_have(7).await;
+    cluster.wait_for_total(7).await;
     cluster.kill(2);
-    assert_eq!(first.propose(add(1)).await, Err(ProposeError::Unknown), "one of two is no majority");
+    assert_eq!(first.propose(add(1)).await, Err(ProposeError::Unknown), "one of two servers is not a quorum");
     cluster.start(2).await;
-    cluster.all_have(8).await;
+    cluster.wait_for_total(8).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +123,7 @@ async fn entry_proposed_during_a_slow_append_survives_the_leader() {
     };
     cluster.wait_for("the log is replicated", replicated).await;
     for other in cluster.others(leader) {
-        cluster.lines.line(leader, other).log_rate.store(300 << 10, SeqCst);
+        cluster.network.link(leader, other).log_rate.store(300 << 10, SeqCst);
     }
     let mut large = add(1).to_vec();
     large.resize(200 << 10, 0);
@@ -133,5 +136,5 @@ async fn entry_proposed_during_a_slow_append_survives_the_leader() {
     assert_eq!((large.unwrap().unwrap(), small.unwrap().unwrap()), (1, 3));
     cluster.set_cut_off(leader, true);
     cluster.kill(leader);
-    cluster.all_have(3).await;
+    cluster.wait_for_total(3).await;
 }

@@ -6,29 +6,31 @@ use proto::wire::v1::server_message::Kind;
 
 use super::*;
 
-/// Promise: a follower does not keep an agent for the second that it waits for a reign of its own. The node's lease is running meanwhile.
+/// A follower redirects an agent immediately instead of waiting for a leader epoch, because the node's lease
+/// is expiring meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_names_the_leader_at_once() {
-    let three = TestCluster::formed().await;
-    let leader = three.leader().await;
+async fn follower_redirects_agent_immediately() {
+    let cluster = TestCluster::formed().await;
+    let leader = cluster.leader().await;
     for number in 0..3 {
-        three.enrolled(number).await;
+        cluster.wait_enrolled(number).await;
     }
     let own = Member { role: Role::Agent, name: "n1".into(), id: 1 };
-    let (addr, secrets) = (three.addrs[leader].to_string(), [three.key.secret(pki::purpose::ENROL)]);
-    let Enrolled { own, trust, .. } = enroll_client::enroll(&addr, &secrets, &[], &own, &[]).await.unwrap();
-    let credentials = Credentials::of_member(own, trust);
-    // A busy machine may delay an answer, and cause an election.
+    let (addr, secrets) = (cluster.addrs[leader].to_string(), [cluster.key.secret(pki::purpose::ENROLL)]);
+    let Enrolled { identity, trust, .. } =
+        enroll_client::enroll(&addr, &secrets, &[], &own, &[]).await.unwrap();
+    let credentials = Credentials::for_member(identity, trust);
+    // Retry, because a busy host may delay the response or cause an election.
     for _ in 0..10 {
-        let leader = three.leader().await;
-        let mut agent = AgentClient::new(three.channel((leader + 1) % 3, credentials.clone()));
-        let asked_at = Instant::now();
+        let leader = cluster.leader().await;
+        let mut agent = AgentClient::new(cluster.channel((leader + 1) % 3, credentials.clone()));
+        let started = Instant::now();
         let mut down = agent.session(tokio_stream::pending()).await.unwrap().into_inner();
-        let said = down.message().await.unwrap().and_then(|message| message.kind);
-        let redirect = Kind::Redirect(v1::Redirect { leader: three.addrs[leader].to_string() });
-        if said == Some(redirect) && asked_at.elapsed() < Duration::from_secs(1) {
+        let first = down.message().await.unwrap().and_then(|message| message.kind);
+        let redirect = Kind::Redirect(v1::Redirect { leader: cluster.addrs[leader].to_string() });
+        if first == Some(redirect) && started.elapsed() < Duration::from_secs(1) {
             return;
         }
     }
-    panic!("ten times the leader was not named within a second");
+    panic!("no redirect arrived within a second in ten attempts");
 }

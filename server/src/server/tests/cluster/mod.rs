@@ -24,7 +24,7 @@ mod agents;
 mod forwarding;
 mod restore;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 struct TestCluster {
     key: ClusterKey,
@@ -34,7 +34,7 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// Places for that many servers; nothing runs.
+    /// Allocates directories and addresses for `servers` servers without starting them.
     fn planned(servers: usize) -> Self {
         let bound: Vec<TcpListener> =
             (0..servers).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -46,14 +46,14 @@ impl TestCluster {
         }
     }
 
-    /// One cluster of three.
+    /// Starts a cluster of three servers and waits for a leader.
     async fn formed() -> Self {
-        let mut three = Self::planned(3);
+        let mut cluster = Self::planned(3);
         for number in [2, 0, 1] {
-            three.start(number, 3).await;
+            cluster.start(number, 3).await;
         }
-        three.leader().await;
-        three
+        cluster.leader().await;
+        cluster
     }
 
     fn config(&self, number: usize, expect: u32) -> Config {
@@ -69,80 +69,85 @@ impl TestCluster {
     }
 
     async fn start(&mut self, number: usize, expect: u32) {
-        self.servers[number] = Some(start(self.config(number, expect)).await.expect("it starts"));
+        self.servers[number] = Some(start(self.config(number, expect)).await.expect("the server starts"));
     }
 
     async fn stop(&mut self, number: usize) {
-        self.servers[number].take().expect("it runs").stop().await;
+        self.servers[number].take().expect("the server is running").stop().await;
     }
 
     fn running(&self) -> impl Iterator<Item = (usize, &Handle)> {
         self.servers.iter().enumerate().filter_map(|(number, server)| Some((number, server.as_ref()?)))
     }
 
-    /// Waits until one reigns.
+    /// Waits until a server has started a leader epoch, and returns its number.
     async fn leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some((number, _)) = self.running().find(|(_, server)| server.cluster().reign().is_some()) {
+            if let Some((number, _)) =
+                self.running().find(|(_, server)| server.cluster().leader_epoch().is_some())
+            {
                 return number;
             }
-            assert!(Instant::now() < deadline, "one leads");
+            assert!(Instant::now() < deadline, "a leader is elected");
             sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// What people know the cluster by: the CA that a running server believes.
+    /// Returns the cluster CA, taken from any enrolled server.
     fn trust(&self) -> Trust {
-        let shown =
+        let credentials =
             self.running().find_map(|(_, server)| server.credentials().filter(|one| one.is_enrolled()));
-        Trust::from_pem(&shown.expect("one has enrolled").trust_pem()).unwrap()
+        Trust::from_pem(&credentials.expect("a server has enrolled").trust_pem()).unwrap()
     }
 
     fn channel(&self, number: usize, credentials: Credentials) -> Channel {
-        Secured::new(credentials).dial(&self.addrs[number].to_string(), Purpose::Calls).unwrap()
+        TlsDialer::new(credentials).dial(&self.addrs[number].to_string(), Purpose::Calls).unwrap()
     }
 
-    /// Waits until a server has a certificate of the cluster: until then nobody believes it.
-    async fn enrolled(&self, number: usize) {
-        let credentials =
-            self.servers[number].as_ref().expect("it runs").credentials().expect("it has a key");
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until a server has a cluster certificate, without which clients cannot verify it.
+    async fn wait_enrolled(&self, number: usize) {
+        let credentials = self.servers[number]
+            .as_ref()
+            .expect("the server is running")
+            .credentials()
+            .expect("the server has a key");
+        let deadline = Instant::now() + TIMEOUT;
         while !credentials.is_enrolled() {
-            assert!(Instant::now() < deadline, "server {number} enrols");
+            assert!(Instant::now() < deadline, "server {number} enrolls");
             sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// A person's way to a server.
+    /// Returns an operator's client for a server.
     async fn control(&self, number: usize) -> ControlClient<Channel> {
-        self.enrolled(number).await;
-        ControlClient::new(self.channel(number, Credentials::of_person(self.trust())))
+        self.wait_enrolled(number).await;
+        ControlClient::new(self.channel(number, Credentials::for_client(self.trust())))
     }
 
     fn request<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
-        let token = self.running().next().expect("one runs").1.token().to_owned();
+        let token = self.running().next().expect("a server is running").1.token().to_owned();
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
         request
     }
 
-    /// Writes a job through a server, as often as nobody leads or the outcome is not known.
+    /// Writes a job through a server, retrying while there is no leader or the outcome is unknown.
     async fn put(&self, number: usize, name: &str) -> v1::PutJobReply {
         let put = v1::PutJobRequest {
             request_id: random_request_id().0.to_be_bytes().to_vec().into(),
             job: Some(proto::wire::job::to_wire(&job(name, 1))),
             ..v1::PutJobRequest::default()
         };
-        let ask = async || self.control(number).await.put_job(self.request(put.clone())).await;
-        until_led(ask).await
+        let call = async || self.control(number).await.put_job(self.request(put.clone())).await;
+        with_retries(call).await
     }
 
-    /// The names of all jobs, as a server says.
+    /// Lists the names of all jobs through a server.
     async fn jobs(&self, number: usize) -> BTreeSet<String> {
         let all = v1::ListJobsRequest::default();
-        let ask = async || self.control(number).await.list_jobs(self.request(all.clone())).await;
-        let list: proto::view::JobList = serde_json::from_slice(&until_led(ask).await.json).unwrap();
+        let call = async || self.control(number).await.list_jobs(self.request(all.clone())).await;
+        let list: proto::view::JobList = serde_json::from_slice(&with_retries(call).await.json).unwrap();
         list.items.into_iter().map(|job| job.name).collect()
     }
 
@@ -150,36 +155,36 @@ impl TestCluster {
         self.try_members(number).await.expect("a list")
     }
 
-    /// A server that has not enrolled is not believed.
+    /// Lists the servers, returning an error instead of panicking.
     async fn try_members(&self, number: usize) -> Result<ServerList, Status> {
-        let asked = self.request(v1::ListServersRequest::default());
-        let list = self.control(number).await.list_servers(asked).await?;
+        let request = self.request(v1::ListServersRequest::default());
+        let list = self.control(number).await.list_servers(request).await?;
         Ok(serde_json::from_slice(&list.into_inner().json).unwrap())
     }
 
     async fn until_members(
         &self,
         number: usize,
-        what: &str,
-        are_so: impl Fn(&ServerList) -> bool,
+        description: &str,
+        predicate: impl Fn(&ServerList) -> bool,
     ) -> ServerList {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let members = self.try_members(number).await;
-            if let Some(members) = members.as_ref().ok().filter(|members| are_so(members)) {
+            if let Some(members) = members.as_ref().ok().filter(|members| predicate(members)) {
                 return members.clone();
             }
-            assert!(Instant::now() < deadline, "{what}: {members:?}");
+            assert!(Instant::now() < deadline, "{description}: {members:?}");
             sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
-/// Asks as people's commands do: again while nobody leads, or the outcome is not known.
-async fn until_led<T>(ask: impl AsyncFn() -> Result<Response<T>, Status>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+/// Retries a call as the CLI does, while there is no leader or the outcome is unknown.
+async fn with_retries<T>(call: impl AsyncFn() -> Result<Response<T>, Status>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let status = match ask().await {
+        let status = match call().await {
             Ok(reply) => return reply.into_inner(),
             Err(status) => Error::from(&status),
         };
@@ -194,258 +199,273 @@ fn names(names: &[&str]) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn three_servers_form_one_cluster_in_any_order_and_every_one_takes_writes_and_shows_them_all() {
-    let mut three = TestCluster::planned(3);
-    three.start(1, 3).await;
-    three.start(2, 3).await;
+async fn three_servers_form_a_cluster_and_each_serves_requests() {
+    let mut cluster = TestCluster::planned(3);
+    cluster.start(1, 3).await;
+    cluster.start(2, 3).await;
     sleep(Duration::from_secs(1)).await;
     assert!(
-        three.running().all(|(_, server)| server.cluster().raft().members().is_empty()),
-        "two of three wait"
+        cluster.running().all(|(_, server)| server.cluster().raft().members().is_empty()),
+        "two of three expected servers do not bootstrap"
     );
-    three.start(0, 3).await;
-    three.leader().await;
+    cluster.start(0, 3).await;
+    cluster.leader().await;
     let mut written = BTreeSet::new();
     for number in 0..3 {
         let name = format!("job{number}");
-        assert!(three.put(number, &name).await.changed);
+        assert!(cluster.put(number, &name).await.changed);
         written.insert(name);
         for reader in 0..3 {
-            assert_eq!(three.jobs(reader).await, written, "read at {reader} after a write at {number}");
+            assert_eq!(cluster.jobs(reader).await, written, "read at {reader} after a write at {number}");
         }
     }
-    let members =
-        three.until_members(1, "all are there", |list| list.items.iter().all(|one| one.reachable)).await;
+    let members = cluster
+        .until_members(1, "all servers are reachable", |list| list.items.iter().all(|one| one.reachable))
+        .await;
     assert_eq!(members.items.len(), 3);
     assert!(members.items.iter().all(|server| server.voter && server.version.is_some()), "{members:?}");
     assert_eq!(members.items.iter().filter(|server| server.leader).count(), 1);
     let clusters: BTreeSet<_> =
-        three.running().map(|(_, server)| server.cluster().snapshot().incarnation).collect();
+        cluster.running().map(|(_, server)| server.cluster().snapshot().cluster_epoch).collect();
     assert_eq!(clusters.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_stops_hands_over_and_a_restart_changes_nothing() {
-    let mut three = TestCluster::formed().await;
-    three.put(0, "web").await;
-    let leader = three.leader().await;
-    let began = Instant::now();
-    three.stop(leader).await;
-    let stopped = began.elapsed();
-    let next = three.leader().await;
+async fn stopped_leader_transfers_leadership_and_rejoins() {
+    let mut cluster = TestCluster::formed().await;
+    cluster.put(0, "web").await;
+    let leader = cluster.leader().await;
+    let started = Instant::now();
+    cluster.stop(leader).await;
+    let stopped = started.elapsed();
+    let next = cluster.leader().await;
     assert_ne!(next, leader);
     let other = (0..3).find(|number| ![leader, next].contains(number)).unwrap();
-    assert!(three.put(other, "shop").await.changed);
+    assert!(cluster.put(other, "shop").await.changed);
     assert!(stopped < Duration::from_secs(10), "{stopped:?}");
-    three.start(leader, 3).await;
-    let members = three.until_members(leader, "it is back", |list| {
+    cluster.start(leader, 3).await;
+    let members = cluster.until_members(leader, "the server has rejoined", |list| {
         list.items.len() == 3 && list.items.iter().all(|server| server.reachable && server.lag == Some(0))
     });
     assert!(members.await.items.iter().all(|server| server.voter));
-    assert_eq!(three.jobs(leader).await, names(&["shop", "web"]));
+    assert_eq!(cluster.jobs(leader).await, names(&["shop", "web"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_server_that_comes_later_is_added_and_votes_and_one_that_was_removed_stays_away() {
-    let mut three = TestCluster::planned(4);
+async fn late_server_becomes_voter_and_removal_is_permanent() {
+    let mut cluster = TestCluster::planned(4);
     for number in 0..3 {
-        three.start(number, 3).await;
+        cluster.start(number, 3).await;
     }
-    three.put(0, "web").await;
-    three.start(3, 0).await;
+    cluster.put(0, "web").await;
+    cluster.start(3, 0).await;
     let voting = |list: &ServerList| list.items.iter().filter(|server| server.voter).count();
-    three.until_members(3, "the fourth votes", |list| voting(list) == 4).await;
-    assert!(three.put(3, "shop").await.changed);
+    cluster.until_members(3, "the fourth server is a voter", |list| voting(list) == 4).await;
+    assert!(cluster.put(3, "shop").await.changed);
     let remove = v1::RemoveServerRequest { server: "s3".into() };
-    let removed = three.control(3).await.remove_server(three.request(remove)).await.expect("removed");
+    let removed = cluster.control(3).await.remove_server(cluster.request(remove)).await.expect("removed");
     assert!(removed.into_inner().changed);
-    three.until_members(0, "three are left", |list| list.items.len() == 3).await;
-    three.stop(3).await;
-    three.start(3, 0).await;
+    cluster.until_members(0, "three are left", |list| list.items.len() == 3).await;
+    cluster.stop(3).await;
+    cluster.start(3, 0).await;
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(three.members(0).await.items.len(), 3, "it does not come back by itself");
+    assert_eq!(cluster.members(0).await.items.len(), 3, "a removed server does not rejoin");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_empty_server_takes_the_place_of_one_that_lost_its_disk() {
-    let mut three = TestCluster::formed().await;
-    three.put(0, "web").await;
-    let before = three.members(0).await;
-    three.stop(2).await;
-    three.dirs[2] = tempfile::tempdir().unwrap();
-    three.start(2, 3).await;
-    let after = three.until_members(0, "it votes again", |list| {
+async fn empty_server_replaces_one_that_lost_its_disk() {
+    let mut cluster = TestCluster::formed().await;
+    cluster.put(0, "web").await;
+    let before = cluster.members(0).await;
+    cluster.stop(2).await;
+    cluster.dirs[2] = tempfile::tempdir().unwrap();
+    cluster.start(2, 3).await;
+    let after = cluster.until_members(0, "the new server is a voter", |list| {
         list.items.len() == 3 && list.items.iter().all(|server| server.voter && server.reachable)
     });
     let ids = |list: &ServerList| list.items.iter().map(|server| server.id).collect::<Vec<_>>();
     assert_ne!(ids(&before), ids(&after.await));
-    assert_eq!(three.jobs(2).await, names(&["web"]));
+    assert_eq!(cluster.jobs(2).await, names(&["web"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_has_another_key_or_none_is_not_heard() {
-    let three = TestCluster::formed().await;
-    three.enrolled(0).await;
-    let addr = three.addrs[0].to_string();
-    let stranger = ByKey::new(Keys::new(vec![ClusterKey::generate().unwrap().secret(pki::purpose::PEER)]));
-    let refused = greet(stranger.dial(&addr, Purpose::Calls).unwrap(), None).await;
+async fn peer_without_the_cluster_key_is_rejected() {
+    let cluster = TestCluster::formed().await;
+    cluster.wait_enrolled(0).await;
+    let addr = cluster.addrs[0].to_string();
+    let wrong_key =
+        ClusterKeyDialer::new(Keys::new(vec![ClusterKey::generate().unwrap().secret(pki::purpose::PEER)]));
+    let refused = probe_peer(wrong_key.dial(&addr, Purpose::Calls).unwrap(), None).await;
     assert!(refused.message().contains("different key files"), "{refused:?}");
-    let token = three.running().next().unwrap().1.token().to_owned();
-    for shown in [None, Some(token.as_str())] {
-        let refused = greet(three.channel(0, Credentials::of_person(three.trust())), shown).await;
+    let token = cluster.running().next().unwrap().1.token().to_owned();
+    for bearer in [None, Some(token.as_str())] {
+        let refused = probe_peer(cluster.channel(0, Credentials::for_client(cluster.trust())), bearer).await;
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
         assert!(Error::from(&refused).hint.contains("the same key file"), "{refused:?}");
     }
-    let plain = greet(Plain.dial(&addr, Purpose::Calls).unwrap(), Some(&token)).await;
-    assert_ne!(plain.code(), Code::PermissionDenied, "without TLS nothing is spoken: {plain:?}");
+    let plain = probe_peer(PlainDialer.dial(&addr, Purpose::Calls).unwrap(), Some(&token)).await;
+    assert_ne!(
+        plain.code(),
+        Code::PermissionDenied,
+        "a connection without TLS fails before authorization: {plain:?}"
+    );
 }
 
-/// Greets a server as nobody in particular, and returns its refusal.
-async fn greet(channel: Channel, token: Option<&str>) -> Status {
-    let mut request = Request::new(v1::PeerGreeting::default());
+/// Sends an empty peer status request and returns the error.
+async fn probe_peer(channel: Channel, token: Option<&str>) -> Status {
+    let mut request = Request::new(v1::PeerInfo::default());
     if let Some(token) = token {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
-    v1::peer_client::PeerClient::new(channel).greet(request).await.unwrap_err()
+    v1::peer_client::PeerClient::new(channel).status(request).await.unwrap_err()
 }
 
-/// Promise: a server that comes back at another address is reached there, by all others, and the cluster stays as large as it was.
+/// A server that restarts at a new address is reachable there from all others, and the cluster size is
+/// unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_server_whose_address_has_changed_is_reached_at_the_new_one() {
-    let mut three = TestCluster::formed().await;
-    three.put(0, "web").await;
-    let leader = three.leader().await;
-    // The one that leads and one that follows, one after the other.
+async fn server_is_reachable_after_an_address_change() {
+    let mut cluster = TestCluster::formed().await;
+    cluster.put(0, "web").await;
+    let leader = cluster.leader().await;
+    // Move the leader first, then a follower.
     for number in [leader, (leader + 1) % 3] {
-        three.stop(number).await;
+        cluster.stop(number).await;
         let elsewhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        three.addrs[number] = elsewhere;
-        three.start(number, 3).await;
-        for asked in 0..3 {
-            three
-                .until_members(asked, "all are there, one of them elsewhere", |list| {
+        cluster.addrs[number] = elsewhere;
+        cluster.start(number, 3).await;
+        for queried in 0..3 {
+            cluster
+                .until_members(queried, "all servers are reachable, one at its new address", |list| {
                     list.items.len() == 3
                         && list.items.iter().all(|server| server.reachable && server.voter)
                         && list.items.iter().any(|server| server.address == elsewhere.to_string())
                 })
                 .await;
         }
-        assert!(three.put(number, &format!("after{number}")).await.changed);
+        assert!(cluster.put(number, &format!("after{number}")).await.changed);
     }
-    assert_eq!(three.jobs(0).await.len(), 3);
+    assert_eq!(cluster.jobs(0).await.len(), 3);
 }
 
-/// Promise: a server that is thrown out is no member any more and is refused by the others, once and for all; a leader does not throw itself out, and nobody is
-/// thrown out whom the others need.
+/// A revoked server is removed from the membership and rejected from then on. The leader cannot revoke
+/// itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_server_that_is_thrown_out_is_removed_first() {
-    let mut three = TestCluster::formed().await;
-    three.until_members(0, "all vote", |list| list.items.iter().all(|server| server.voter)).await;
-    let leader = three.leader().await;
-    let (out, stays) = ((leader + 1) % 3, (leader + 2) % 3);
-    let deny = async |three: &TestCluster, name: String| {
-        let ask = v1::DenyMemberRequest { member: name, ..v1::DenyMemberRequest::default() };
-        let answer = three.control(stays).await.deny_member(three.request(ask)).await;
+async fn revoking_a_server_removes_it() {
+    let mut cluster = TestCluster::formed().await;
+    cluster
+        .until_members(0, "all servers are voters", |list| list.items.iter().all(|server| server.voter))
+        .await;
+    let leader = cluster.leader().await;
+    let (revoked, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let revoke = async |cluster: &TestCluster, name: String| {
+        let request = v1::RevokeMemberRequest { member: name, ..v1::RevokeMemberRequest::default() };
+        let answer = cluster.control(survivor).await.revoke_member(cluster.request(request)).await;
         answer.map(|reply| reply.into_inner().changed).map_err(|status| Error::from(&status))
     };
-    let refused = deny(&three, format!("s{leader}")).await.expect_err("it leads");
+    let refused = revoke(&cluster, format!("s{leader}")).await.expect_err("the leader cannot be revoked");
     assert!(refused.kind == ErrorKind::Refused && refused.hint.contains("stop it"), "{refused:?}");
-    assert_eq!(deny(&three, format!("s{out}")).await, Ok(true));
-    assert_eq!(deny(&three, format!("s{out}")).await, Ok(false), "it is out");
-    three.until_members(stays, "two are left", |list| list.items.len() == 2).await;
-    assert!(three.put(stays, "web").await.changed);
-    let refused = deny(&three, "s9".into()).await.expect_err("nobody");
+    assert_eq!(revoke(&cluster, format!("s{revoked}")).await, Ok(true));
+    assert_eq!(revoke(&cluster, format!("s{revoked}")).await, Ok(false), "the server is already revoked");
+    cluster.until_members(survivor, "two are left", |list| list.items.len() == 2).await;
+    assert!(cluster.put(survivor, "web").await.changed);
+    let refused = revoke(&cluster, "s9".into()).await.expect_err("the server does not exist");
     assert_eq!(refused.kind, ErrorKind::NotFound, "{refused:?}");
-    let shown = three.servers[out].as_ref().unwrap().credentials().unwrap().clone();
-    let asked = v1::RaftPreVote::default();
-    let channel = three.channel(leader, shown);
-    v1::raft_client::RaftClient::new(channel).pre_vote(asked).await.expect_err("a stranger");
-    three.stop(out).await;
-    three.start(out, 3).await;
+    let credentials = cluster.servers[revoked].as_ref().unwrap().credentials().unwrap().clone();
+    let request = v1::PreVoteRequest::default();
+    let channel = cluster.channel(leader, credentials);
+    v1::raft_client::RaftClient::new(channel)
+        .pre_vote(request)
+        .await
+        .expect_err("a revoked server is rejected");
+    cluster.stop(revoked).await;
+    cluster.start(revoked, 3).await;
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(three.members(stays).await.items.len(), 2, "it does not come back");
+    assert_eq!(cluster.members(survivor).await.items.len(), 2, "a revoked server does not rejoin");
 }
 
-/// Promise: the CA is not sealed with a new key while one server has the old one alone, also when that one leads, and at once when it has the new one.
+/// The CA is encrypted with a new key only once every server has that key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_new_key_takes_over_when_every_server_has_it() {
-    let three = TestCluster::formed().await;
-    three.until_members(0, "all vote", |list| list.items.iter().all(|server| server.voter)).await;
+    let cluster = TestCluster::formed().await;
+    cluster
+        .until_members(0, "all servers are voters", |list| list.items.iter().all(|server| server.voter))
+        .await;
     let new = ClusterKey::generate().unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    while !three.running().all(|(_, server)| server.cluster().snapshot().authority.is_some()) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !cluster.running().all(|(_, server)| server.cluster().snapshot().authority.is_some()) {
         assert!(Instant::now() < deadline, "there is a CA, sealed with the only key");
         sleep(Duration::from_millis(20)).await;
     }
-    let both = [new.clone(), three.key.clone()];
-    let is_sealed_anew = |(_, server): (usize, &Handle)| {
+    let both = [new.clone(), cluster.key.clone()];
+    let is_resealed = |(_, server): (usize, &Handle)| {
         let state = server.cluster().snapshot();
-        server.enrolment.as_ref().unwrap().sealed_with(&state) == Some(new.mark())
+        server.certificates.as_ref().unwrap().sealed_with(&state) == Some(new.fingerprint())
     };
     for number in [0, 1] {
-        three.servers[number].as_ref().unwrap().rekey(&both);
+        cluster.servers[number].as_ref().unwrap().rekey(&both);
     }
     sleep(Duration::from_secs(3)).await;
-    assert!(!three.running().any(is_sealed_anew), "one has not heard of it");
-    three.servers[2].as_ref().unwrap().rekey(&both);
-    let deadline = Instant::now() + PATIENCE;
-    while !three.running().all(is_sealed_anew) {
-        assert!(Instant::now() < deadline, "all have it");
+    assert!(!cluster.running().any(is_resealed), "one server does not have the new key yet");
+    cluster.servers[2].as_ref().unwrap().rekey(&both);
+    let deadline = Instant::now() + TIMEOUT;
+    while !cluster.running().all(is_resealed) {
+        assert!(Instant::now() < deadline, "the CA is encrypted with the new key");
         sleep(Duration::from_millis(50)).await;
     }
-    assert!(three.put(0, "web").await.changed);
+    assert!(cluster.put(0, "web").await.changed);
 }
 
-/// Promise: the log of a cluster is open to its servers alone, each by its own certificate: the key, which lets a server greet, does not
-/// let it vote.
+/// The Raft service requires a server certificate. The cluster key allows status requests, but not votes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_log_is_spoken_by_certificates_alone() {
-    let three = TestCluster::formed().await;
-    three.enrolled(0).await;
-    let addr = three.addrs[0].to_string();
-    let key = ByKey::new(Keys::new(vec![three.key.secret(pki::purpose::PEER)]));
+async fn raft_service_requires_a_server_certificate() {
+    let cluster = TestCluster::formed().await;
+    cluster.wait_enrolled(0).await;
+    let addr = cluster.addrs[0].to_string();
+    let key = ClusterKeyDialer::new(Keys::new(vec![cluster.key.secret(pki::purpose::PEER)]));
     for channel in
-        [key.dial(&addr, Purpose::Log).unwrap(), three.channel(0, Credentials::of_person(three.trust()))]
+        [key.dial(&addr, Purpose::Log).unwrap(), cluster.channel(0, Credentials::for_client(cluster.trust()))]
     {
-        let asked = v1::RaftPreVote::default();
-        let refused = v1::raft_client::RaftClient::new(channel).pre_vote(asked).await.unwrap_err();
+        let request = v1::PreVoteRequest::default();
+        let refused = v1::raft_client::RaftClient::new(channel).pre_vote(request).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     }
 }
 
-/// Promise: three servers that had nothing but the key end with certificates of one CA, which is in the state and nowhere else in the clear, and a
-/// restart finds them as they were.
+/// Servers that start with only the key get certificates from one CA and keep them across restarts. The CA
+/// key remains only in the state, encrypted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn servers_enrol_by_the_key_once_and_keep_their_certificates() {
-    let mut three = TestCluster::formed().await;
-    three.put(0, "web").await;
-    let deadline = Instant::now() + PATIENCE;
-    let settled = |three: &TestCluster| {
-        three.running().all(|(number, server)| {
+async fn servers_enroll_once_and_keep_their_certificates() {
+    let mut cluster = TestCluster::formed().await;
+    cluster.put(0, "web").await;
+    let deadline = Instant::now() + TIMEOUT;
+    let settled = |cluster: &TestCluster| {
+        cluster.running().all(|(number, server)| {
             let in_state = server.cluster().snapshot().authority.is_some();
-            in_state && !three.dirs[number].path().join("authority.pem").exists()
+            in_state && !cluster.dirs[number].path().join("authority.pem").exists()
         })
     };
-    while !settled(&three) {
+    while !settled(&cluster) {
         assert!(Instant::now() < deadline, "the CA is in every state, and in no directory");
         sleep(Duration::from_millis(20)).await;
     }
     let pems: BTreeSet<_> =
-        three.running().map(|(_, server)| server.credentials().unwrap().trust_pem()).collect();
+        cluster.running().map(|(_, server)| server.credentials().unwrap().trust_pem()).collect();
     assert_eq!(pems.len(), 1, "one CA");
-    for (number, server) in three.running() {
-        let shown = server.credentials().unwrap().identity().unwrap().member;
-        assert_eq!((shown.role, shown.name), (Role::Server, format!("s{number}")));
-        let mode = std::fs::metadata(three.dirs[number].path().join("member.pem")).unwrap().permissions();
+    for (number, server) in cluster.running() {
+        let member_identity = server.credentials().unwrap().identity().unwrap().member;
+        assert_eq!((member_identity.role, member_identity.name), (Role::Server, format!("s{number}")));
+        let mode = std::fs::metadata(cluster.dirs[number].path().join("member.pem")).unwrap().permissions();
         assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o777, 0o600);
     }
     let kept =
-        |three: &TestCluster| std::fs::read_to_string(three.dirs[1].path().join("member.pem")).unwrap();
-    let before = kept(&three);
-    three.stop(1).await;
-    three.start(1, 3).await;
-    three.until_members(1, "it is back", |list| list.items.iter().all(|server| server.reachable)).await;
-    assert_eq!(kept(&three), before);
+        |cluster: &TestCluster| std::fs::read_to_string(cluster.dirs[1].path().join("member.pem")).unwrap();
+    let before = kept(&cluster);
+    cluster.stop(1).await;
+    cluster.start(1, 3).await;
+    cluster
+        .until_members(1, "the server has rejoined", |list| list.items.iter().all(|server| server.reachable))
+        .await;
+    assert_eq!(kept(&cluster), before);
 }
 
 #[tokio::test]
@@ -455,5 +475,5 @@ async fn several_servers_without_a_key_do_not_start() {
     let config = Config { join: vec!["127.0.0.1:1".into()], ..Config::new(dir.path(), "s1", listener) };
     let refused = start(config).await.err().expect("refused").to_string();
     assert!(refused.contains("`minijob operator key FILE`"), "{refused}");
-    assert!(!Path::new(dir.path()).join("server_id").exists(), "and touches nothing");
+    assert!(!Path::new(dir.path()).join("server_id").exists(), "no files are created");
 }

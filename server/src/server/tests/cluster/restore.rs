@@ -5,9 +5,9 @@ use server_core::state::{backup, write_snapshot};
 
 use super::*;
 
-async fn save(three: &TestCluster, number: usize) -> Vec<u8> {
-    let ask = three.request(v1::GetSnapshotRequest::default());
-    let mut parts = three.control(number).await.get_snapshot(ask).await.expect("a stream").into_inner();
+async fn save(cluster: &TestCluster, number: usize) -> Vec<u8> {
+    let request = cluster.request(v1::GetSnapshotRequest::default());
+    let mut parts = cluster.control(number).await.get_snapshot(request).await.expect("a stream").into_inner();
     let mut file = Vec::new();
     while let Some(part) = parts.next().await {
         file.extend(part.expect("a part").data);
@@ -15,7 +15,7 @@ async fn save(three: &TestCluster, number: usize) -> Vec<u8> {
     file
 }
 
-async fn restore(three: &TestCluster, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
+async fn restore(cluster: &TestCluster, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
     let request_id = random_request_id().0.to_be_bytes().to_vec();
     let part = |(at, data): (usize, &[u8])| v1::RestoreSnapshotRequest {
         request_id: if at == 0 { request_id.clone().into() } else { Default::default() },
@@ -23,8 +23,8 @@ async fn restore(three: &TestCluster, number: usize, file: &[u8]) -> Result<v1::
         data: data.to_vec().into(),
     };
     let parts: Vec<_> = file.chunks(1000).enumerate().map(part).collect();
-    let ask = three.request(futures::stream::iter(parts));
-    let answer = three.control(number).await.restore_snapshot(ask).await;
+    let request = cluster.request(futures::stream::iter(parts));
+    let answer = cluster.control(number).await.restore_snapshot(request).await;
     answer.map(tonic::Response::into_inner).map_err(|status| Error::from(&status))
 }
 
@@ -34,15 +34,16 @@ fn bytes_of(server: &Handle) -> Vec<u8> {
     bytes
 }
 
-/// Method: what comes through a follower and in many parts reaches all three, byte by byte the same; a damaged file changes nothing.
+/// A backup that is restored in parts through a follower gives all three servers identical states. A damaged
+/// backup changes nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn three_new_servers_become_the_cluster_of_a_snapshot() {
+async fn backup_restores_into_a_new_cluster() {
     let mut old = TestCluster::formed().await;
     for name in ["web", "shop"] {
         old.put(0, name).await;
     }
     let file = save(&old, 1).await;
-    let saved = backup::read(file.as_slice()).expect("it is whole");
+    let saved = backup::read(file.as_slice()).expect("the backup is intact");
     for number in 0..3 {
         old.stop(number).await;
     }
@@ -53,16 +54,16 @@ async fn three_new_servers_become_the_cluster_of_a_snapshot() {
     let mut damaged = file.clone();
     let middle = file.len() / 2;
     damaged[middle] ^= 1;
-    let refused = restore(&new, follower, &damaged).await.expect_err("it is damaged");
+    let refused = restore(&new, follower, &damaged).await.expect_err("the backup is damaged");
     assert_eq!(refused.kind, ErrorKind::Invalid, "{refused:?}");
     assert!(new.jobs(follower).await.is_empty());
 
     let members = new.members(0).await.items.len();
-    assert!(restore(&new, follower, &file).await.expect("it is whole").changed);
+    assert!(restore(&new, follower, &file).await.expect("the backup is intact").changed);
     assert_eq!(new.jobs(follower).await, names(&["shop", "web"]));
     assert!(new.put(follower, "more").await.changed);
-    assert_eq!(new.members(0).await.items.len(), members, "the servers are those that are there");
-    let deadline = Instant::now() + PATIENCE;
+    assert_eq!(new.members(0).await.items.len(), members, "the restore keeps the new cluster's servers");
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let states: BTreeSet<Vec<u8>> = new.running().map(|(_, server)| bytes_of(server)).collect();
         if states.len() == 1 {
@@ -73,7 +74,7 @@ async fn three_new_servers_become_the_cluster_of_a_snapshot() {
     }
     for (_, server) in new.running() {
         let state = server.cluster().snapshot();
-        assert_eq!(state.previous_incarnation, Some(saved.meta.incarnation));
+        assert_eq!(state.previous_cluster_epoch, Some(saved.meta.incarnation));
         assert!(state.staging.is_none() && state.next_id > saved.state.next_id);
     }
 }

@@ -2,33 +2,34 @@
 
 use std::time::Duration;
 
-use proto::model::{Checked, Verdict};
+use proto::model::{CheckResult, CheckStatus};
 
 use super::*;
 use crate::controllers::{AllocHealthController, Controller};
 
-/// A world with one allocation of `web`.
+/// Returns a world with one allocation of `web`.
 fn world() -> (World, AllocId) {
     let mut world = World::new(1);
-    // Time 0 is none in a snapshot.
-    world.pass(1000);
+    // A snapshot encodes time 0 as `None`.
+    world.advance(1000);
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
     (world, id)
 }
 
-/// A report that the task runs and its checks say this.
-fn checked(id: AllocId, seq: u64, verdict: Verdict) -> AllocStatus {
+/// Returns a report of a running task with the given check status.
+fn check_report(id: AllocId, seq: u64, verdict: CheckStatus) -> AllocStatus {
     let mut status = status(id, seq, AllocState::Running, TaskPhase::Running, None);
-    let why = if verdict == Verdict::Failing { "GET /health: 503" } else { "" };
-    status.tasks[0].checked = Some(Checked { verdict, since: Timestamp(1), why: why.into() });
+    let reason = if verdict == CheckStatus::Failing { "GET /health: 503" } else { "" };
+    status.tasks[0].health =
+        Some(CheckResult { status: verdict, since: Timestamp(1), message: reason.into() });
     status
 }
 
-/// Two seconds pass, and the rule has its turn. Returns whether the allocation is healthy.
-fn after_a_while(world: &mut World, id: AllocId) -> bool {
-    world.pass(2000);
+/// Advances time by two seconds, runs the health controller, and returns whether the allocation is healthy.
+fn healthy_after_delay(world: &mut World, id: AllocId) -> bool {
+    world.advance(2000);
     for kind in AllocHealthController.decide(&world.state, world.state.now).proposals {
         world.apply(kind);
     }
@@ -36,81 +37,81 @@ fn after_a_while(world: &mut World, id: AllocId) -> bool {
     world.alloc(id).healthy
 }
 
-fn told(world: &World, kind: EventKind) -> Vec<String> {
+fn event_messages(world: &World, kind: EventKind) -> Vec<String> {
     world.state.all_events().filter(|event| event.kind == kind).map(|event| event.message.clone()).collect()
 }
 
 #[test]
-fn it_is_healthy_when_its_checks_pass_and_as_long_as_they_do() {
+fn alloc_is_healthy_only_while_checks_pass() {
     let (mut world, id) = world();
-    world.report(0, checked(id, 1, Verdict::Starting));
-    assert!(!after_a_while(&mut world, id), "it runs, and has not passed");
-    world.report(0, checked(id, 2, Verdict::Passing));
-    assert!(!world.alloc(id).healthy, "it has to go on a moment");
-    assert!(after_a_while(&mut world, id));
+    world.report(0, check_report(id, 1, CheckStatus::Starting));
+    assert!(!healthy_after_delay(&mut world, id), "the task runs but has not passed its checks");
+    world.report(0, check_report(id, 2, CheckStatus::Passing));
+    assert!(!world.alloc(id).healthy, "the minimum healthy time has not elapsed");
+    assert!(healthy_after_delay(&mut world, id));
     let running_since = world.alloc(id).running_since;
-    world.report(0, checked(id, 3, Verdict::Failing));
-    assert!(!world.alloc(id).healthy && !after_a_while(&mut world, id));
-    assert_eq!(world.alloc(id).running_since, running_since, "it runs on");
-    world.report(0, checked(id, 4, Verdict::Passing));
-    assert!(after_a_while(&mut world, id));
-    let bad = told(&world, EventKind::TaskUnhealthy);
+    world.report(0, check_report(id, 3, CheckStatus::Failing));
+    assert!(!world.alloc(id).healthy && !healthy_after_delay(&mut world, id));
+    assert_eq!(world.alloc(id).running_since, running_since, "the task keeps running");
+    world.report(0, check_report(id, 4, CheckStatus::Passing));
+    assert!(healthy_after_delay(&mut world, id));
+    let bad = event_messages(&world, EventKind::TaskUnhealthy);
     assert_eq!(bad, ["task web of web.web.0 is unhealthy: GET /health: 503"]);
-    assert_eq!(told(&world, EventKind::TaskHealthy), ["task web of web.web.0 is healthy again"]);
+    assert_eq!(event_messages(&world, EventKind::TaskHealthy), ["task web of web.web.0 is healthy again"]);
 }
 
 #[test]
-fn an_agent_that_begins_to_ask_anew_takes_nothing_back() {
+fn agent_restart_keeps_previous_check_result() {
     let (mut world, id) = world();
-    world.report(0, checked(id, 1, Verdict::Passing));
-    assert!(after_a_while(&mut world, id));
-    world.register(0, vec![(INCARNATION, checked(id, 1, Verdict::Unknown))]);
+    world.report(0, check_report(id, 1, CheckStatus::Passing));
+    assert!(healthy_after_delay(&mut world, id));
+    world.register(0, vec![(CLUSTER_EPOCH, check_report(id, 1, CheckStatus::Unknown))]);
     assert!(world.alloc(id).healthy);
-    world.report(0, checked(id, 2, Verdict::Passing));
+    world.report(0, check_report(id, 2, CheckStatus::Passing));
     assert!(world.alloc(id).healthy);
-    world.report(0, checked(id, 3, Verdict::Failing));
-    world.register(0, vec![(INCARNATION, checked(id, 1, Verdict::Unknown))]);
-    assert!(!after_a_while(&mut world, id), "what failed has not passed by that");
-    let mut second = checked(id, 2, Verdict::Unknown);
+    world.report(0, check_report(id, 3, CheckStatus::Failing));
+    world.register(0, vec![(CLUSTER_EPOCH, check_report(id, 1, CheckStatus::Unknown))]);
+    assert!(!healthy_after_delay(&mut world, id), "a failing check stays failing");
+    let mut second = check_report(id, 2, CheckStatus::Unknown);
     second.tasks[0].attempt = 2;
     world.report(0, second);
-    assert!(!after_a_while(&mut world, id), "nothing is known of another try");
+    assert!(!healthy_after_delay(&mut world, id), "a new attempt has no check result");
 }
 
 #[test]
-fn a_check_that_is_new_to_a_running_task_has_to_fail_before_it_counts() {
+fn new_check_on_running_task_counts_only_after_failing() {
     let (mut world, id) = world();
     world.report(0, status(id, 1, AllocState::Running, TaskPhase::Running, None));
-    assert!(after_a_while(&mut world, id), "nobody asks");
-    world.report(0, checked(id, 2, Verdict::Unknown));
-    assert!(world.alloc(id).healthy, "it was well, and nothing else is known");
-    world.report(0, checked(id, 3, Verdict::Failing));
+    assert!(healthy_after_delay(&mut world, id), "the task has no checks");
+    world.report(0, check_report(id, 2, CheckStatus::Unknown));
+    assert!(world.alloc(id).healthy, "an unknown result keeps the allocation healthy");
+    world.report(0, check_report(id, 3, CheckStatus::Failing));
     assert!(!world.alloc(id).healthy);
 }
 
 #[test]
-fn a_task_that_was_never_seen_running_is_not_well_before_it_was_asked() {
+fn new_task_is_not_healthy_before_its_first_check() {
     let (mut world, id) = world();
     world.report(0, status(id, 1, AllocState::Starting, TaskPhase::Starting, None));
-    world.report(0, checked(id, 2, Verdict::Unknown));
-    assert!(!after_a_while(&mut world, id));
+    world.report(0, check_report(id, 2, CheckStatus::Unknown));
+    assert!(!healthy_after_delay(&mut world, id));
 }
 
 #[test]
-fn a_snapshot_remembers_since_when_it_is_well() {
+fn snapshot_preserves_passing_since() {
     let (mut world, id) = world();
-    let again = |world: &World| {
+    let round_trip = |world: &World| {
         let mut bytes = Vec::new();
         write_snapshot(&world.state, &mut bytes).unwrap();
         let state = read_snapshot(&mut bytes.as_slice()).unwrap();
         assert_eq!(state.check(), []);
-        state.allocs.get(id).map(|alloc| (alloc.running_since, alloc.well_since))
+        state.allocs.get(id).map(|alloc| (alloc.running_since, alloc.passing_since))
     };
-    world.report(0, checked(id, 1, Verdict::Starting));
+    world.report(0, check_report(id, 1, CheckStatus::Starting));
     let running = Some(world.state.now);
-    assert_eq!(again(&world), Some((running, None)));
-    world.pass(5000);
-    world.report(0, checked(id, 2, Verdict::Passing));
-    let well = running.map(|at| at.plus(Duration::from_secs(5)));
-    assert_eq!(again(&world), Some((running, well)));
+    assert_eq!(round_trip(&world), Some((running, None)));
+    world.advance(5000);
+    world.report(0, check_report(id, 2, CheckStatus::Passing));
+    let passing = running.map(|at| at.plus(Duration::from_secs(5)));
+    assert_eq!(round_trip(&world), Some((running, passing)));
 }

@@ -1,9 +1,9 @@
-//! Which images a job runs, from version to version.
+//! Image digests across job versions.
 
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::{Container, Job, Program, Task};
 
-use crate::state::images::{Digests, known, record};
+use crate::state::images::{Digests, pin, pinned_digests};
 use crate::state::{Command, Kind, Outcome, read_snapshot, write_snapshot};
 use crate::testing::{World, job};
 
@@ -11,11 +11,11 @@ fn key() -> JobKey {
     JobKey::new("default", "web")
 }
 
-/// A job whose task runs an image.
-fn of(image: &str) -> Job {
+/// Returns a job whose task runs `image`.
+fn image_job(image: &str) -> Job {
     let mut job = job("web", 1);
     let task = Task { program: Program::Container(Box::new(Container::new(image))), ..Task::new("") };
-    job.groups.get_mut("web").expect("it").tasks.insert("web".into(), Box::new(task));
+    job.groups.get_mut("web").expect("the group exists").tasks.insert("web".into(), Box::new(task));
     job
 }
 
@@ -23,15 +23,15 @@ fn digests(image: &str, digest: &str) -> Digests {
     [(image.to_owned(), digest.to_owned())].into()
 }
 
-/// The same job as servers propose it once they know the image.
-fn kept(image: &str, digest: &str) -> Job {
-    let mut job = of(image);
-    record(&mut job, &digests(image, digest));
+/// Returns the job as the servers propose it after resolving the digest.
+fn pinned_job(image: &str, digest: &str) -> Job {
+    let mut job = image_job(image);
+    pin(&mut job, &digests(image, digest));
     job
 }
 
 #[track_caller]
-fn ask(world: &mut World, kind: Kind) -> (bool, u64) {
+fn apply_write(world: &mut World, kind: Kind) -> (bool, u64) {
     match world.apply(kind).outcome {
         Outcome::Written { changed, version, .. } => (changed, version.0),
         other => panic!("{other:?}"),
@@ -46,54 +46,57 @@ fn renew(digest: &str) -> Kind {
     Kind::RenewImages { key: key(), at_once: false, digests: digests("web:1", digest) }
 }
 
-fn present(world: &World) -> Digests {
-    known(&world.state.jobs.get(&key()).expect("the job").current().job)
+fn current_digests(world: &World) -> Digests {
+    pinned_digests(&world.state.jobs.get(&key()).expect("the job").current().job)
 }
 
 #[test]
-fn the_same_file_again_changes_nothing_and_another_image_is_another_version() {
+fn resubmit_keeps_digest_and_new_image_creates_version() {
     let mut world = World::new(1);
-    assert_eq!(ask(&mut world, put(kept("web:1", "one"))), (true, 1));
-    assert_eq!(ask(&mut world, put(of("web:1"))), (false, 1), "it is known already");
-    assert_eq!(present(&world), digests("web:1", "one"));
-    assert_eq!(ask(&mut world, put(of("web:2"))), (true, 2));
-    assert!(present(&world).is_empty(), "what one tag meant says nothing of another");
+    assert_eq!(apply_write(&mut world, put(pinned_job("web:1", "one"))), (true, 1));
+    assert_eq!(apply_write(&mut world, put(image_job("web:1"))), (false, 1), "the digest is already pinned");
+    assert_eq!(current_digests(&world), digests("web:1", "one"));
+    assert_eq!(apply_write(&mut world, put(image_job("web:2"))), (true, 2));
+    assert!(current_digests(&world).is_empty(), "a new tag does not inherit the old digest");
 }
 
 #[test]
-fn a_newer_image_is_a_version_that_a_person_can_go_back_from() {
+fn image_update_creates_a_revertible_version() {
     let mut world = World::new(1);
-    world.put(kept("web:1", "one"));
-    assert_eq!(ask(&mut world, renew("one")), (false, 1), "it is the newest");
-    assert_eq!(ask(&mut world, renew("two")), (true, 2));
-    let work = world.state.jobs.get(&key()).expect("the job").current().work["web"];
-    assert_eq!(work, JobVersion(2), "what runs is replaced");
-    assert_eq!(present(&world), digests("web:1", "two"));
-    // Who had looked before that and submits only now takes nothing back.
-    assert_eq!(ask(&mut world, put(kept("web:1", "one"))), (false, 2));
-    assert_eq!(ask(&mut world, Kind::RevertJob { key: key(), to: JobVersion(1) }), (true, 3));
-    assert_eq!(present(&world), digests("web:1", "one"));
+    world.put(pinned_job("web:1", "one"));
+    assert_eq!(apply_write(&mut world, renew("one")), (false, 1), "the digest is unchanged");
+    assert_eq!(apply_write(&mut world, renew("two")), (true, 2));
+    let spec_version = world.state.jobs.get(&key()).expect("the job").current().spec_version["web"];
+    assert_eq!(spec_version, JobVersion(2), "the allocations are replaced");
+    assert_eq!(current_digests(&world), digests("web:1", "two"));
+    // A submission that resolved the digest before the update does not undo it.
+    assert_eq!(apply_write(&mut world, put(pinned_job("web:1", "one"))), (false, 2));
+    assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: JobVersion(1) }), (true, 3));
+    assert_eq!(current_digests(&world), digests("web:1", "one"));
 }
 
 #[test]
-fn who_asks_again_is_answered_also_when_the_registry_says_another_thing() {
+fn retry_is_deduplicated_despite_a_different_digest() {
     let mut world = World::new(1);
-    let mut ask = |kind: Kind| {
+    let mut submit = |kind: Kind| {
         let request = RequestId(7);
-        world.state.apply(Command { request, ..Command::own(world.state.now, kind) }).outcome
+        world.state.apply(Command { request, ..Command::internal(world.state.now, kind) }).outcome
     };
-    let first = ask(put(kept("web:1", "one")));
-    assert_eq!(ask(put(kept("web:1", "two"))), first);
-    assert_eq!(ask(put(of("web:1"))), first);
-    assert!(matches!(ask(put(of("web:2"))), Outcome::Refused(_)), "another request");
+    let first = submit(put(pinned_job("web:1", "one")));
+    assert_eq!(submit(put(pinned_job("web:1", "two"))), first);
+    assert_eq!(submit(put(image_job("web:1"))), first);
+    assert!(matches!(submit(put(image_job("web:2"))), Outcome::Rejected(_)), "another request");
 }
 
 #[test]
-fn a_snapshot_has_them() {
+fn snapshot_preserves_digests() {
     let mut world = World::new(1);
-    world.put(kept("web:1", "sha256:0a"));
+    world.put(pinned_job("web:1", "sha256:0a"));
     let mut bytes = Vec::new();
-    write_snapshot(&world.state, &mut bytes).expect("memory takes it");
+    write_snapshot(&world.state, &mut bytes).expect("writing to memory succeeds");
     let state = read_snapshot(&mut bytes.as_slice()).expect("readable");
-    assert_eq!(known(&state.jobs.get(&key()).expect("the job").current().job), present(&world));
+    assert_eq!(
+        pinned_digests(&state.jobs.get(&key()).expect("the job").current().job),
+        current_digests(&world)
+    );
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_same_job_twice_changes_nothing_and_a_stale_base_is_refused() {
+fn identical_job_is_noop_and_stale_version_is_rejected() {
     let mut world = World::new(1);
     assert!(matches!(
         world.put(job("web", 1)),
@@ -14,21 +14,21 @@ fn the_same_job_twice_changes_nothing_and_a_stale_base_is_refused() {
         Outcome::Written { changed: false, version: JobVersion(1), .. }
     ));
     world.put(job("web", 2));
-    let mut refused = |name: &str, expected: u64| {
+    let mut reject = |name: &str, expected: u64| {
         let (job, expected) = (Box::new(job(name, 3)), Some(JobVersion(expected)));
         let put = Kind::PutJob { job, expected, message: String::new() };
-        let Outcome::Refused(refusal) = world.apply(put).outcome else { panic!("accepted a stale base") };
-        assert_eq!(refusal.kind, proto::error::Kind::Conflict);
-        refusal.message
+        let Outcome::Rejected(rejection) = world.apply(put).outcome else { panic!("accepted a stale base") };
+        assert_eq!(rejection.kind, proto::error::Kind::Conflict);
+        rejection.message
     };
-    assert_eq!(refused("web", 1), "job `web` is at version 2, not 1: somebody changed it meanwhile");
-    assert_eq!(refused("web", 99), "job `web` has no version 99 yet: it is at version 2");
-    assert_eq!(refused("web", 0), "job `web` exists already, at version 2");
-    assert_eq!(refused("api", 1), "there is no job `api`, so it has no version 1 yet");
+    assert_eq!(reject("web", 1), "job `web` is at version 2, not 1: it was changed concurrently");
+    assert_eq!(reject("web", 99), "job `web` has no version 99 yet: it is at version 2");
+    assert_eq!(reject("web", 0), "job `web` already exists at version 2");
+    assert_eq!(reject("api", 1), "job `api` not found: expected version 1");
 }
 
 #[test]
-fn a_write_sent_twice_is_applied_once_and_answered_alike() {
+fn duplicate_write_is_applied_once_with_same_outcome() {
     let mut world = World::new(1);
     let command = |count| Command {
         now: Timestamp(5),
@@ -39,36 +39,37 @@ fn a_write_sent_twice_is_applied_once_and_answered_alike() {
     let first = world.state.apply(command(1)).outcome;
     assert_eq!(world.state.apply(command(1)).outcome, first);
     assert!(
-        matches!(world.state.apply(command(2)).outcome, Outcome::Refused(_)),
+        matches!(world.state.apply(command(2)).outcome, Outcome::Rejected(_)),
         "the same id with another body"
     );
     assert_eq!(world.state.jobs.len(), 1);
 }
 
 #[test]
-fn a_batch_job_completes_once_per_slot_and_is_announced_once() {
+fn batch_job_completes_once_and_records_one_event() {
     let mut world = World::new(1);
     world.put(crate::testing::batch("sum", 2));
     world.settle();
     for id in world.live("sum") {
-        let mut done = status(id, 1, AllocState::Complete, TaskPhase::Ended, Some(EndReason::Exit(0)));
+        let mut done = status(id, 1, AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0)));
         done.tasks[0].name = "sum".into();
         world.report(0, done);
     }
     world.settle();
     assert!(world.live("sum").is_empty(), "nothing is run again");
     let key = JobKey::new("default", "sum");
-    let said = world.state.events_of_job(&key).filter(|event| event.kind == EventKind::JobCompleted).count();
-    assert_eq!(said, 1);
-    let ended: Vec<AllocId> = world.state.jobs.get(&key).expect("job").ended.iter().copied().collect();
+    let completions =
+        world.state.events_of_job(&key).filter(|event| event.kind == EventKind::JobCompleted).count();
+    assert_eq!(completions, 1);
+    let ended: Vec<AllocId> = world.state.jobs.get(&key).expect("job").terminal.iter().copied().collect();
     world.apply(Kind::Gc(crate::state::Gc { allocs: ended }));
     world.settle();
-    assert!(world.live("sum").is_empty(), "collecting forgets no success");
+    assert!(world.live("sum").is_empty(), "garbage collection keeps completed slots");
     world.check();
 }
 
 #[test]
-fn a_change_of_count_leaves_running_allocations_alone_and_a_change_of_env_replaces_one_by_one() {
+fn scaling_keeps_allocs_and_env_change_rolls_them() {
     let mut world = World::new(3);
     world.put(job("web", 2));
     world.settle_healthy();
@@ -86,7 +87,7 @@ fn a_change_of_count_leaves_running_allocations_alone_and_a_change_of_env_replac
     for _ in 0..10 {
         world.settle_healthy();
     }
-    let versions: Vec<u64> = world.live("web").iter().map(|id| world.alloc(*id).work.0).collect();
+    let versions: Vec<u64> = world.live("web").iter().map(|id| world.alloc(*id).spec_version.0).collect();
     assert_eq!(versions, [3, 3, 3]);
     world.check();
 }
@@ -99,7 +100,7 @@ fn scaling_down_stops_the_unhealthy_first() {
     let victim = world.live("web")[1];
     let on = world.alloc(victim).node;
     let until = TaskPhase::Backoff(Timestamp(9));
-    world.report_on(on, status(victim, 50, AllocState::Running, until, Some(EndReason::Exit(1))));
+    world.report_on(on, status(victim, 50, AllocState::Running, until, Some(ExitReason::Exit(1))));
     world.put(job("web", 2));
     world.settle();
     assert_eq!(world.alloc(victim).desired, Desired::Stop(StopReason::ScaledDown));
@@ -107,7 +108,7 @@ fn scaling_down_stops_the_unhealthy_first() {
 }
 
 #[test]
-fn purge_forgets_a_job_when_nothing_of_it_runs() {
+fn purge_removes_job_after_its_allocs_stop() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle_healthy();
@@ -116,14 +117,14 @@ fn purge_forgets_a_job_when_nothing_of_it_runs() {
     world.apply(Kind::StopJob { key: key.clone(), purge: true });
     world.settle();
     assert!(world.state.jobs.get(&key).is_some(), "it still runs");
-    world.report(0, status(id, 60, AllocState::Stopped, TaskPhase::Ended, Some(EndReason::Stopped)));
+    world.report(0, status(id, 60, AllocState::Stopped, TaskPhase::Ended, Some(ExitReason::Stopped)));
     assert!(world.state.jobs.get(&key).is_none());
     assert!(world.state.allocs.is_empty());
     world.check();
 }
 
 #[test]
-fn a_job_is_looked_at_again_when_something_of_it_gets_healthy() {
+fn job_is_marked_dirty_when_alloc_becomes_healthy() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
@@ -132,18 +133,18 @@ fn a_job_is_looked_at_again_when_something_of_it_gets_healthy() {
     let early = world.apply(Kind::PutHealth { healthy: vec![id] });
     assert!(
         early.changes.jobs.is_empty() && !world.alloc(id).healthy,
-        "it was restarted since the rule looked"
+        "the minimum healthy time has not elapsed"
     );
-    world.pass(1000);
+    world.advance(1000);
     let applied = world.apply(Kind::PutHealth { healthy: vec![id] });
     assert!(
         applied.changes.jobs.contains(&JobKey::new("default", "web")),
-        "else a rolling change stops after its first replacement"
+        "otherwise a rolling update stalls after its first replacement"
     );
 }
 
 #[test]
-fn a_smaller_count_takes_from_the_fullest_node_and_the_youngest_first() {
+fn scale_down_stops_newest_on_fullest_node() {
     let mut world = World::new(2);
     world.put(job("web", 7));
     world.settle_healthy();
@@ -153,9 +154,9 @@ fn a_smaller_count_takes_from_the_fullest_node_and_the_youngest_first() {
     let kept: Vec<AllocId> = before.iter().filter(|id| world.alloc(**id).is_active()).copied().collect();
     assert_eq!(kept.len(), 2);
     assert_ne!(world.alloc(kept[0]).node, world.alloc(kept[1]).node, "one on each node");
-    let eldest = |id: &AllocId| {
+    let is_oldest = |id: &AllocId| {
         let node = world.alloc(*id).node;
         before.iter().filter(|other| world.alloc(**other).node == node).min() == Some(id)
     };
-    assert!(kept.iter().all(eldest), "the eldest of each: {kept:?} of {before:?}");
+    assert!(kept.iter().all(is_oldest), "the oldest on each node: {kept:?} of {before:?}");
 }

@@ -15,11 +15,11 @@ mod time;
 use std::collections::BTreeMap;
 
 use proto::ids::{
-    AllocId, Generation, Incarnation, JobKey, JobVersion, NodeId, RequestId, Revision, ServerId,
+    AllocId, ClusterEpoch, Generation, JobKey, JobVersion, NodeId, RequestId, Revision, ServerId,
 };
 use proto::model::{
-    AllocState, AllocStatus, Desired, EndReason, EventKind, Liveness, OnExhausted, Port, Resources,
-    StopReason, TaskEnd, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Desired, EventKind, ExitReason, Liveness, OnExhausted, Port, Resources,
+    StopReason, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 
@@ -28,21 +28,31 @@ use crate::state::{
     Applied, Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanRun, Settings, State,
     read_snapshot, write_snapshot,
 };
-use crate::testing::{INCARNATION, World, job, node_identity};
+use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};
 
-fn status(id: AllocId, seq: u64, state: AllocState, phase: TaskPhase, end: Option<EndReason>) -> AllocStatus {
-    let last_end =
-        end.map(|reason| TaskEnd { reason, at: Timestamp(1), ran: Default::default(), tail: "boom".into() });
+fn status(
+    id: AllocId,
+    seq: u64,
+    state: AllocState,
+    phase: TaskPhase,
+    exit: Option<ExitReason>,
+) -> AllocStatus {
+    let last_exit = exit.map(|reason| TaskExit {
+        reason,
+        at: Timestamp(1),
+        ran: Default::default(),
+        tail: "boom".into(),
+    });
     let task = TaskStatus {
         name: "web".into(),
         phase,
         attempt: 1,
-        window_try: 1,
-        window_tries: Some(4),
+        restart_attempt: 1,
+        max_attempts: Some(4),
         pid: 7,
         started_at: None,
-        last_end,
-        checked: None,
+        last_exit,
+        health: None,
     };
     AllocStatus { id, seq, state, tasks: vec![task] }
 }

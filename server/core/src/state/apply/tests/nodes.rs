@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_lost_nodes_work_is_replaced_at_once_and_ended_when_it_returns() {
+fn lost_alloc_is_replaced_and_stopped_when_node_returns() {
     let mut world = World::new(2);
     world.put(job("web", 1));
     world.settle();
@@ -14,16 +14,17 @@ fn a_lost_nodes_work_is_replaced_at_once_and_ended_when_it_returns() {
     world.settle();
     let second = *world.live("web").iter().find(|id| **id != first).expect("replaced");
     assert_ne!(world.alloc(second).node, on);
-    assert_eq!(world.alloc(second).replacements, 0, "a lost node uses up no attempt");
+    assert_eq!(world.alloc(second).replacements, 0, "a lost node does not use an attempt");
     world.check();
 
     let at = world.index_of(on);
-    world.register(at, vec![(INCARNATION, status(first, 1, AllocState::Running, TaskPhase::Running, None))]);
+    world
+        .register(at, vec![(CLUSTER_EPOCH, status(first, 1, AllocState::Running, TaskPhase::Running, None))]);
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
-    assert!(world.alloc(first).counted, "it really runs there");
+    assert!(world.alloc(first).holds_resources, "it really runs there");
     world.settle();
-    assert_eq!(world.live("web").len(), 2, "nothing more is placed while the old one ends");
-    world.report_on(on, status(first, 2, AllocState::Stopped, TaskPhase::Ended, Some(EndReason::Stopped)));
+    assert_eq!(world.live("web").len(), 2, "no more are placed while the old one stops");
+    world.report_on(on, status(first, 2, AllocState::Stopped, TaskPhase::Ended, Some(ExitReason::Stopped)));
     assert_eq!(world.live("web"), [second]);
     world.check();
 }
@@ -38,23 +39,23 @@ fn a_lost_allocation_that_was_not_replaced_is_found_again() {
     let node = world.node(0);
     world.lose(node);
     world.settle();
-    world.register(0, vec![(INCARNATION, status(id, 1, AllocState::Running, TaskPhase::Running, None))]);
+    world.register(0, vec![(CLUSTER_EPOCH, status(id, 1, AllocState::Running, TaskPhase::Running, None))]);
     world.settle();
-    assert_eq!(world.live("web"), [id], "the same allocation, and nothing in its place");
+    assert_eq!(world.live("web"), [id], "the same allocation, with no replacement");
     assert!(!world.alloc(id).lost);
     assert_eq!(world.alloc(id).desired, Desired::Run);
     world.check();
 }
 
 #[test]
-fn work_that_the_agent_does_not_have_any_more_is_replaced() {
+fn alloc_missing_from_registration_is_replaced() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
     world.report(0, status(id, 1, AllocState::Running, TaskPhase::Running, None));
     world.register(0, vec![]);
-    assert!(world.alloc(id).has_ended());
+    assert!(world.alloc(id).is_terminal());
     world.settle();
     assert_eq!(world.live("web").len(), 1);
     assert_ne!(world.live("web")[0], id);
@@ -62,7 +63,7 @@ fn work_that_the_agent_does_not_have_any_more_is_replaced() {
 }
 
 #[test]
-fn what_was_placed_and_not_yet_heard_of_is_kept_over_a_registration() {
+fn undelivered_alloc_survives_registration() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
@@ -73,61 +74,65 @@ fn what_was_placed_and_not_yet_heard_of_is_kept_over_a_registration() {
 }
 
 #[test]
-fn foreign_work_takes_room_until_it_ends() {
+fn orphan_holds_resources_until_it_exits() {
     let mut world = World::new(1);
-    let foreign = status(AllocId(999), 1, AllocState::Running, TaskPhase::Running, None);
+    let orphan = status(AllocId(999), 1, AllocState::Running, TaskPhase::Running, None);
     let identity = node_identity(0);
     let resources = Resources { cpu_millis: 3950, memory_bytes: 1 };
-    let held = vec![(Incarnation(1234), foreign, resources)];
-    world.apply(Kind::RegisterNode { identity, held, seen: None });
+    let reported = vec![(ClusterEpoch(1234), orphan, resources)];
+    world.apply(Kind::RegisterNode { identity, reported, seen: None });
     world.put(job("web", 1));
     world.settle();
     assert!(world.live("web").is_empty(), "no cpu left");
-    world
-        .report(0, status(AllocId(999), 2, AllocState::Complete, TaskPhase::Ended, Some(EndReason::Exit(0))));
+    world.report(
+        0,
+        status(AllocId(999), 2, AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0))),
+    );
     world.settle();
     assert_eq!(world.live("web").len(), 1);
     world.check();
 }
 
 #[test]
-fn foreign_work_that_is_named_twice_takes_room_once() {
+fn orphan_reported_twice_is_counted_once() {
     let mut world = World::new(1);
-    let foreign = |seq| status(AllocId(999), seq, AllocState::Running, TaskPhase::Running, None);
+    let orphan = |seq| status(AllocId(999), seq, AllocState::Running, TaskPhase::Running, None);
     let taken = |cpu_millis| Resources { cpu_millis, memory_bytes: 1 };
-    let held =
-        vec![(Incarnation(1234), foreign(1), taken(2000)), (Incarnation(1235), foreign(2), taken(1000))];
-    world.apply(Kind::RegisterNode { identity: node_identity(0), held, seen: None });
+    let reported =
+        vec![(ClusterEpoch(1234), orphan(1), taken(2000)), (ClusterEpoch(1235), orphan(2), taken(1000))];
+    world.apply(Kind::RegisterNode { identity: node_identity(0), reported, seen: None });
     world.check();
-    world
-        .report(0, status(AllocId(999), 3, AllocState::Complete, TaskPhase::Ended, Some(EndReason::Exit(0))));
+    world.report(
+        0,
+        status(AllocId(999), 3, AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0))),
+    );
     world.check();
     assert_eq!(world.state.nodes.get(&world.node(0)).expect("known").used, Resources::default());
 }
 
 #[test]
-fn a_cloned_machine_and_a_taken_name_are_refused() {
+fn cloned_host_and_duplicate_name_are_rejected() {
     let mut world = World::new(2);
     let mut clone = node_identity(0);
     clone.machine_id = "another".into();
-    let Outcome::Refused(refusal) =
-        world.apply(Kind::RegisterNode { identity: clone, held: vec![], seen: None }).outcome
+    let Outcome::Rejected(rejection) =
+        world.apply(Kind::RegisterNode { identity: clone, reported: vec![], seen: None }).outcome
     else {
         panic!("accepted a clone");
     };
-    assert!(refusal.message.contains("cloned VM"), "{}", refusal.message);
+    assert!(rejection.message.contains("cloned VM"), "{}", rejection.message);
     let mut twin = node_identity(1);
     (twin.id, twin.machine_id) = (NodeId(77), "m77".into());
-    let Outcome::Refused(refusal) =
-        world.apply(Kind::RegisterNode { identity: twin, held: vec![], seen: None }).outcome
+    let Outcome::Rejected(rejection) =
+        world.apply(Kind::RegisterNode { identity: twin, reported: vec![], seen: None }).outcome
     else {
         panic!("accepted a taken name");
     };
-    assert!(refusal.message.contains("--name"), "{}", refusal.message);
+    assert!(rejection.message.contains("--name"), "{}", rejection.message);
 }
 
 #[test]
-fn a_lease_that_ends_for_an_earlier_session_loses_nothing() {
+fn lease_expiry_of_old_session_is_ignored() {
     let mut world = World::new(1);
     world.register(0, vec![]);
     let change = LivenessChange { node: world.node(0), generation: Generation(1), liveness: Liveness::Down };
@@ -136,7 +141,7 @@ fn a_lease_that_ends_for_an_earlier_session_loses_nothing() {
 }
 
 #[test]
-fn a_slot_that_was_lost_twice_remembers_both_whatever_ends_first() {
+fn slot_lost_twice_tracks_both_allocs() {
     let mut world = World::new(3);
     world.put(job("web", 1));
     let mut lost = Vec::new();
@@ -149,54 +154,56 @@ fn a_slot_that_was_lost_twice_remembers_both_whatever_ends_first() {
     let number = world.index_of(world.alloc(lost[1]).node);
     world.register(number, vec![]);
     let record = world.state.jobs.get(&JobKey::new("default", "web")).expect("job");
-    assert_eq!(
-        record.lost_of("web", 0),
-        Some(lost[0]),
-        "a server that restarts reads the same from its snapshot"
-    );
+    assert_eq!(record.lost_of("web", 0), Some(lost[0]), "the result matches a state loaded from a snapshot");
 }
 
 #[test]
-fn a_registration_that_was_overtaken_by_a_newer_one_tells_of_the_past() {
+fn stale_registration_is_rejected() {
     let of_boot = |boot: &str| proto::model::NodeIdentity { boot_id: boot.into(), ..node_identity(0) };
     for boot in ["the same", "the one before"] {
         let mut world = World::new(1);
         let seen = Some(world.state.revision);
-        world.apply(Kind::RegisterNode { identity: of_boot("the same"), held: vec![], seen });
+        world.apply(Kind::RegisterNode { identity: of_boot("the same"), reported: vec![], seen });
         world.put(job("web", 1));
         world.settle();
         let id = world.live("web")[0];
         world.report(0, status(id, 1, AllocState::Running, TaskPhase::Running, None));
 
-        let late = world.apply(Kind::RegisterNode { identity: of_boot(boot), held: vec![], seen }).outcome;
-        assert!(matches!(late, Outcome::Refused(_)), "{boot}: {late:?}");
-        assert!(!world.alloc(id).has_ended(), "it runs on");
+        let late =
+            world.apply(Kind::RegisterNode { identity: of_boot(boot), reported: vec![], seen }).outcome;
+        assert!(matches!(late, Outcome::Rejected(_)), "{boot}: {late:?}");
+        assert!(!world.alloc(id).is_terminal(), "the allocation keeps running");
         let seen = Some(world.state.revision);
-        let fresh = world.apply(Kind::RegisterNode { identity: of_boot(boot), held: vec![], seen }).outcome;
+        let fresh =
+            world.apply(Kind::RegisterNode { identity: of_boot(boot), reported: vec![], seen }).outcome;
         assert!(matches!(fresh, Outcome::Registered { .. }), "{boot}: {fresh:?}");
     }
 }
 
 #[test]
-fn a_machine_that_comes_back_smaller_keeps_what_runs_and_takes_nothing_more() {
+fn shrunken_node_keeps_allocs_and_accepts_no_more() {
     let mut world = World::new(1);
     world.put(job("web", 2));
     world.settle();
     let allocs: Vec<AllocId> = world.state.allocs.iter().map(|(id, _)| id).collect();
-    let held = allocs.iter().map(|id| {
+    let reported = allocs.iter().map(|id| {
         let status = status(*id, 1, AllocState::Running, TaskPhase::Running, None);
-        (INCARNATION, status, Resources { cpu_millis: 100, memory_bytes: 64 << 20 })
+        (CLUSTER_EPOCH, status, Resources { cpu_millis: 100, memory_bytes: 64 << 20 })
     });
     let mut identity = node_identity(0);
     identity.capacity = Resources { cpu_millis: 150, memory_bytes: 1 << 30 };
-    world.apply(Kind::RegisterNode { identity, held: held.collect(), seen: None });
+    world.apply(Kind::RegisterNode { identity, reported: reported.collect(), seen: None });
     assert_eq!(world.state.check(), []);
-    assert_eq!(world.state.allocs.iter().filter(|(_, alloc)| alloc.counted).count(), 2, "both run on");
+    assert_eq!(
+        world.state.allocs.iter().filter(|(_, alloc)| alloc.holds_resources).count(),
+        2,
+        "both keep running"
+    );
 
     world.put(job("late", 1));
     world.settle();
-    assert_eq!(world.state.allocs.iter().count(), 2, "there is no room");
+    assert_eq!(world.state.allocs.iter().count(), 2, "the node has no free capacity");
     let mut written = Vec::new();
-    write_snapshot(&world.state, &mut written).expect("memory takes it");
-    assert_eq!(read_snapshot(&mut written.as_slice()).expect("it reads").check(), []);
+    write_snapshot(&world.state, &mut written).expect("writing to memory succeeds");
+    assert_eq!(read_snapshot(&mut written.as_slice()).expect("the snapshot is readable").check(), []);
 }

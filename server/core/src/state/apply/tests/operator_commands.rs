@@ -2,10 +2,10 @@
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, JobVersion};
-use proto::model::{AllocState, Desired, EndReason, EventKind, Job, OnExhausted, StopReason, TaskPhase};
+use proto::model::{AllocState, Desired, EventKind, ExitReason, Job, OnExhausted, StopReason, TaskPhase};
 
 use super::status;
-use crate::state::{Alloc, Kind, Outcome, Refusal};
+use crate::state::{Alloc, Kind, Outcome, Rejection};
 use crate::testing::{World, batch, job};
 
 fn key() -> JobKey {
@@ -13,7 +13,7 @@ fn key() -> JobKey {
 }
 
 #[track_caller]
-fn ask(world: &mut World, kind: Kind) -> (bool, u64) {
+fn apply_write(world: &mut World, kind: Kind) -> (bool, u64) {
     let outcome = world.apply(kind).outcome;
     world.check();
     match outcome {
@@ -23,9 +23,9 @@ fn ask(world: &mut World, kind: Kind) -> (bool, u64) {
 }
 
 #[track_caller]
-fn refusal(world: &mut World, kind: Kind) -> Refusal {
+fn rejection(world: &mut World, kind: Kind) -> Rejection {
     match world.apply(kind).outcome {
-        Outcome::Refused(refusal) => refusal,
+        Outcome::Rejected(rejection) => rejection,
         other => panic!("{other:?}"),
     }
 }
@@ -41,7 +41,7 @@ fn two_groups() -> Job {
     shop
 }
 
-/// A world in which that job runs and is healthy.
+/// Returns a world in which `job` is running and healthy.
 fn running(job: Job) -> World {
     let mut world = World::new(3);
     world.put(job);
@@ -51,7 +51,7 @@ fn running(job: Job) -> World {
     world
 }
 
-fn end(world: &mut World, id: AllocId, state: AllocState, reason: EndReason) {
+fn end(world: &mut World, id: AllocId, state: AllocState, reason: ExitReason) {
     let node = world.alloc(id).node;
     world.report_on(node, status(id, 99_999, state, TaskPhase::Ended, Some(reason)));
 }
@@ -62,91 +62,102 @@ fn events(world: &World, kind: EventKind) -> Vec<String> {
 }
 
 #[test]
-fn scaling_is_a_new_version_that_leaves_what_runs_alone() {
+fn scaling_creates_version_and_keeps_running_allocs() {
     let mut world = running(job("web", 2));
     let before = world.live("web");
-    assert_eq!(ask(&mut world, scale(3)), (true, 2));
-    assert_eq!(ask(&mut world, scale(3)), (false, 2), "the same count changes nothing");
+    assert_eq!(apply_write(&mut world, scale(3)), (true, 2));
+    assert_eq!(apply_write(&mut world, scale(3)), (false, 2), "the same count changes nothing");
     world.settle_healthy();
     assert_eq!(world.live("web").len(), 3);
-    assert!(before.iter().all(|id| world.alloc(*id).is_active()), "they run on");
+    assert!(before.iter().all(|id| world.alloc(*id).is_active()), "the allocations keep running");
     let record = world.state.jobs.get(&key()).expect("job");
     assert_eq!(record.current().message, "web scaled from 2 to 3");
-    assert_eq!(ask(&mut world, scale(0)), (true, 3));
+    assert_eq!(apply_write(&mut world, scale(0)), (true, 3));
     world.settle_healthy();
     assert_eq!(world.live("web").len(), 0);
 }
 
 #[test]
-fn scaling_names_the_groups_there_are() {
+fn scaling_errors_list_the_groups() {
     let mut world = running(two_groups());
-    let unnamed = refusal(&mut world, scale(3));
-    assert_eq!((unnamed.kind.word(), unnamed.hint.as_str()), ("invalid", "it has api, web"));
-    let unknown = refusal(&mut world, Kind::ScaleJob { key: key(), group: "wbe".into(), count: 1 });
+    let unnamed = rejection(&mut world, scale(3));
+    assert_eq!((unnamed.kind.as_str(), unnamed.hint.as_str()), ("invalid", "available groups: api, web"));
+    let unknown = rejection(&mut world, Kind::ScaleJob { key: key(), group: "wbe".into(), count: 1 });
     assert_eq!(unknown.message, "job `default/web` has no group `wbe`".replace("default/", ""));
-    assert_eq!(ask(&mut world, Kind::ScaleJob { key: key(), group: "api".into(), count: 2 }), (true, 2));
+    assert_eq!(
+        apply_write(&mut world, Kind::ScaleJob { key: key(), group: "api".into(), count: 2 }),
+        (true, 2)
+    );
     assert_eq!(world.state.jobs.get(&key()).expect("job").current().job.groups["web"].count, 1);
 }
 
 #[test]
-fn a_stopped_job_is_neither_scaled_nor_restarted_and_the_refusal_says_what_starts_it() {
+fn stopped_job_cannot_be_scaled_or_restarted() {
     let mut world = running(job("web", 1));
     let id = world.live("web")[0];
     world.apply(Kind::StopJob { key: key(), purge: false });
     let kinds = [scale(3), Kind::RestartJob { key: key(), at_once: false }, Kind::RestartAlloc { alloc: id }];
     for kind in kinds {
-        let refused = refusal(&mut world, kind);
-        assert_eq!(refused.kind.word(), "refused");
-        assert!(refused.message.starts_with("job `web` is stopped, so there is nothing to"), "{refused:?}");
-        assert_eq!(refused.hint, "`minijob start web` starts it again");
+        let rejected = rejection(&mut world, kind);
+        assert_eq!(rejected.kind.as_str(), "refused");
+        assert!(rejected.message.starts_with("job `web` is stopped, so there is nothing to"), "{rejected:?}");
+        assert_eq!(rejected.hint, "start it with `minijob start web`");
     }
     world.settle_healthy();
-    assert_eq!(ask(&mut world, Kind::StartJob { key: key() }), (true, 1), "with the description it has");
-    assert_eq!(ask(&mut world, Kind::StartJob { key: key() }), (false, 1), "it runs");
+    assert_eq!(apply_write(&mut world, Kind::StartJob { key: key() }), (true, 1), "the version is unchanged");
+    assert_eq!(
+        apply_write(&mut world, Kind::StartJob { key: key() }),
+        (false, 1),
+        "the job is already running"
+    );
     world.settle_healthy();
     assert_eq!(world.live("web").len(), 1);
 }
 
 #[test]
-fn reverting_makes_an_earlier_description_a_new_version_and_only_one_that_is_kept() {
+fn revert_copies_a_retained_version() {
     let mut world = running(job("web", 2));
     world.put(job("web", 3));
-    assert_eq!(ask(&mut world, Kind::RevertJob { key: key(), to: JobVersion(1) }), (true, 3));
+    assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: JobVersion(1) }), (true, 3));
     let record = world.state.jobs.get(&key()).expect("job").clone();
     assert_eq!(
         (record.current().job.groups["web"].count, record.current().message.as_str()),
         (2, "reverted to version 1")
     );
-    assert_eq!(record.current().work["web"], JobVersion(1), "the work is the same: nothing is replaced");
-    assert_eq!(ask(&mut world, Kind::RevertJob { key: key(), to: JobVersion(3) }), (false, 3));
-    let refused = refusal(&mut world, Kind::RevertJob { key: key(), to: JobVersion(9) });
-    assert_eq!(refused.kind, ErrorKind::NotFound);
-    assert_eq!(refused.message, "version 9 of job `web` is not kept: there is 1, 2, 3");
+    assert_eq!(
+        record.current().spec_version["web"],
+        JobVersion(1),
+        "the spec version is unchanged, so nothing is replaced"
+    );
+    assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: JobVersion(3) }), (false, 3));
+    let rejected = rejection(&mut world, Kind::RevertJob { key: key(), to: JobVersion(9) });
+    assert_eq!(rejected.kind, ErrorKind::NotFound);
+    assert_eq!(rejected.message, "version 9 of job `web` not found; available versions: 1, 2, 3");
 }
 
 #[test]
-fn a_restart_replaces_all_work_one_by_one_and_the_file_is_still_the_same() {
+fn restart_rolls_all_allocs_without_changing_the_job() {
     let mut world = running(job("web", 3));
     let before = world.live("web");
-    assert_eq!(ask(&mut world, Kind::RestartJob { key: key(), at_once: false }), (true, 2));
+    assert_eq!(apply_write(&mut world, Kind::RestartJob { key: key(), at_once: false }), (true, 2));
     world.settle();
     let stopping = |alloc: &&AllocId, world: &World| world.alloc(**alloc).desired != Desired::Run;
     assert_eq!(before.iter().filter(|id| stopping(id, &world)).count(), 1, "one at a time");
     for _ in 0..8 {
         world.settle_healthy();
     }
-    assert!(before.iter().all(|id| world.alloc(*id).has_ended()));
-    let healthy = |id: &AllocId| world.alloc(*id).healthy && world.alloc(*id).work == JobVersion(2);
+    assert!(before.iter().all(|id| world.alloc(*id).is_terminal()));
+    let healthy = |id: &AllocId| world.alloc(*id).healthy && world.alloc(*id).spec_version == JobVersion(2);
     assert_eq!(world.live("web").iter().filter(|id| healthy(id)).count(), 3);
     let same = world.put(job("web", 3));
     assert!(matches!(same, Outcome::Written { changed: false, .. }), "{same:?}");
 }
 
 #[test]
-fn a_restart_at_once_replaces_all_work_together() {
+fn restart_at_once_replaces_all_allocs_together() {
     let mut world = running(job("web", 3));
     let before = world.live("web");
-    ask(&mut world, Kind::RestartJob { key: key(), at_once: true });
+    apply_write(&mut world, Kind::RestartJob { key: key(), at_once: true });
     world.settle();
     let reasons: Vec<Desired> = before.iter().map(|id| world.alloc(*id).desired).collect();
     assert_eq!(reasons, [Desired::Stop(StopReason::Replaced); 3]);
@@ -155,40 +166,44 @@ fn a_restart_at_once_replaces_all_work_together() {
 }
 
 #[test]
-fn a_restart_runs_a_complete_batch_job_again_and_one_that_was_given_up() {
+fn restart_reruns_a_completed_batch_job() {
     let mut world = World::new(1);
     world.put(batch("web", 1));
     world.settle();
     let first = world.live("web")[0];
-    end(&mut world, first, AllocState::Complete, EndReason::Exit(0));
+    end(&mut world, first, AllocState::Complete, ExitReason::Exit(0));
     world.settle();
     assert_eq!(world.live("web").len(), 0);
-    ask(&mut world, Kind::RestartJob { key: key(), at_once: false });
+    apply_write(&mut world, Kind::RestartJob { key: key(), at_once: false });
     world.settle();
     let second = world.live("web")[0];
-    end(&mut world, second, AllocState::Complete, EndReason::Exit(0));
-    assert_eq!(events(&world, EventKind::JobCompleted).len(), 2, "announced again");
-    assert_eq!(ask(&mut world, Kind::RestartAlloc { alloc: second }), (true, 2));
+    end(&mut world, second, AllocState::Complete, ExitReason::Exit(0));
+    assert_eq!(events(&world, EventKind::JobCompleted).len(), 2, "completion is recorded again");
+    assert_eq!(apply_write(&mut world, Kind::RestartAlloc { alloc: second }), (true, 2));
     world.settle();
     assert_eq!(world.alloc(world.live("web")[0]).previous, Some(second));
 }
 
 #[test]
-fn a_restarted_allocation_begins_again_in_its_slot_and_on_its_node() {
+fn restarted_alloc_keeps_its_slot_and_node() {
     let mut world = running(job("web", 3));
     let alloc = |world: &World, index: u32| -> Alloc {
         let live = world.live("web").into_iter().map(|id| world.alloc(id).clone());
         live.into_iter().find(|alloc| alloc.index == index).expect("a slot that is filled")
     };
     let before = alloc(&world, 1);
-    assert_eq!(ask(&mut world, Kind::RestartAlloc { alloc: before.id }), (true, 1), "no new version");
-    assert_eq!(ask(&mut world, Kind::RestartAlloc { alloc: before.id }), (false, 1), "it is on its way");
+    assert_eq!(apply_write(&mut world, Kind::RestartAlloc { alloc: before.id }), (true, 1), "no new version");
     assert_eq!(
-        events(&world, EventKind::AllocStopOrdered),
-        ["web.web.1 is to stop: a person asked for a restart"]
+        apply_write(&mut world, Kind::RestartAlloc { alloc: before.id }),
+        (false, 1),
+        "the restart is in progress"
     );
-    // Its node becomes the least attractive one.
-    let other = taking_room(job("other", 1));
+    assert_eq!(
+        events(&world, EventKind::AllocStopRequested),
+        ["stopping web.web.1: restart requested by a user"]
+    );
+    // Make the allocation's node the lowest-scoring one.
+    let other = with_large_cpu(job("other", 1));
     world.put(other);
     for _ in 0..3 {
         world.settle_healthy();
@@ -199,14 +214,14 @@ fn a_restarted_allocation_begins_again_in_its_slot_and_on_its_node() {
     assert!(after.reason.preferred);
     assert!(
         world.state.jobs.get(&key()).expect("job").groups["web"].restarts.is_empty(),
-        "the wish is fulfilled"
+        "the restart request is cleared"
     );
-    let late = refusal(&mut world, Kind::RestartAlloc { alloc: before.id });
+    let late = rejection(&mut world, Kind::RestartAlloc { alloc: before.id });
     assert!(late.message.contains("web.web.1 was replaced"), "{late:?}");
-    assert_eq!(late.hint, "`minijob restart web.web.1` restarts that one");
+    assert_eq!(late.hint, "restart the replacement with `minijob restart web.web.1`");
 }
 
-fn taking_room(mut job: Job) -> Job {
+fn with_large_cpu(mut job: Job) -> Job {
     for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
         task.resources.cpu_millis = 2000;
     }
@@ -214,13 +229,16 @@ fn taking_room(mut job: Job) -> Job {
 }
 
 #[test]
-fn a_restart_elsewhere_when_its_node_takes_no_more_work() {
+fn restart_moves_alloc_off_a_cordoned_node() {
     let mut world = running(job("web", 1));
     let before = world.alloc(world.live("web")[0]).clone();
     let eligibility = proto::model::Eligibility::Cordoned;
-    assert!(ask(&mut world, Kind::NodeEligibility { node: before.node, eligibility }).0);
-    assert!(!ask(&mut world, Kind::NodeEligibility { node: before.node, eligibility }).0, "it is already");
-    ask(&mut world, Kind::RestartAlloc { alloc: before.id });
+    assert!(apply_write(&mut world, Kind::NodeEligibility { node: before.node, eligibility }).0);
+    assert!(
+        !apply_write(&mut world, Kind::NodeEligibility { node: before.node, eligibility }).0,
+        "the node is already cordoned"
+    );
+    apply_write(&mut world, Kind::RestartAlloc { alloc: before.id });
     world.settle_healthy();
     let after = world.alloc(world.live("web")[0]).clone();
     assert_ne!(after.node, before.node);
@@ -228,43 +246,47 @@ fn a_restart_elsewhere_when_its_node_takes_no_more_work() {
 }
 
 #[test]
-fn what_was_given_up_begins_anew_when_a_person_asks_and_its_tries_too() {
-    let mut given_up = job("web", 1);
-    given_up.groups.values_mut().for_each(|group| group.restart.on_exhausted = OnExhausted::Fail);
+fn manual_restart_resets_exhausted_attempts() {
+    let mut spec = job("web", 1);
+    spec.groups.values_mut().for_each(|group| group.restart.on_exhausted = OnExhausted::Fail);
     let mut world = World::new(1);
-    world.put(given_up);
+    world.put(spec);
     world.settle();
     let first = world.live("web")[0];
-    let hopeless = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
-    end(&mut world, first, AllocState::Failed, EndReason::Exit(1));
+    let permanent = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    end(&mut world, first, AllocState::Failed, ExitReason::Exit(1));
     world.settle();
-    assert_eq!(world.live("web").len(), 0, "nobody tries again");
-    assert_eq!(ask(&mut world, Kind::RestartAlloc { alloc: first }), (true, 1));
-    assert_eq!(ask(&mut world, Kind::RestartAlloc { alloc: first }), (false, 1), "it is on its way");
+    assert_eq!(world.live("web").len(), 0, "the slot is not rescheduled");
+    assert_eq!(apply_write(&mut world, Kind::RestartAlloc { alloc: first }), (true, 1));
+    assert_eq!(
+        apply_write(&mut world, Kind::RestartAlloc { alloc: first }),
+        (false, 1),
+        "the restart is in progress"
+    );
     world.settle();
     let second = world.live("web")[0];
     assert_eq!((world.alloc(second).previous, world.alloc(second).replacements), (Some(first), 0));
-    // A node on which it could not start is tried again, since a person says that it can.
-    end(&mut world, second, AllocState::Failed, hopeless);
+    // A manual restart retries a node on which the task failed to start.
+    end(&mut world, second, AllocState::Failed, permanent);
     assert_eq!(world.state.jobs.get(&key()).expect("job").groups["web"].avoid.len(), 1);
-    ask(&mut world, Kind::RestartAlloc { alloc: second });
+    apply_write(&mut world, Kind::RestartAlloc { alloc: second });
     world.settle();
     assert_eq!(world.live("web").len(), 1);
 }
 
 #[test]
-fn a_node_is_forgotten_only_when_it_is_down_and_then_with_all_that_was_lost_there() {
+fn purge_requires_down_node_and_removes_its_allocs() {
     let mut world = running(job("web", 3));
     let lost = world.alloc(world.live("web")[0]).clone();
-    let up = refusal(&mut world, Kind::PurgeNode { node: lost.node });
+    let up = rejection(&mut world, Kind::PurgeNode { node: lost.node });
     assert!(up.message.contains("is up") && up.hint.contains("stop its agent"), "{up:?}");
     world.lose(lost.node);
     world.settle_healthy();
-    assert!(ask(&mut world, Kind::PurgeNode { node: lost.node }).0);
+    assert!(apply_write(&mut world, Kind::PurgeNode { node: lost.node }).0);
     assert!(world.state.nodes.get(&lost.node).is_none() && world.state.allocs.get(lost.id).is_none());
     assert_eq!(world.state.events.of_node(lost.node).count(), 0);
-    assert_eq!(events(&world, EventKind::NodePurged).len(), 1, "and who did it is known");
-    assert_eq!(refusal(&mut world, Kind::PurgeNode { node: lost.node }).kind.word(), "not_found");
+    assert_eq!(events(&world, EventKind::NodePurged).len(), 1, "the purge is recorded");
+    assert_eq!(rejection(&mut world, Kind::PurgeNode { node: lost.node }).kind.as_str(), "not_found");
     assert_eq!(world.live("web").len(), 3, "its replacement runs elsewhere");
     let number = world.index_of(lost.node);
     world.register(number, vec![]);

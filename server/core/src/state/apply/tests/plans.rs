@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_plan_is_refused_run_by_run() {
+fn plan_is_rejected_run_by_run() {
     let mut world = World::new(2);
     world.put(job("web", 4));
     let [a, b] = [world.node(0), world.node(1)];
@@ -21,29 +21,32 @@ fn a_plan_is_refused_run_by_run() {
         ],
     };
     let applied = world.plan(Plan { items: vec![item], ..Plan::default() });
-    let Outcome::Planned { refused } = &applied.outcome else { panic!("{applied:?}") };
-    let why: Vec<&str> = refused.iter().map(|run| run.why).collect();
-    assert_eq!(why, ["generation changed", "slot is filled", "cpu"]);
+    let Outcome::Planned { rejected } = &applied.outcome else { panic!("{applied:?}") };
+    let messages: Vec<&str> = rejected.iter().map(|run| run.messages).collect();
+    assert_eq!(messages, ["generation changed", "slot is filled", "cpu"]);
     assert_eq!(world.live("web").len(), 1);
     assert!(applied.changes.jobs.contains(&JobKey::new("default", "web")), "its job stays dirty");
     world.check();
 }
 
 #[test]
-fn a_plan_of_an_earlier_reign_or_out_of_order_changes_nothing() {
+fn stale_or_out_of_order_plan_is_rejected() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     let plan = world.decide();
-    let old = Plan { reign: Revision(0), ..plan.clone() };
-    assert!(matches!(world.apply(Kind::ApplyPlan(old)).outcome, Outcome::Refused(_)));
+    let old = Plan { leader_epoch: Revision(0), ..plan.clone() };
+    assert!(matches!(world.apply(Kind::ApplyPlan(old)).outcome, Outcome::Rejected(_)));
     let done = world.apply(Kind::ApplyPlan(plan.clone()));
     assert!(matches!(done.outcome, Outcome::Planned { .. }));
-    assert!(matches!(world.apply(Kind::ApplyPlan(plan)).outcome, Outcome::Refused(_)), "the same plan twice");
+    assert!(
+        matches!(world.apply(Kind::ApplyPlan(plan)).outcome, Outcome::Rejected(_)),
+        "the same plan twice"
+    );
     assert_eq!(world.live("web").len(), 1);
 }
 
 #[test]
-fn room_is_taken_until_the_end_is_reported() {
+fn resources_are_held_until_exit_is_reported() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
@@ -54,23 +57,23 @@ fn room_is_taken_until_the_end_is_reported() {
     world.settle();
     assert_eq!(world.alloc(id).desired, Desired::Stop(StopReason::JobStopped));
     assert_eq!(world.state.nodes.get(&world.node(0)).expect("node").used, taken, "it still runs");
-    world.report(0, status(id, 1, AllocState::Stopped, TaskPhase::Ended, Some(EndReason::Stopped)));
+    world.report(0, status(id, 1, AllocState::Stopped, TaskPhase::Ended, Some(ExitReason::Stopped)));
     assert_eq!(world.state.nodes.get(&world.node(0)).expect("node").used, Resources::default());
     world.check();
 }
 
 #[test]
-fn a_plan_in_flight_from_before_a_loss_is_refused() {
+fn plan_made_before_node_loss_is_rejected() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     let plan = world.decide();
     let node = world.node(0);
     world.lose(node);
     world.register(0, vec![]);
-    let Outcome::Planned { refused } = world.apply(Kind::ApplyPlan(plan)).outcome else {
-        panic!("refused whole")
+    let Outcome::Planned { rejected } = world.apply(Kind::ApplyPlan(plan)).outcome else {
+        panic!("the whole plan was rejected")
     };
-    assert_eq!(refused[0].why, "generation changed");
+    assert_eq!(rejected[0].messages, "generation changed");
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn static_ports_conflict_and_dynamic_ones_differ() {
     assert_eq!((world.live("fixed").len(), world.live("free").len()), (1, 3));
     let wait =
         world.state.jobs.get(&JobKey::new("default", "fixed")).expect("job").groups["fixed"].wait.clone();
-    assert_eq!(wait.expect("waits").why, "the only node has port 8080 in use by fixed.fixed.0 on n0");
+    assert_eq!(wait.expect("waits").message, "the only node has port 8080 in use by fixed.fixed.0 on n0");
     let ports: std::collections::BTreeSet<u16> = world
         .live("free")
         .iter()
@@ -100,7 +103,7 @@ fn static_ports_conflict_and_dynamic_ones_differ() {
 }
 
 #[test]
-fn a_plan_does_not_fill_a_group_beyond_its_count_when_something_lost_came_back_meanwhile() {
+fn plan_does_not_overfill_group_after_lost_alloc_returns() {
     let mut world = World::new(3);
     world.put(job("web", 3));
     world.settle();
@@ -109,7 +112,7 @@ fn a_plan_does_not_fill_a_group_beyond_its_count_when_something_lost_came_back_m
     let number = world.index_of(node);
     world.report(number, status(back, 1, AllocState::Running, TaskPhase::Running, None));
     world.lose(node);
-    // Decided while it was lost, for another slot than the one it has.
+    // This plan was made while the allocation was lost, and uses a different slot.
     let item = PlanItem {
         job: JobKey::new("default", "web"),
         version: JobVersion(1),
@@ -124,17 +127,17 @@ fn a_plan_does_not_fill_a_group_beyond_its_count_when_something_lost_came_back_m
     };
     world.register(
         number,
-        vec![(INCARNATION, status(back, 1, AllocState::Running, TaskPhase::Running, None))],
+        vec![(CLUSTER_EPOCH, status(back, 1, AllocState::Running, TaskPhase::Running, None))],
     );
     let applied = world.plan(Plan { items: vec![item], ..Plan::default() });
-    let Outcome::Planned { refused } = applied.outcome else { panic!("{applied:?}") };
-    assert_eq!(refused.iter().map(|run| run.why).collect::<Vec<_>>(), ["group is full"]);
+    let Outcome::Planned { rejected } = applied.outcome else { panic!("{applied:?}") };
+    assert_eq!(rejected.iter().map(|run| run.messages).collect::<Vec<_>>(), ["group is full"]);
     assert_eq!(world.live("web").len(), 3);
     world.check();
 }
 
 #[test]
-fn a_slot_that_is_done_is_not_run_again_by_a_plan_that_was_in_flight() {
+fn in_flight_plan_does_not_rerun_completed_slot() {
     let mut world = World::new(2);
     world.put(crate::testing::batch("sum", 1));
     world.settle();
@@ -145,20 +148,20 @@ fn a_slot_that_is_done_is_not_run_again_by_a_plan_that_was_in_flight() {
     world.report_on(on, running);
     world.lose(on);
     let in_flight = world.decide();
-    let mut done = status(first, 2, AllocState::Complete, TaskPhase::Ended, Some(EndReason::Exit(0)));
+    let mut done = status(first, 2, AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0)));
     done.tasks[0].name = "sum".into();
-    world.register(world.index_of(on), vec![(INCARNATION, done)]);
-    let Outcome::Planned { refused } = world.apply(Kind::ApplyPlan(in_flight)).outcome else {
-        panic!("refused whole")
+    world.register(world.index_of(on), vec![(CLUSTER_EPOCH, done)]);
+    let Outcome::Planned { rejected } = world.apply(Kind::ApplyPlan(in_flight)).outcome else {
+        panic!("the whole plan was rejected")
     };
-    assert_eq!(refused.len(), 1, "its work is done");
+    assert_eq!(rejected.len(), 1, "the slot has completed");
     world.settle();
     assert!(world.live("sum").is_empty());
     world.check();
 }
 
 #[test]
-fn a_slot_that_was_given_up_takes_no_place_from_what_a_smaller_count_wants() {
+fn failed_slot_beyond_count_does_not_block_replacement() {
     let mut world = World::new(3);
     let mut spec = job("web", 3);
     spec.groups.get_mut("web").expect("group").restart.on_exhausted = OnExhausted::Fail;
@@ -167,7 +170,7 @@ fn a_slot_that_was_given_up_takes_no_place_from_what_a_smaller_count_wants() {
     let last = *world.live("web").iter().max_by_key(|id| world.alloc(**id).index).expect("three");
     world.report_on(
         world.alloc(last).node,
-        status(last, 90, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(1))),
+        status(last, 90, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(1))),
     );
     spec.groups.get_mut("web").expect("group").count = 2;
     world.put(spec);

@@ -4,21 +4,21 @@ use bytes::Bytes;
 use proto::error::Kind as ErrorKind;
 
 use super::*;
-use crate::controllers::liveness::RESTORED_NODES_WITHIN;
+use crate::controllers::liveness::RESTORE_GRACE_PERIOD;
 use crate::state::backup::{self, Meta};
 use crate::state::{Authority, OperatorToken, Staging};
 
-/// A world with a running job, and what a snapshot of it holds.
+/// Returns a world with a running job, and its backup.
 fn saved() -> (World, Vec<u8>) {
     let mut world = World::new(2);
     world.put(job("web", 3));
     world.settle_healthy();
-    let bytes = archive_of(&world.state);
+    let bytes = backup_of(&world.state);
     (world, bytes)
 }
 
-fn archive_of(state: &State) -> Vec<u8> {
-    backup::write(state, &Meta::of(state, Timestamp(7)), Vec::new()).unwrap()
+fn backup_of(state: &State) -> Vec<u8> {
+    backup::write(state, &Meta::new(state, Timestamp(7)), Vec::new()).unwrap()
 }
 
 fn bytes_of(state: &State) -> Vec<u8> {
@@ -27,10 +27,10 @@ fn bytes_of(state: &State) -> Vec<u8> {
     bytes
 }
 
-/// A cluster that has done nothing yet, under another name.
+/// Returns an empty cluster with a different cluster epoch.
 fn empty() -> World {
     let mut world = World::new(0);
-    world.state.incarnation = Some(Incarnation(77));
+    world.state.cluster_epoch = Some(ClusterEpoch(77));
     world
 }
 
@@ -46,34 +46,35 @@ fn stage(world: &mut World, upload: u64, file: &[u8]) {
     }
 }
 
-fn restore_as(world: &mut World, upload: u64, file: &[u8], life: u64, force: bool) -> Applied {
+fn restore_as(world: &mut World, upload: u64, file: &[u8], epoch: u64, force: bool) -> Applied {
     let bytes = file.len() as u64;
-    world.apply(Kind::Restore { upload, bytes, incarnation: Incarnation(life), force })
+    world.apply(Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch), force })
 }
 
-fn restore(world: &mut World, file: &[u8], life: u64) -> Applied {
-    stage(world, life, file);
-    restore_as(world, life, file, life, false)
+fn restore(world: &mut World, file: &[u8], epoch: u64) -> Applied {
+    stage(world, epoch, file);
+    restore_as(world, epoch, file, epoch, false)
 }
 
 fn is_written(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Written { changed: true, .. })
 }
 
-fn refusal(outcome: Outcome) -> (ErrorKind, String) {
+fn rejection(outcome: Outcome) -> (ErrorKind, String) {
     match outcome {
-        Outcome::Refused(refusal) => (refusal.kind, refusal.message),
+        Outcome::Rejected(rejection) => (rejection.kind, rejection.message),
         other => panic!("{other:?}"),
     }
 }
 
-/// Everything but what a refused command counts, and what was staged.
+/// Serializes the state without the revision and the staged upload, which change even if a restore is
+/// rejected.
 fn without_counts(state: &State) -> Vec<u8> {
     bytes_of(&State { revision: Revision(0), staging: None, ..state.clone() })
 }
 
 #[test]
-fn an_empty_cluster_becomes_the_one_of_the_file_in_a_new_life() {
+fn restore_into_empty_cluster_starts_new_epoch() {
     let (old, file) = saved();
     let mut new = empty();
     let applied = restore(&mut new, &file, 9);
@@ -81,20 +82,24 @@ fn an_empty_cluster_becomes_the_one_of_the_file_in_a_new_life() {
     new.check();
     let state = &new.state;
     assert_eq!(
-        (state.incarnation, state.previous_incarnation),
-        (Some(Incarnation(9)), Some(INCARNATION)),
-        "an agent of the old servers is told that this is what became of them"
+        (state.cluster_epoch, state.previous_cluster_epoch),
+        (Some(ClusterEpoch(9)), Some(CLUSTER_EPOCH)),
+        "agents of the old cluster can recognize its successor"
     );
-    assert!(state.descends_from(INCARNATION) && state.descends_from(Incarnation(77)));
+    assert!(state.descends_from(CLUSTER_EPOCH) && state.descends_from(ClusterEpoch(77)));
     assert_eq!(new.live("web"), old.live("web"), "the allocations are those of the file");
-    assert!(state.next_id > old.state.next_id + (1 << 32), "no number is used twice");
+    assert!(state.next_id > old.state.next_id + (1 << 32), "no id is used twice");
     assert!(state.revision > old.state.revision);
-    assert_eq!((state.reign, state.last_plan_seq), (None, 0), "nobody leads until a reign begins");
+    assert_eq!(
+        (state.leader_epoch, state.last_plan_seq),
+        (None, 0),
+        "there is no leader until one is established"
+    );
     assert!(state.staging.is_none());
     assert_eq!(applied.changes.jobs.len(), 1);
-    let said = applied.changes.events.iter().map(|event| (event.kind, event.message.as_str()));
+    let messages = applied.changes.events.iter().map(|event| (event.kind, event.message.as_str()));
     assert_eq!(
-        said.collect::<Vec<_>>(),
+        messages.collect::<Vec<_>>(),
         [(
             EventKind::StateRestored,
             "server restored the snapshot of 1970-01-01T00:00:00.007Z: 1 jobs, 3 allocations"
@@ -103,21 +108,25 @@ fn an_empty_cluster_becomes_the_one_of_the_file_in_a_new_life() {
 }
 
 #[test]
-fn an_agent_that_comes_back_keeps_what_it_runs_and_what_only_it_knows_is_told_and_not_stopped() {
+fn returning_agent_keeps_allocs_and_orphans_are_reported() {
     let (mut old, file) = saved();
     old.put(job("later", 1));
     old.settle_healthy();
     let unknown = old.live("later")[0];
     let mut new = empty();
     restore(&mut new, &file, 9);
-    new.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: Incarnation(0) });
+    new.apply(Kind::EstablishLeadership {
+        server: ServerId(1),
+        boot_nonce: 1,
+        cluster_epoch: ClusterEpoch(0),
+    });
     for number in 0..2 {
         let node = new.node(number);
-        let held: Vec<_> = old.state.allocs.iter().filter(|(_, alloc)| alloc.node == node).collect();
-        let held = held
+        let reported: Vec<_> = old.state.allocs.iter().filter(|(_, alloc)| alloc.node == node).collect();
+        let reported = reported
             .iter()
-            .map(|(id, _)| (INCARNATION, status(*id, 99, AllocState::Running, TaskPhase::Running, None)));
-        new.register(number, held.collect());
+            .map(|(id, _)| (CLUSTER_EPOCH, status(*id, 99, AllocState::Running, TaskPhase::Running, None)));
+        new.register(number, reported.collect());
     }
     new.settle();
     new.check();
@@ -126,64 +135,68 @@ fn an_agent_that_comes_back_keeps_what_it_runs_and_what_only_it_knows_is_told_an
         let alloc = new.alloc(id);
         assert!(alloc.desired == Desired::Run && !alloc.lost && alloc.state == AllocState::Running);
     }
-    let foreign: Vec<AllocId> =
-        new.state.nodes.iter().flat_map(|(_, node)| node.foreign.keys().copied()).collect();
-    assert_eq!(foreign, [unknown]);
+    let orphan: Vec<AllocId> =
+        new.state.nodes.iter().flat_map(|(_, node)| node.orphans.keys().copied()).collect();
+    assert_eq!(orphan, [unknown]);
     let events = new.state.events_after(Revision(0));
     assert!(events.iter().any(|event| event.kind == EventKind::AllocUnknown));
     assert!(!events.iter().any(|event| event.kind == EventKind::AllocLost));
 }
 
 #[test]
-fn what_the_old_leader_and_its_sessions_have_under_way_means_nothing_in_the_new_life() {
+fn restore_invalidates_old_plans_and_sessions() {
     let (mut world, file) = saved();
     let node = world.node(0);
     let generation = world.state.nodes.get(&node).unwrap().generation;
-    let plan = Plan { reign: world.state.reign.unwrap().reign, seq: 1000, ..Plan::default() };
+    let plan = Plan { leader_epoch: world.state.leader_epoch.unwrap().epoch, seq: 1000, ..Plan::default() };
     assert!(is_written(&restore(&mut world, &file, 9).outcome));
     let id = world.live("web")[0];
-    let said = vec![status(id, 999, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(1)))];
-    world.apply(Kind::AllocStatus { node, generation, statuses: said });
-    assert_eq!(world.alloc(id).state, AllocState::Running, "a session of the life before reports nothing");
+    let failed = vec![status(id, 999, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(1)))];
+    world.apply(Kind::AllocStatus { node, generation, statuses: failed });
+    assert_eq!(
+        world.alloc(id).state,
+        AllocState::Running,
+        "a report from a session before the restore is ignored"
+    );
     let change = LivenessChange { node, generation, liveness: Liveness::Down };
     world.apply(Kind::NodeLiveness(vec![change]));
     assert_eq!(world.state.nodes.get(&node).unwrap().liveness, Liveness::Up);
-    assert!(matches!(world.apply(Kind::ApplyPlan(plan)).outcome, Outcome::Refused(_)));
+    assert!(matches!(world.apply(Kind::ApplyPlan(plan)).outcome, Outcome::Rejected(_)));
     let (identity, seen) = (node_identity(0), Some(Revision(3)));
-    let overtaken = world.apply(Kind::RegisterNode { identity, held: vec![], seen });
-    assert!(matches!(overtaken.outcome, Outcome::Refused(_)));
+    let overtaken = world.apply(Kind::RegisterNode { identity, reported: vec![], seen });
+    assert!(matches!(overtaken.outcome, Outcome::Rejected(_)));
     world.check();
 }
 
 #[test]
-fn a_cluster_goes_back_to_its_own_past_and_again_and_agents_of_every_life_belong_to_it() {
+fn repeated_restores_accept_agents_of_every_epoch() {
     let (mut world, file) = saved();
     world.put(job("later", 2));
     assert!(is_written(&restore(&mut world, &file, 9).outcome));
     assert!(world.state.jobs.get(&JobKey::new("default", "later")).is_none());
     let between = world.state.next_id;
     assert!(is_written(&restore(&mut world, &file, 10).outcome), "the same file once more");
-    assert!(world.state.next_id > between && world.state.descends_from(Incarnation(9)));
-    assert!(world.state.descends_from(INCARNATION));
-    let younger = archive_of(&world.state);
+    assert!(world.state.next_id > between && world.state.descends_from(ClusterEpoch(9)));
+    assert!(world.state.descends_from(CLUSTER_EPOCH));
+    let younger = backup_of(&world.state);
     assert!(is_written(&restore(&mut world, &younger, 11).outcome));
-    for life in [5, 9, 10] {
-        assert!(world.state.descends_from(Incarnation(life)), "{life}");
+    for epoch in [5, 9, 10] {
+        assert!(world.state.descends_from(ClusterEpoch(epoch)), "{epoch}");
     }
-    assert!(!world.state.descends_from(Incarnation(11)) && !world.state.descends_from(Incarnation(12)));
+    assert!(!world.state.descends_from(ClusterEpoch(11)) && !world.state.descends_from(ClusterEpoch(12)));
     world.check();
 }
 
 #[test]
-fn another_clusters_file_over_jobs_of_our_own_wants_to_be_said() {
+fn restoring_another_cluster_over_jobs_requires_force() {
     let (_, file) = saved();
     let mut other = empty();
     other.put(job("ours", 1));
     let before = without_counts(&other.state);
-    let (kind, message) = refusal(restore(&mut other, &file, 9).outcome);
+    let (kind, message) = rejection(restore(&mut other, &file, 9).outcome);
     assert_eq!(kind, ErrorKind::Refused);
     assert!(
-        message.contains(&INCARNATION.to_string()) && message.ends_with("with 1 jobs of its own"),
+        message.contains(&CLUSTER_EPOCH.to_string()) && message.ends_with("and it has 1 jobs"),
         "{message}"
     );
     assert!(without_counts(&other.state) == before, "nothing changed");
@@ -191,47 +204,49 @@ fn another_clusters_file_over_jobs_of_our_own_wants_to_be_said() {
 }
 
 #[test]
-fn what_is_damaged_or_not_whole_changes_nothing() {
+fn corrupt_or_incomplete_backup_changes_nothing() {
     let (mut world, file) = saved();
     let before = without_counts(&world.state);
     let mut damaged = file.clone();
     let last = damaged.len() - 30;
     damaged[last] ^= 4;
-    let (kind, message) = refusal(restore(&mut world, &damaged, 9).outcome);
+    let (kind, message) = rejection(restore(&mut world, &damaged, 9).outcome);
     assert_eq!(kind, ErrorKind::Invalid);
-    assert!(message.contains("it is damaged: a checksum does not match, at block 0"), "{message}");
+    assert!(message.contains("the file is corrupt: checksum mismatch at block 0"), "{message}");
     let cut = &file[..file.len() - 100];
     stage(&mut world, 10, cut);
-    assert_eq!(refusal(restore_as(&mut world, 10, &file, 10, false).outcome).0, ErrorKind::Conflict);
-    assert_eq!(refusal(restore_as(&mut world, 11, cut, 11, false).outcome).0, ErrorKind::Conflict);
-    assert!(refusal(restore_as(&mut world, 10, cut, 10, false).outcome).1.contains("it ends early"));
+    assert_eq!(rejection(restore_as(&mut world, 10, &file, 10, false).outcome).0, ErrorKind::Conflict);
+    assert_eq!(rejection(restore_as(&mut world, 11, cut, 11, false).outcome).0, ErrorKind::Conflict);
+    assert!(
+        rejection(restore_as(&mut world, 10, cut, 10, false).outcome).1.contains("unexpected end of file")
+    );
     assert!(without_counts(&world.state) == before);
 }
 
 #[test]
-fn parts_follow_each_other_and_one_that_comes_again_changes_nothing() {
+fn chunks_must_be_contiguous_and_duplicates_are_ignored() {
     let mut world = World::new(0);
-    assert_eq!(refusal(chunk(&mut world, 1, 5, b"later")).0, ErrorKind::Conflict, "nothing was begun");
-    assert_eq!(refusal(chunk(&mut world, 1, 0, b"")).0, ErrorKind::Invalid);
-    assert!(world.state.staging.is_none(), "what a snapshot cannot hold is not there");
+    assert_eq!(rejection(chunk(&mut world, 1, 5, b"later")).0, ErrorKind::Conflict, "no upload was started");
+    assert_eq!(rejection(chunk(&mut world, 1, 0, b"")).0, ErrorKind::Invalid);
+    assert!(world.state.staging.is_none(), "an empty upload is not staged");
     assert_eq!(chunk(&mut world, 1, 0, b"01234"), Outcome::Done);
     assert_eq!(chunk(&mut world, 1, 5, b"56789"), Outcome::Done);
     assert_eq!(chunk(&mut world, 1, 5, b"56789"), Outcome::Done);
     assert_eq!(chunk(&mut world, 1, 0, b"01234"), Outcome::Done);
-    assert_eq!(refusal(chunk(&mut world, 1, 11, b"x")).0, ErrorKind::Conflict);
+    assert_eq!(rejection(chunk(&mut world, 1, 11, b"x")).0, ErrorKind::Conflict);
     let bytes = |world: &World| world.state.staging.as_ref().map(Staging::bytes);
     assert_eq!(bytes(&world), Some(10));
-    assert_eq!(refusal(chunk(&mut world, 2, 5, b"x")).0, ErrorKind::Conflict);
-    assert_eq!(bytes(&world), Some(10), "another restore that has not begun drops nothing");
+    assert_eq!(rejection(chunk(&mut world, 2, 5, b"x")).0, ErrorKind::Conflict);
+    assert_eq!(bytes(&world), Some(10), "a rejected chunk of another upload discards nothing");
     assert_eq!(chunk(&mut world, 2, 0, b"x"), Outcome::Done);
-    assert_eq!(bytes(&world), Some(1), "one that begins does");
-    world.pass(11 * 60_000);
+    assert_eq!(bytes(&world), Some(1), "a new upload replaces the old one");
+    world.advance(11 * 60_000);
     world.apply(Kind::NodeLiveness(vec![]));
-    assert_eq!(bytes(&world), None, "nobody has sent more of it");
+    assert_eq!(bytes(&world), None, "the idle upload has expired");
 }
 
 #[test]
-fn a_server_that_starts_from_a_snapshot_half_way_restores_to_the_same_bytes() {
+fn restore_is_deterministic_across_a_mid_upload_snapshot() {
     let (_, file) = saved();
     let (half, rest) = file.split_at(file.len() / 2);
     let mut one = empty();
@@ -241,8 +256,12 @@ fn a_server_that_starts_from_a_snapshot_half_way_restores_to_the_same_bytes() {
     for world in [&mut one, &mut other] {
         chunk(world, 9, half.len() as u64, rest);
         assert!(is_written(&restore_as(world, 9, &file, 9, false).outcome));
-        world.apply(Kind::BeginReign { server: ServerId(2), boot_nonce: 2, incarnation: Incarnation(3) });
-        assert_eq!(world.state.incarnation, Some(Incarnation(9)));
+        world.apply(Kind::EstablishLeadership {
+            server: ServerId(2),
+            boot_nonce: 2,
+            cluster_epoch: ClusterEpoch(3),
+        });
+        assert_eq!(world.state.cluster_epoch, Some(ClusterEpoch(9)));
     }
     assert!(bytes_of(&one.state) == bytes_of(&other.state));
     let again = read_snapshot(&mut bytes_of(&one.state).as_slice()).unwrap();
@@ -250,18 +269,18 @@ fn a_server_that_starts_from_a_snapshot_half_way_restores_to_the_same_bytes() {
 }
 
 #[test]
-fn a_restore_that_is_asked_for_again_is_answered_and_not_done_again() {
+fn retried_restore_is_not_applied_twice() {
     let (_, file) = saved();
     let mut world = empty();
     stage(&mut world, 9, &file);
-    let (bytes, incarnation) = (file.len() as u64, Incarnation(9));
-    let ask = Command {
+    let (bytes, cluster_epoch) = (file.len() as u64, ClusterEpoch(9));
+    let command = Command {
         request: RequestId(1),
-        ..Command::own(Timestamp(50), Kind::Restore { upload: 9, bytes, incarnation, force: false })
+        ..Command::internal(Timestamp(50), Kind::Restore { upload: 9, bytes, cluster_epoch, force: false })
     };
-    let first = world.state.apply(ask.clone()).outcome;
+    let first = world.state.apply(command.clone()).outcome;
     world.put(job("since", 1));
-    assert_eq!(world.state.apply(ask).outcome, first);
+    assert_eq!(world.state.apply(command).outcome, first);
     assert!(world.state.jobs.get(&JobKey::new("default", "since")).is_some());
 }
 
@@ -274,7 +293,11 @@ fn nodes_have_time_to_find_the_servers_after_a_restore() {
     let (_, file) = saved();
     let mut world = empty();
     restore(&mut world, &file, 9);
-    world.apply(Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: Incarnation(0) });
+    world.apply(Kind::EstablishLeadership {
+        server: ServerId(1),
+        boot_nonce: 1,
+        cluster_epoch: ClusterEpoch(0),
+    });
     world.register(0, vec![]);
     let mut leases = Leases::begin(&world.state, BootTime(0));
     let timeout = proto::time::millis(world.state.settings.node_timeout);
@@ -284,30 +307,42 @@ fn nodes_have_time_to_find_the_servers_after_a_restore() {
             lost_at.entry(change.node).or_insert(now);
         }
     }
-    assert_eq!(lost_at.get(&world.node(0)), Some(&timeout), "one that has come back has an ordinary lease");
-    let within = proto::time::millis(RESTORED_NODES_WITHIN);
-    assert_eq!(lost_at.get(&world.node(1)), Some(&within));
+    assert_eq!(
+        lost_at.get(&world.node(0)),
+        Some(&timeout),
+        "a node that has registered again has a normal lease"
+    );
+    let grace = proto::time::millis(RESTORE_GRACE_PERIOD);
+    assert_eq!(lost_at.get(&world.node(1)), Some(&grace));
 }
 
 #[test]
-fn the_servers_stay_one_cluster_with_the_ca_that_they_have() {
+fn restore_keeps_cluster_id_ca_and_token() {
     let mut old = saved().0;
     let authority = |trust: &str| Kind::PutAuthority(Authority { sealed: vec![1], trust: trust.into() });
     old.apply(authority("of the lost servers"));
-    let token = |hash: u8| OperatorToken { hash: [hash; 32], first: false };
+    let token = |hash: u8| OperatorToken { hash: [hash; 32], initial: false };
     old.apply(Kind::PutOperatorToken(token(1)));
-    let file = archive_of(&old.state);
+    let file = backup_of(&old.state);
     let mut world = empty();
     world.apply(authority("of these servers"));
     world.apply(Kind::PutOperatorToken(token(2)));
-    for life in [99, 100] {
-        assert!(is_written(&restore(&mut world, &file, life).outcome));
-        assert_eq!(world.state.incarnation, Some(Incarnation(life)));
-        assert_eq!(world.state.cluster_id(), Some(Incarnation(77)), "what Raft and those who join go by");
-        let there = world.state.authority.as_ref().map(|authority| authority.trust.as_str());
-        assert_eq!(there, Some("of these servers"), "their certificates are of it");
-        assert_eq!(world.state.operator_token, Some(token(2)), "who restored is not locked out by it");
+    for epoch in [99, 100] {
+        assert!(is_written(&restore(&mut world, &file, epoch).outcome));
+        assert_eq!(world.state.cluster_epoch, Some(ClusterEpoch(epoch)));
+        assert_eq!(
+            world.state.cluster_id(),
+            Some(ClusterEpoch(77)),
+            "the id that Raft and joining servers use is unchanged"
+        );
+        let actual = world.state.authority.as_ref().map(|authority| authority.trust.as_str());
+        assert_eq!(
+            actual,
+            Some("of these servers"),
+            "the servers keep the CA that issued their certificates"
+        );
+        assert_eq!(world.state.operator_token, Some(token(2)), "the operator is not locked out");
     }
     let read = read_snapshot(&mut bytes_of(&world.state).as_slice()).unwrap();
-    assert_eq!(read.cluster_id(), Some(Incarnation(77)), "also after a restart");
+    assert_eq!(read.cluster_id(), Some(ClusterEpoch(77)), "also after a restart");
 }

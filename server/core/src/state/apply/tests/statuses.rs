@@ -12,13 +12,13 @@ fn observed_state_never_goes_back_and_old_reports_change_nothing() {
     world.report(0, status(id, 1, AllocState::Starting, TaskPhase::Starting, None));
     world.report(0, status(id, 3, AllocState::Starting, TaskPhase::Starting, None));
     assert_eq!(world.alloc(id).state, AllocState::Running);
-    world.report(0, status(id, 4, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(7))));
+    world.report(0, status(id, 4, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(7))));
     world.report(0, status(id, 5, AllocState::Running, TaskPhase::Running, None));
-    assert_eq!(world.alloc(id).state, AllocState::Failed, "an end is final");
+    assert_eq!(world.alloc(id).state, AllocState::Failed, "a terminal state is final");
 }
 
 #[test]
-fn a_report_of_an_earlier_session_is_refused() {
+fn report_from_old_session_is_rejected() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
@@ -26,7 +26,7 @@ fn a_report_of_an_earlier_session_is_refused() {
     world.register(0, vec![]);
     let statuses = vec![status(id, 9, AllocState::Running, TaskPhase::Running, None)];
     let put = Kind::AllocStatus { node: world.node(0), generation: Generation(1), statuses };
-    assert!(matches!(world.apply(put).outcome, Outcome::Refused(_)));
+    assert!(matches!(world.apply(put).outcome, Outcome::Rejected(_)));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn a_failure_is_replaced_after_its_delay_by_the_reschedule_policy() {
     world.settle();
     let first = world.live("web")[0];
     let on = world.alloc(first).node;
-    world.report_on(on, status(first, 1, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(7))));
+    world.report_on(on, status(first, 1, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(7))));
     world.settle();
     assert!(world.live("web").is_empty(), "the delay is not over");
     let due = schedule(&world.state, &[JobKey::new("default", "web")], world.state.now).wake_at;
@@ -44,7 +44,7 @@ fn a_failure_is_replaced_after_its_delay_by_the_reschedule_policy() {
         due.values().copied().collect::<Vec<_>>(),
         [world.state.now.plus(std::time::Duration::from_secs(5))]
     );
-    world.pass(5000);
+    world.advance(5000);
     world.settle();
     let second = world.alloc(world.live("web")[0]);
     assert_ne!(second.node, on, "another node fits");
@@ -53,26 +53,26 @@ fn a_failure_is_replaced_after_its_delay_by_the_reschedule_policy() {
 }
 
 #[test]
-fn what_can_never_start_leaves_the_node_out_and_does_not_spin() {
+fn permanent_start_failure_excludes_the_node() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
     let failed =
-        EndReason::StartFailed { step: "exec".into(), errno: 2, message: "/nope: no such file".into() };
+        ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "/nope: no such file".into() };
     world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(failed)));
-    world.pass(600_000);
+    world.advance(600_000);
     world.settle();
     assert!(world.live("web").is_empty());
     let group = &world.state.jobs.get(&JobKey::new("default", "web")).expect("job").groups["web"];
     assert_eq!(
-        group.wait.as_ref().expect("says why").why,
+        group.wait.as_ref().expect("the group is blocked").message,
         "the only node cannot start it (could not start: /nope: no such file)"
     );
 }
 
 #[test]
-fn on_exhausted_fail_waits_for_a_person() {
+fn on_exhausted_fail_does_not_reschedule() {
     let mut world = World::new(2);
     let mut spec = job("web", 1);
     spec.groups.get_mut("web").expect("group").restart.on_exhausted = OnExhausted::Fail;
@@ -80,61 +80,62 @@ fn on_exhausted_fail_waits_for_a_person() {
     world.settle();
     let id = world.live("web")[0];
     let on = world.alloc(id).node;
-    world.report_on(on, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(1))));
-    world.pass(3_600_000);
+    world.report_on(on, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(1))));
+    world.advance(3_600_000);
     world.settle();
     assert!(world.live("web").is_empty());
 }
 
 #[test]
-fn a_start_that_failed_for_a_passing_reason_does_not_ban_the_node() {
+fn transient_start_failure_does_not_exclude_the_node() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
     let full =
-        EndReason::StartFailed { step: "log".into(), errno: 28, message: "no space left on device".into() };
+        ExitReason::StartFailed { step: "log".into(), errno: 28, message: "no space left on device".into() };
     world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(full)));
-    world.pass(6000);
+    world.advance(6000);
     world.settle();
     assert_eq!(world.live("web").len(), 1, "tried again, on the only node");
 }
 
 #[test]
-fn the_first_bad_end_explains_a_failure_and_not_what_ran_after_it() {
+fn failure_event_names_the_first_failed_task() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
-    let end = |name: &str, at: u64, reason: EndReason| {
-        let end = TaskEnd { reason, at: Timestamp(at), ran: Default::default(), tail: String::new() };
+    let end = |name: &str, at: u64, reason: ExitReason| {
+        let end = TaskExit { reason, at: Timestamp(at), ran: Default::default(), tail: String::new() };
         let one = status(id, 1, AllocState::Failed, TaskPhase::Ended, None);
-        TaskStatus { name: name.into(), last_end: Some(end), ..one.tasks[0].clone() }
+        TaskStatus { name: name.into(), last_exit: Some(end), ..one.tasks[0].clone() }
     };
-    let missing = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let missing = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
     let tasks = vec![
         end("after", 9, missing),
-        end("beside", 6, EndReason::Stopped),
-        end("web", 5, EndReason::Exit(7)),
+        end("beside", 6, ExitReason::Stopped),
+        end("web", 5, ExitReason::Exit(7)),
     ];
     world.report(0, AllocStatus { id, seq: 1, state: AllocState::Failed, tasks });
-    let told = world.state.all_events().find(|event| event.kind == EventKind::AllocFailed).expect("told");
-    assert_eq!(told.message, "web.web.0 ended failed: task web: exit code 7");
-    world.pass(6000);
+    let failure =
+        world.state.all_events().find(|event| event.kind == EventKind::AllocFailed).expect("a failure event");
+    assert_eq!(failure.message, "web.web.0 failed: task web: exit code 7");
+    world.advance(6000);
     world.settle();
     assert_eq!(world.live("web").len(), 1, "the node can start it");
 }
 
 #[test]
-fn a_service_that_ended_well_and_was_given_up_says_why_it_failed() {
+fn service_failed_after_clean_exit_reports_the_exit() {
     let mut world = World::new(1);
     world.put(job("web", 1));
     world.settle_healthy();
     let id = world.live("web")[0];
-    world.report(0, status(id, 60, AllocState::Failed, TaskPhase::Ended, Some(EndReason::Exit(0))));
+    world.report(0, status(id, 60, AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(0))));
     let key = JobKey::new("default", "web");
     let failed = world.state.events_of_job(&key);
     let failed = failed.filter(|event| event.kind == EventKind::AllocFailed).last().expect("it failed");
-    assert_eq!(failed.message, "web.web.0 ended failed: task web: exit code 0");
-    assert_eq!(failed.reason, EndReason::Exit(0).word());
+    assert_eq!(failed.message, "web.web.0 failed: task web: exit code 0");
+    assert_eq!(failed.reason, ExitReason::Exit(0).as_str());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 
 #[test]
-fn a_smaller_bound_on_events_makes_a_state_and_its_snapshot_forget_the_same() {
+fn event_limit_trims_state_and_snapshot_alike() {
     let mut world = World::new(1);
     world.put(job("web", 3));
     world.settle_healthy();
@@ -25,8 +25,9 @@ fn a_smaller_bound_on_events_makes_a_state_and_its_snapshot_forget_the_same() {
 fn time_of_the_state_never_goes_back() {
     let mut state = State::default();
     let begin = |now| {
-        let kind = Kind::BeginReign { server: ServerId(1), boot_nonce: 1, incarnation: Incarnation(5) };
-        Command::own(Timestamp(now), kind)
+        let kind =
+            Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 1, cluster_epoch: ClusterEpoch(5) };
+        Command::internal(Timestamp(now), kind)
     };
     state.apply(begin(100));
     let Applied { .. } = state.apply(begin(50));
@@ -35,7 +36,7 @@ fn time_of_the_state_never_goes_back() {
 }
 
 #[test]
-fn a_write_that_is_repeated_over_a_leap_of_time_is_answered_as_it_was() {
+fn retry_after_clock_jump_returns_cached_outcome() {
     let mut world = World::new(1);
     let mut put = |days: u64| {
         let now = world.state.now.plus(Duration::from_secs(days * 24 * 3600));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use proto::ids::{Generation, Incarnation, JobVersion, NodeId, RequestId, Revision, ServerId};
+use proto::ids::{ClusterEpoch, Generation, JobVersion, NodeId, RequestId, Revision, ServerId};
 use proto::model::{
     Backoff, Group, Interval, Job, JobType, Liveness, LogPolicy, Migrate, NodeIdentity, OnExhausted,
     Reschedule, Resources, Restart, RestartOn, StopReason, Task,
@@ -13,9 +13,9 @@ use proto::model::{
 
 use super::*;
 use crate::state::{
-    Authority, COMMAND_BYTES_MAX, DecidingScore, Denied, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION,
-    OperatorToken, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp,
-    Setting, SettingChange, SettingValue,
+    Authority, COMMAND_BYTES_MAX, DecidingScore, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION,
+    OperatorToken, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, Revocation,
+    RunnerUp, Setting, SettingChange, SettingValue,
 };
 
 fn millis() -> impl Strategy<Value = Duration> {
@@ -33,7 +33,7 @@ fn task() -> impl Strategy<Value = Task> {
         max_file_bytes,
         ..LogPolicy::default()
     });
-    (program, texts(), resources(), 1i32..65, millis(), logs).prop_map(
+    (program, string_map(), resources(), 1i32..65, millis(), logs).prop_map(
         |((command, args, user, workdir), env, resources, stop_signal, stop_timeout, logs)| Task {
             args,
             user,
@@ -75,10 +75,10 @@ fn group() -> impl Strategy<Value = Group> {
         },
     );
     let tasks = btree_map("[a-z]{1,5}", task(), 1..3);
-    let migrate = (any::<u32>(), millis(), millis()).prop_map(|(max_parallel, least, most)| Migrate {
+    let migrate = (any::<u32>(), millis(), millis()).prop_map(|(max_parallel, min, max)| Migrate {
         max_parallel,
-        min_healthy_time: least,
-        healthy_deadline: most,
+        min_healthy_time: min,
+        healthy_deadline: max,
     });
     (any::<u32>(), tasks, btree_map("[a-z]{1,5}", port, 0..3), restart(), reschedule, migrate).prop_map(
         |(count, tasks, ports, restart, reschedule, migrate)| Group {
@@ -98,7 +98,7 @@ fn key() -> impl Strategy<Value = JobKey> {
 
 fn whole_job() -> impl Strategy<Value = Job> {
     let kind = prop_oneof![Just(JobType::Service), Just(JobType::Batch)];
-    (key(), kind, any::<u8>(), texts(), btree_map("[a-z]{1,5}", group(), 1..3))
+    (key(), kind, any::<u8>(), string_map(), btree_map("[a-z]{1,5}", group(), 1..3))
         .prop_map(|(key, kind, priority, meta, groups)| Job { priority, meta, ..Job::new(key, kind, groups) })
 }
 
@@ -131,44 +131,44 @@ fn task_status() -> impl Strategy<Value = TaskStatus> {
         Just(TaskPhase::Ended),
     ];
     let last_end = (reason(), any::<u64>(), millis(), "\\PC{0,20}")
-        .prop_map(|(reason, at, ran, tail)| TaskEnd { reason, at: Timestamp(at), ran, tail });
+        .prop_map(|(reason, at, ran, tail)| TaskExit { reason, at: Timestamp(at), ran, tail });
     let numbers = (any::<u32>(), any::<u32>(), option::of(any::<u32>()), any::<u32>());
     ("[a-z]{1,5}", phase, numbers, option::of(any::<u64>()), option::of(last_end)).prop_map(
-        |(name, phase, (attempt, window_try, window_tries, pid), started_at, last_end)| TaskStatus {
+        |(name, phase, (attempt, restart_attempt, max_attempts, pid), started_at, last_exit)| TaskStatus {
             name,
             phase,
             attempt,
-            window_try,
-            window_tries,
+            restart_attempt,
+            max_attempts,
             pid,
             started_at: started_at.map(Timestamp),
-            last_end,
-            checked: None,
+            last_exit,
+            health: None,
         },
     )
 }
 
-fn reason() -> impl Strategy<Value = EndReason> {
+fn reason() -> impl Strategy<Value = ExitReason> {
     let failed = ("[a-z]{1,5}", any::<i32>(), "\\PC{0,9}")
-        .prop_map(|(step, errno, message)| EndReason::StartFailed { step, errno, message });
+        .prop_map(|(step, errno, message)| ExitReason::StartFailed { step, errno, message });
     let plain = vec![
-        EndReason::Oom,
-        EndReason::Stopped,
-        EndReason::Timeout,
-        EndReason::CheckFailed { message: "GET /: 503".into() },
-        EndReason::Lease,
-        EndReason::EngineGone,
+        ExitReason::Oom,
+        ExitReason::Stopped,
+        ExitReason::Timeout,
+        ExitReason::CheckFailed { message: "GET /: 503".into() },
+        ExitReason::Lease,
+        ExitReason::DockerUnavailable,
     ];
     prop_oneof![
-        any::<i32>().prop_map(EndReason::Exit),
-        any::<i32>().prop_map(EndReason::Signal),
+        any::<i32>().prop_map(ExitReason::Exit),
+        any::<i32>().prop_map(ExitReason::Signal),
         failed,
         proptest::sample::select(plain),
     ]
 }
 
 fn plan() -> impl Strategy<Value = Plan> {
-    let edges = [
+    let scores = [
         DecidingScore::Affinity,
         DecidingScore::Spread,
         DecidingScore::Domain,
@@ -176,15 +176,15 @@ fn plan() -> impl Strategy<Value = Plan> {
         DecidingScore::BinPack,
         DecidingScore::Id,
     ];
-    let next = (1u64.., proptest::sample::select(Vec::from(edges)))
-        .prop_map(|(node, edge)| RunnerUp { node: NodeId(node), edge });
+    let next = (1u64.., proptest::sample::select(Vec::from(scores)))
+        .prop_map(|(node, score)| RunnerUp { node: NodeId(node), deciding_score: score });
     let next = proptest::option::of(next);
     let counts = (any::<u32>(), any::<u32>(), any::<u32>());
     let reason = (counts, any::<bool>(), any::<bool>(), any::<bool>(), next).prop_map(
-        |((nodes, feasible, copies), preferred, same_node, has_data, runner_up)| PlaceReason {
+        |((nodes, feasible, anti_affinity), preferred, same_node, has_data, runner_up)| PlaceReason {
             nodes,
             feasible,
-            copies,
+            anti_affinity,
             preferred,
             same_node,
             has_data,
@@ -209,19 +209,25 @@ fn plan() -> impl Strategy<Value = Plan> {
         StopReason::NodeLost,
         StopReason::Restarted,
         StopReason::Drained,
-        StopReason::NotMoved,
-        StopReason::Refreshed,
+        StopReason::MigrationAborted,
+        StopReason::TemplateChanged,
     ];
     let stop = (1u64.., proptest::sample::select(reasons.to_vec()))
         .prop_map(|(id, reason)| PlanStop { alloc: AllocId(id), reason });
     let update = (1u64.., any::<u64>())
         .prop_map(|(id, version)| PlanUpdate { alloc: AllocId(id), version: JobVersion(version) });
     let wait = (key(), any::<u64>(), "[a-z]{1,5}", any::<u32>(), "\\PC{0,9}").prop_map(
-        |(job, version, group, count, why)| PlanWait { job, version: JobVersion(version), group, count, why },
+        |(job, version, group, count, message)| PlanWait {
+            job,
+            version: JobVersion(version),
+            group,
+            count,
+            message,
+        },
     );
     let lists = (vec(item, 0..3), vec(stop, 0..3), vec(update, 0..3), vec(wait, 0..3));
-    (any::<u64>(), any::<u64>(), lists).prop_map(|(reign, seq, (items, stops, updates, waits))| Plan {
-        reign: Revision(reign),
+    (any::<u64>(), any::<u64>(), lists).prop_map(|(leader_epoch, seq, (items, stops, updates, waits))| Plan {
+        leader_epoch: Revision(leader_epoch),
         seq,
         items,
         stops,
@@ -234,7 +240,7 @@ fn identity() -> impl Strategy<Value = NodeIdentity> {
     let texts = ("[a-z]{1,5}", "[a-z]{0,5}", "[a-z]{0,5}", "[a-z.:0-9]{0,9}", "[0-9.]{0,5}");
     let domain = proptest::option::of("[a-z0-9]{1,5}");
     let leaving = proptest::option::of(millis());
-    (1u64.., texts, resources(), super::texts(), domain, leaving).prop_map(
+    (1u64.., texts, resources(), super::string_map(), domain, leaving).prop_map(
         |(
             id,
             (name, machine_id, boot_id, address, version),
@@ -262,17 +268,19 @@ fn identity() -> impl Strategy<Value = NodeIdentity> {
 fn settings() -> impl Strategy<Value = Settings> {
     let kept = (any::<u32>(), any::<u32>(), millis(), any::<u32>());
     (millis(), millis(), kept, any::<bool>(), 1..=100usize, millis(), millis()).prop_map(
-        |(heartbeat, node_timeout, kept, preemption, brake_at, brake_pause, gone)| Settings {
-            heartbeat,
-            node_timeout,
-            events_per_subject: kept.0 as usize,
-            ended_allocs: kept.1 as usize,
-            ended_allocs_for: kept.2,
-            versions: kept.3 as usize,
-            preemption,
-            brake_at,
-            brake_pause,
-            dead_server_timeout: gone,
+        |(heartbeat, node_timeout, kept, preemption, mass_loss_threshold, reschedule_pause, timeout)| {
+            Settings {
+                heartbeat,
+                node_timeout,
+                events_per_subject: kept.0 as usize,
+                alloc_history_limit: kept.1 as usize,
+                alloc_gc_threshold: kept.2,
+                job_history_limit: kept.3 as usize,
+                preemption,
+                mass_loss_threshold,
+                reschedule_pause,
+                dead_server_timeout: timeout,
+            }
         },
     )
 }
@@ -295,22 +303,24 @@ fn kind() -> impl Strategy<Value = Kind> {
         liveness: if up { Liveness::Up } else { Liveness::Down },
     });
     let eligibility = prop_oneof![Just(Eligibility::Eligible), Just(Eligibility::Cordoned)];
-    let held =
-        (1u64.., status(), resources()).prop_map(|(of, status, takes)| (Incarnation(of), status, takes));
+    let reported = (1u64.., status(), resources())
+        .prop_map(|(of, status, resources)| (ClusterEpoch(of), status, resources));
     prop_oneof![
-        (1u64.., any::<u64>(), 1u64..).prop_map(|(server, boot_nonce, incarnation)| Kind::BeginReign {
-            server: ServerId(server),
-            boot_nonce,
-            incarnation: Incarnation(incarnation),
+        (1u64.., any::<u64>(), 1u64..).prop_map(|(server, boot_nonce, cluster_epoch)| {
+            Kind::EstablishLeadership {
+                server: ServerId(server),
+                boot_nonce,
+                cluster_epoch: ClusterEpoch(cluster_epoch),
+            }
         }),
         (whole_job(), option::of(any::<u64>()), "\\PC{0,9}").prop_map(|(job, expected, message)| {
             Kind::PutJob { job: Box::new(job), expected: expected.map(JobVersion), message }
         }),
         (key(), any::<bool>()).prop_map(|(key, purge)| Kind::StopJob { key, purge }),
-        people(),
+        operator_command(),
         plan().prop_map(Kind::ApplyPlan),
-        (identity(), vec(held, 0..3), option::of(any::<u64>().prop_map(Revision)))
-            .prop_map(|(identity, held, seen)| Kind::RegisterNode { identity, held, seen }),
+        (identity(), vec(reported, 0..3), option::of(any::<u64>().prop_map(Revision)))
+            .prop_map(|(identity, reported, seen)| Kind::RegisterNode { identity, reported, seen }),
         vec(liveness, 0..4).prop_map(Kind::NodeLiveness),
         (1u64.., eligibility)
             .prop_map(|(node, eligibility)| Kind::NodeEligibility { node: NodeId(node), eligibility }),
@@ -321,24 +331,26 @@ fn kind() -> impl Strategy<Value = Kind> {
         settings().prop_map(Kind::PutSettings),
         vec(setting_change(), 0..4).prop_map(Kind::SetSettings),
         ids().prop_map(|allocs| Kind::Gc(Gc { allocs })),
-        vec((1u64..).prop_map(NodeId), 0..4).prop_map(Kind::HoldLost),
-        Just(Kind::ReleaseLost),
+        vec((1u64..).prop_map(NodeId), 0..4).prop_map(Kind::PauseRescheduling),
+        Just(Kind::ResumeRescheduling),
         (0..=MAX_CLUSTER_VERSION).prop_map(Kind::RaiseClusterVersion),
         (vec(any::<u8>(), 0..5), "\\PC{0,9}")
             .prop_map(|(sealed, trust)| Kind::PutAuthority(Authority { sealed, trust })),
-        (any::<u64>(), option::of(("\\PC{0,9}", any::<u64>()))).prop_map(|(id, denied)| Kind::DenyMember {
-            id,
-            denied: denied.map(|(name, until)| Denied { name, until: Timestamp(until) }),
+        (any::<u64>(), option::of(("\\PC{0,9}", any::<u64>()))).prop_map(|(id, revoked)| {
+            Kind::RevokeMember {
+                id,
+                revoked: revoked.map(|(name, until)| Revocation { name, until: Timestamp(until) }),
+            }
         }),
         (any::<[u8; 32]>(), any::<bool>())
-            .prop_map(|(hash, first)| Kind::PutOperatorToken(OperatorToken { hash, first })),
+            .prop_map(|(hash, initial)| Kind::PutOperatorToken(OperatorToken { hash, initial })),
         (0u64..3, 0u64..9, vec(any::<u8>(), 0..9)).prop_map(|(upload, offset, data)| Kind::RestoreChunk {
             upload,
             offset,
             data: data.into()
         }),
-        (0u64..3, 0u64..9, any::<u64>(), any::<bool>()).prop_map(|(upload, bytes, incarnation, force)| {
-            Kind::Restore { upload, bytes, incarnation: Incarnation(incarnation), force }
+        (0u64..3, 0u64..9, any::<u64>(), any::<bool>()).prop_map(|(upload, bytes, cluster_epoch, force)| {
+            Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(cluster_epoch), force }
         }),
     ]
 }
@@ -352,8 +364,8 @@ fn drain_step() -> impl Strategy<Value = DrainStep> {
     ]
 }
 
-/// What people ask for beside submitting and stopping.
-fn people() -> impl Strategy<Value = Kind> {
+/// Generates operator commands other than submit and stop.
+fn operator_command() -> impl Strategy<Value = Kind> {
     prop_oneof![
         (key(), "[a-z]{0,5}", any::<u32>()).prop_map(|(key, group, count)| Kind::ScaleJob {
             key,
@@ -366,9 +378,9 @@ fn people() -> impl Strategy<Value = Kind> {
         (key(), any::<bool>(), btree_map("[a-z]{1,3}:1", "sha256:[0-9a-f]{4}", 0..3))
             .prop_map(|(key, at_once, digests)| Kind::RenewImages { key, at_once, digests }),
         (1u64..).prop_map(|alloc| Kind::RestartAlloc { alloc: AllocId(alloc) }),
-        vec(1u64.., 0..3).prop_map(|ids| Kind::RefreshAllocs(ids.into_iter().map(AllocId).collect())),
+        vec(1u64.., 0..3).prop_map(|ids| Kind::RestartForTemplates(ids.into_iter().map(AllocId).collect())),
         (key(), option::of("[a-z]{0,5}"), option::of(0u32..3), option::of(1u64..))
-            .prop_map(|(key, group, index, to)| Kind::MoveData { key, group, index, to: to.map(NodeId) }),
+            .prop_map(|(key, group, index, to)| Kind::RebindVolume { key, group, index, to: to.map(NodeId) }),
         (1u64.., drain_step()).prop_map(|(node, step)| Kind::DrainNode { node: NodeId(node), step }),
         (1u64..).prop_map(|node| Kind::PurgeNode { node: NodeId(node) }),
     ]
@@ -387,14 +399,15 @@ fn command() -> impl Strategy<Value = Command> {
 fn the_loss_of_ten_thousand_nodes_fits_in_one_command() {
     let change =
         LivenessChange { node: NodeId(u64::MAX), generation: Generation(1000), liveness: Liveness::Down };
-    for kind in [Kind::NodeLiveness(vec![change; 10_000]), Kind::HoldLost(vec![change.node; 10_000])] {
-        assert!(encode_command(&Command::own(Timestamp(1), kind)).len() <= COMMAND_BYTES_MAX);
+    for kind in [Kind::NodeLiveness(vec![change; 10_000]), Kind::PauseRescheduling(vec![change.node; 10_000])]
+    {
+        assert!(encode_command(&Command::internal(Timestamp(1), kind)).len() <= COMMAND_BYTES_MAX);
     }
 }
 
 #[test]
 fn unknown_fields_are_ignored_unless_nested_too_deeply() {
-    let command = Command::own(Timestamp(1), Kind::PurgeNode { node: NodeId(7) });
+    let command = Command::internal(Timestamp(1), Kind::PurgeNode { node: NodeId(7) });
     let with_field = |depth: usize| {
         let mut bytes = encode_command(&command);
         // Turn the map of one field into a map of two, and append `x: [[...nil]]`.
@@ -411,14 +424,14 @@ proptest! {
     #[test]
     fn every_command_reads_back_as_it_was_written(command in command()) {
         let bytes = encode_command(&command);
-        let again = decode_command(&bytes).expect("what was written can be read");
+        let again = decode_command(&bytes).expect("the command is decodable");
         prop_assert_eq!(&again, &command);
         prop_assert_eq!(body_hash(&again), body_hash(&command));
-        prop_assert_eq!(body_hash_of(&again, &bytes), body_hash(&command), "a write that comes twice is known in each way");
+        prop_assert_eq!(body_hash_of(&again, &bytes), body_hash(&command), "both hash functions agree");
     }
 
     #[test]
-    fn a_damaged_command_is_an_error_or_another_command_and_never_a_panic(
+    fn corrupt_command_never_panics(
         command in command(),
         cut in any::<proptest::sample::Index>(),
         flip in (any::<proptest::sample::Index>(), 0u8..8),
@@ -431,12 +444,12 @@ proptest! {
     }
 
     #[test]
-    fn no_command_can_make_a_state_break_its_promises(commands in proptest::collection::vec(command(), 1..12)) {
+    fn no_command_breaks_the_invariants(commands in proptest::collection::vec(command(), 1..12)) {
         let mut world = World::new(2);
         world.put(job("web", 3));
         world.settle_healthy();
         for mut command in commands {
-            // A clock of any value is one thing; a year in which nothing can be added to it another.
+            // Keep timestamps small enough that adding to them cannot overflow.
             command.now.0 %= 1 << 50;
             world.state.apply(command);
             prop_assert_eq!(world.state.check(), vec![]);
@@ -444,7 +457,7 @@ proptest! {
     }
 
     #[test]
-    fn the_outcome_of_a_named_write_reads_back(changed in any::<bool>(), version in any::<u64>(), at in any::<u64>()) {
+    fn write_outcome_round_trips(changed in any::<bool>(), version in any::<u64>(), at in any::<u64>()) {
         let outcome =
             Outcome::Written { changed, version: JobVersion(version), revision: Revision(at) };
         prop_assert_eq!(decode_outcome(&encode_outcome(&outcome)).expect("reads"), outcome);

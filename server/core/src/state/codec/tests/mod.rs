@@ -8,68 +8,67 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, AllocStatus, Condition, Dependency, Eligibility, EndReason, Port, TaskEnd, TaskPhase,
+    AllocState, AllocStatus, Condition, Dependency, Eligibility, ExitReason, Port, TaskExit, TaskPhase,
     TaskStatus,
 };
 use proto::time::Timestamp;
 
 use super::*;
 use crate::controllers::{Controller, GcController};
-use crate::state::{Authority, Command, Denied, DrainStep, Kind, OperatorToken, Settings, State};
+use crate::state::{Authority, Command, DrainStep, Kind, OperatorToken, Revocation, Settings, State};
 use crate::testing::{World, batch, job};
 
 fn bytes_of(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    write_snapshot(state, &mut bytes).expect("memory takes everything");
+    write_snapshot(state, &mut bytes).expect("writing to memory succeeds");
     bytes
 }
 
-fn read(bytes: &[u8]) -> Result<State, BadRecord> {
+fn read(bytes: &[u8]) -> Result<State, RecordError> {
     read_snapshot(&mut &*bytes)
 }
 
-/// Something that happens to a world.
+/// An operation on a test world.
 #[derive(Clone, Debug)]
-enum Turn {
+enum Op {
     Put { name: usize, count: u32, release: u32, is_batch: bool, port: Option<u16> },
     Stop { name: usize, purge: bool },
-    Ask { name: usize, what: usize, number: u32 },
+    JobCommand { name: usize, choice: usize, number: u32 },
     Restart { at: usize },
-    Forget(u64),
+    Purge(u64),
     Settle,
     Lose(u64),
     Return(u64),
     Drain(u64, DrainStep),
     Cordon(u64, bool),
-    End { at: usize, code: i32, hopeless: bool },
+    Exit { at: usize, code: i32, permanent: bool },
     Collect,
-    Tighten,
+    LowerLimits,
     Member(u64, bool),
-    Pass(u64),
+    AdvanceTime(u64),
 }
 
-fn turns() -> impl Strategy<Value = Vec<Turn>> {
-    let put = (0usize..3, 0u32..6, 0u32..4, any::<bool>(), proptest::option::of(8000u16..8002)).prop_map(
-        |(name, count, release, is_batch, port)| Turn::Put { name, count, release, is_batch, port },
-    );
-    let turn = prop_oneof![
+fn ops() -> impl Strategy<Value = Vec<Op>> {
+    let put = (0usize..3, 0u32..6, 0u32..4, any::<bool>(), proptest::option::of(8000u16..8002))
+        .prop_map(|(name, count, release, is_batch, port)| Op::Put { name, count, release, is_batch, port });
+    let op = prop_oneof![
         4 => put,
-        1 => (0usize..3, any::<bool>()).prop_map(|(name, purge)| Turn::Stop { name, purge }),
-        4 => (0usize..3, 0usize..5, 0u32..6).prop_map(|(name, what, number)| Turn::Ask { name, what, number }),
-        2 => (0usize..12).prop_map(|at| Turn::Restart { at }),
-        1 => (0u64..3).prop_map(Turn::Forget),
-        6 => Just(Turn::Settle),
-        1 => (0u64..3).prop_map(Turn::Lose),
-        1 => (0u64..3).prop_map(Turn::Return),
-        1 => (0u64..3, any::<bool>()).prop_map(|(node, cordoned)| Turn::Cordon(node, cordoned)),
-        2 => (0u64..3, drain_step()).prop_map(|(node, step)| Turn::Drain(node, step)),
-        3 => (0usize..9, 0i32..2, any::<bool>()).prop_map(|(at, code, hopeless)| Turn::End { at, code, hopeless }),
-        1 => Just(Turn::Collect),
-        1 => Just(Turn::Tighten),
-        1 => (0u64..3, any::<bool>()).prop_map(|(id, denied)| Turn::Member(id, denied)),
-        2 => (1u64..100_000).prop_map(Turn::Pass),
+        1 => (0usize..3, any::<bool>()).prop_map(|(name, purge)| Op::Stop { name, purge }),
+        4 => (0usize..3, 0usize..5, 0u32..6).prop_map(|(name, choice, number)| Op::JobCommand { name, choice, number }),
+        2 => (0usize..12).prop_map(|at| Op::Restart { at }),
+        1 => (0u64..3).prop_map(Op::Purge),
+        6 => Just(Op::Settle),
+        1 => (0u64..3).prop_map(Op::Lose),
+        1 => (0u64..3).prop_map(Op::Return),
+        1 => (0u64..3, any::<bool>()).prop_map(|(node, cordoned)| Op::Cordon(node, cordoned)),
+        2 => (0u64..3, drain_step()).prop_map(|(node, step)| Op::Drain(node, step)),
+        3 => (0usize..9, 0i32..2, any::<bool>()).prop_map(|(at, code, permanent)| Op::Exit { at, code, permanent }),
+        1 => Just(Op::Collect),
+        1 => Just(Op::LowerLimits),
+        1 => (0u64..3, any::<bool>()).prop_map(|(id, revoked)| Op::Member(id, revoked)),
+        2 => (1u64..100_000).prop_map(Op::AdvanceTime),
     ];
-    proptest::collection::vec(turn, 0..25)
+    proptest::collection::vec(op, 0..25)
 }
 
 fn drain_step() -> impl Strategy<Value = DrainStep> {
@@ -81,32 +80,32 @@ fn drain_step() -> impl Strategy<Value = DrainStep> {
     ]
 }
 
-fn world_of(turns: Vec<Turn>) -> World {
+fn world_of(ops: Vec<Op>) -> World {
     let mut world = World::new(3);
-    // On disk the beginning of 1970 stands for never.
-    world.pass(1000);
-    for (number, turn) in turns.into_iter().enumerate() {
-        take(&mut world, number as u128, turn);
+    // A snapshot encodes time 0 as `None`.
+    world.advance(1000);
+    for (number, op) in ops.into_iter().enumerate() {
+        apply_op(&mut world, number as u128, op);
     }
     world
 }
 
-/// The CA, who is thrown out, and the token.
-fn change_members(world: &mut World, id: u64, denied: bool) {
+/// Updates the CA, the revoked members and the operator token.
+fn change_members(world: &mut World, id: u64, revoked: bool) {
     let authority = Authority { sealed: vec![id as u8], trust: "ca".into() };
     world.apply(Kind::PutAuthority(authority));
     let until = Timestamp(world.state.now.0 + 50_000);
-    let denied = denied.then(|| Denied { name: format!("agent `n{id}`"), until });
-    world.apply(Kind::DenyMember { id, denied });
-    world.apply(Kind::PutOperatorToken(OperatorToken { hash: [id as u8; 32], first: id == 0 }));
+    let revoked = revoked.then(|| Revocation { name: format!("agent `n{id}`"), until });
+    world.apply(Kind::RevokeMember { id, revoked });
+    world.apply(Kind::PutOperatorToken(OperatorToken { hash: [id as u8; 32], initial: id == 0 }));
 }
 
-fn take(world: &mut World, number: u128, turn: Turn) {
+fn apply_op(world: &mut World, number: u128, op: Op) {
     let name = |at: usize| ["a", "b", "c"][at];
-    match turn {
-        Turn::Put { name: at, count, release, is_batch, port } => {
-            let mut wanted = if is_batch { batch(name(at), count) } else { job(name(at), count) };
-            for group in wanted.groups.values_mut() {
+    match op {
+        Op::Put { name: at, count, release, is_batch, port } => {
+            let mut spec = if is_batch { batch(name(at), count) } else { job(name(at), count) };
+            for group in spec.groups.values_mut() {
                 group.ports.extend(port.map(|port| ("p".to_owned(), Port::fixed(port))));
                 group.ports.insert("d".into(), Port::DYNAMIC);
                 if release == 3 {
@@ -117,69 +116,73 @@ fn take(world: &mut World, number: u128, turn: Turn) {
                     task.env.insert("release".into(), release.to_string());
                 }
             }
-            let kind = Kind::PutJob { job: Box::new(wanted), expected: None, message: "why not".into() };
+            let kind = Kind::PutJob { job: Box::new(spec), expected: None, message: "why not".into() };
             let request = proto::ids::RequestId(number + 1);
             world.state.apply(Command { now: world.state.now, request, actor: "me".into(), kind });
         }
-        Turn::Stop { name: at, purge } => {
+        Op::Stop { name: at, purge } => {
             world.apply(Kind::StopJob { key: JobKey::new("default", name(at)), purge });
         }
-        Turn::Ask { name: at, what, number } => ask(world, name(at), what, number),
-        Turn::Restart { at } => {
+        Op::JobCommand { name: at, choice, number } => apply_job_command(world, name(at), choice, number),
+        Op::Restart { at } => {
             let id = world.state.allocs.iter().map(|(id, _)| id).nth(at);
             if let Some(alloc) = id {
                 world.apply(Kind::RestartAlloc { alloc });
             }
         }
-        Turn::Forget(node) => {
+        Op::Purge(node) => {
             let node = world.node(node);
             world.apply(Kind::PurgeNode { node });
         }
-        Turn::Settle => world.settle_healthy(),
-        Turn::Lose(node) => lose(world, node),
-        Turn::Return(node) => world.register(node, vec![]),
-        Turn::Cordon(node, cordoned) => {
+        Op::Settle => world.settle_healthy(),
+        Op::Lose(node) => lose(world, node),
+        Op::Return(node) => world.register(node, vec![]),
+        Op::Cordon(node, cordoned) => {
             let eligibility = if cordoned { Eligibility::Cordoned } else { Eligibility::Eligible };
             let node = world.node(node);
             world.apply(Kind::NodeEligibility { node, eligibility });
         }
-        Turn::Drain(node, step) => {
+        Op::Drain(node, step) => {
             let node = world.node(node);
             world.apply(Kind::DrainNode { node, step });
         }
-        Turn::End { at, code, hopeless } => end(world, at, code, hopeless),
-        Turn::Collect => {
+        Op::Exit { at, code, permanent } => end(world, at, code, permanent),
+        Op::Collect => {
             for kind in GcController.decide(&world.state, world.state.now).proposals {
                 world.apply(kind);
             }
         }
-        Turn::Tighten => {
-            let settings =
-                Settings { events_per_subject: 3, ended_allocs: 1, versions: 1, ..Settings::default() };
+        Op::LowerLimits => {
+            let settings = Settings {
+                events_per_subject: 3,
+                alloc_history_limit: 1,
+                job_history_limit: 1,
+                ..Settings::default()
+            };
             world.apply(Kind::PutSettings(settings));
         }
-        Turn::Member(id, denied) => change_members(world, id, denied),
-        Turn::Pass(ms) => world.pass(ms),
+        Op::Member(id, revoked) => change_members(world, id, revoked),
+        Op::AdvanceTime(ms) => world.advance(ms),
     }
 }
 
-/// A node is lost, if there is one; every third is one of many.
+/// Marks a node as lost if it exists. For every third node, rescheduling is paused first.
 fn lose(world: &mut World, number: u64) {
     let node = world.node(number);
     if world.state.nodes.get(&node).is_none() {
         return;
     }
     match node.0 % 3 {
-        0 => world.apply(Kind::HoldLost(vec![node])),
-        _ => world.apply(Kind::ReleaseLost),
+        0 => world.apply(Kind::PauseRescheduling(vec![node])),
+        _ => world.apply(Kind::ResumeRescheduling),
     };
     world.lose(node);
 }
 
-/// A person asks something of a job.
-fn ask(world: &mut World, name: &str, what: usize, number: u32) {
+/// Scales, starts, reverts or restarts a job, depending on `choice`.
+fn apply_job_command(world: &mut World, name: &str, choice: usize, number: u32) {
     let key = JobKey::new("default", name);
-    world.apply(match what {
+    world.apply(match choice {
         0 => Kind::ScaleJob { key, group: String::new(), count: number },
         1 => Kind::StartJob { key },
         2 => Kind::RevertJob { key, to: proto::ids::JobVersion(u64::from(number)) },
@@ -188,107 +191,107 @@ fn ask(world: &mut World, name: &str, what: usize, number: u32) {
     });
 }
 
-/// One of the live allocations ends.
-fn end(world: &mut World, at: usize, code: i32, hopeless: bool) {
+/// Reports the exit of one of the live allocations.
+fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
     let live: Vec<AllocId> = world.state.jobs.iter().flat_map(|(_, job)| job.live.iter().copied()).collect();
     let Some(alloc) = live.get(at).and_then(|id| world.state.allocs.get(*id)).cloned() else { return };
-    let failed = EndReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
-    let reason = if hopeless { failed } else { EndReason::Exit(code) };
+    let failed = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let reason = if permanent { failed } else { ExitReason::Exit(code) };
     let state = if reason.is_success() { AllocState::Complete } else { AllocState::Failed };
-    let end = TaskEnd { reason, at: Timestamp(7), ran: Default::default(), tail: "last words\n".into() };
+    let end = TaskExit { reason, at: Timestamp(7), ran: Default::default(), tail: "last words\n".into() };
     let task = TaskStatus {
         name: alloc.group.to_string(),
         phase: TaskPhase::Ended,
         attempt: 3,
-        window_try: 2,
-        window_tries: None,
+        restart_attempt: 2,
+        max_attempts: None,
         pid: 0,
         started_at: Some(Timestamp(5)),
-        last_end: Some(end),
-        checked: None,
+        last_exit: Some(end),
+        health: None,
     };
     let status = AllocStatus { id: alloc.id, seq: alloc.reported.1 + 1, state, tasks: vec![task] };
     world.report_on(alloc.node, status);
 }
 
 #[test]
-fn a_record_that_claims_to_be_huge_costs_nothing() {
+fn oversized_record_length_is_rejected() {
     let claims = [[0xff, 0xff, 0xff, 0xff, 0x7f].as_slice(), &[0xff, 0xff, 0xff, 0x7f], &[0x80; 20]];
     for claim in claims {
-        assert!(matches!(read(claim), Err(BadRecord::Cut { records: 0 })), "{claim:?}");
+        assert!(matches!(read(claim), Err(RecordError::Truncated { records: 0 })), "{claim:?}");
     }
 }
 
 #[test]
-fn equal_states_are_equal_bytes_whatever_led_to_them() {
-    let mut one = World::new(2);
+fn tables_are_key_ordered_and_snapshots_round_trip() {
+    let mut restart_state = World::new(2);
     let mut other = World::new(2);
-    one.put(job("a", 1));
-    one.put(job("b", 1));
+    restart_state.put(job("a", 1));
+    restart_state.put(job("b", 1));
     other.put(job("b", 1));
     other.put(job("a", 1));
     let keys = |world: &World| world.state.jobs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>();
-    assert_eq!(keys(&one), keys(&other), "the order of a table is that of its keys");
-    let again = read(&bytes_of(&one.state)).expect("reads");
-    assert!(bytes_of(&again) == bytes_of(&one.state));
+    assert_eq!(keys(&restart_state), keys(&other), "tables are ordered by key");
+    let again = read(&bytes_of(&restart_state.state)).expect("reads");
+    assert!(bytes_of(&again) == bytes_of(&restart_state.state));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_snapshot_of_any_world_reads_back_to_the_same_bytes(turns in turns()) {
-        let world = world_of(turns);
+    fn any_snapshot_round_trips_to_the_same_bytes(ops in ops()) {
+        let world = world_of(ops);
         let bytes = bytes_of(&world.state);
-        let again = read(&bytes).expect("what was written can be read");
+        let again = read(&bytes).expect("the snapshot is readable");
         prop_assert_eq!(again.check(), vec![]);
-        prop_assert!(bytes_of(&again) == bytes, "other bytes");
+        prop_assert!(bytes_of(&again) == bytes, "the bytes differ");
     }
 
     #[test]
-    fn a_restored_world_goes_on_as_the_one_it_was(before in turns(), after in turns()) {
+    fn loaded_snapshot_behaves_like_the_original(before in ops(), after in ops()) {
         let mut world = world_of(before.clone());
         let mut restored = world_of(before);
         restored.state = read(&bytes_of(&world.state)).expect("reads");
-        // Numbers of requests are used once.
-        for (number, turn) in after.into_iter().enumerate() {
-            take(&mut world, 1000 + number as u128, turn.clone());
-            take(&mut restored, 1000 + number as u128, turn);
+        // Avoid reusing request ids.
+        for (number, op) in after.into_iter().enumerate() {
+            apply_op(&mut world, 1000 + number as u128, op.clone());
+            apply_op(&mut restored, 1000 + number as u128, op);
         }
-        prop_assert!(bytes_of(&world.state) == bytes_of(&restored.state), "they went apart");
+        prop_assert!(bytes_of(&world.state) == bytes_of(&restored.state), "the states diverged");
     }
 
     #[test]
-    fn a_snapshot_that_is_cut_off_is_an_error(turns in turns(), at in any::<proptest::sample::Index>()) {
-        let bytes = bytes_of(&world_of(turns).state);
+    fn truncated_snapshot_is_an_error(ops in ops(), at in any::<proptest::sample::Index>()) {
+        let bytes = bytes_of(&world_of(ops).state);
         prop_assert!(read(&bytes[..at.index(bytes.len())]).is_err());
     }
 
     #[test]
-    fn flipped_bits_are_an_error_or_some_state_and_never_a_panic(
-        turns in turns(),
+    fn flipped_bits_never_panic(
+        ops in ops(),
         flips in proptest::collection::vec((any::<proptest::sample::Index>(), 0u8..8), 1..4),
     ) {
-        let mut bytes = bytes_of(&world_of(turns).state);
+        let mut bytes = bytes_of(&world_of(ops).state);
         for (at, bit) in flips {
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
         }
         if let Ok(state) = read(&bytes) {
-            // The checksum of the file notices; here it only must not break anything.
+            // The file checksum detects corruption. This test only checks that nothing panics.
             let _ = (state.check(), bytes_of(&state));
         }
     }
 
     #[test]
-    fn any_bytes_are_an_error_and_never_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let _ = read(&bytes);
         let _ = decode_command(&bytes);
         let _ = decode_outcome(&bytes);
     }
 }
 
-/// Named numbers, so that a strategy reads like the type it makes.
-fn texts() -> impl Strategy<Value = BTreeMap<String, String>> {
+/// Generates a small map of strings.
+fn string_map() -> impl Strategy<Value = BTreeMap<String, String>> {
     proptest::collection::btree_map("[a-z]{1,5}", "\\PC{0,8}", 0..3)
 }

@@ -18,7 +18,7 @@ struct Server {
 }
 
 fn encoded(kind: Kind) -> Vec<u8> {
-    encode_command(&Command::own(Timestamp(1000), kind))
+    encode_command(&Command::internal(Timestamp(1000), kind))
 }
 
 fn commit(servers: &mut [Server], kind: Kind) {
@@ -68,7 +68,7 @@ fn old_server_rejects_the_log_and_the_snapshot_of_a_newer_cluster() {
     assert_eq!(decode_command(&encoded(Kind::RaiseClusterVersion(NEW))).unwrap_err().to_string(), expected);
     let state = state_at(NEW);
     assert_eq!(read(&bytes_of(&state)).unwrap_err().to_string(), expected);
-    let file = backup::write(&state, &Meta::of(&state, state.now), Vec::new()).unwrap();
+    let file = backup::write(&state, &Meta::new(&state, state.now), Vec::new()).unwrap();
     assert!(backup::read(file.as_slice()).is_err());
 }
 
@@ -77,7 +77,7 @@ fn cluster_version_never_falls_and_each_raise_is_one_event() {
     let mut world = World::new(0);
     for (proposed, version, events) in [(3, 3, 1), (2, 3, 1), (3, 3, 1), (4, 4, 2)] {
         world.apply(Kind::RaiseClusterVersion(proposed));
-        let raises = world.state.all_events().filter(|event| event.kind == EventKind::LevelRaised);
+        let raises = world.state.all_events().filter(|event| event.kind == EventKind::ClusterVersionRaised);
         assert_eq!((world.state.cluster_version, raises.count()), (version, events));
     }
 }

@@ -1,0 +1,148 @@
+//! Converts a service's Registrator variables and Traefik labels to service registrations.
+
+use jobspec::registrator::{self, PREFIX, ServiceLabels};
+use jobspec::validate::rules;
+use proto::model::{Check, Container, Group, HttpProbe, Initial, Probe, Protocol, Service, Task};
+use proto::names;
+
+use super::project::Project;
+use super::value::Span;
+use crate::duration;
+
+const TRAEFIK: &str = "traefik.";
+/// The suffix of the Traefik label that sets the container port. The label is not copied to the tags, because
+/// the registry provides the host port.
+const PORT_LABEL_SUFFIX: &str = ".loadbalancer.server.port";
+
+/// A Compose service whose ports have been converted.
+#[derive(Clone, Copy)]
+pub(super) struct ServicePorts<'a> {
+    pub at: Span,
+    /// The service name in the Compose file.
+    pub name: &'a str,
+    /// The name of the service's task.
+    pub task: &'a str,
+    /// Pairs of the port's name in the group and its number in the container.
+    pub ports: &'a [(String, u16)],
+}
+
+/// Adds a service registration to the group for each port that has Registrator or Traefik settings.
+pub(super) fn add_services(
+    project: &mut Project<'_>,
+    group: &mut Group,
+    service: ServicePorts<'_>,
+    task: &Task,
+) {
+    let Some(container) = task.container() else { return };
+    let routed = traefik_route(container, service.ports);
+    let has_prefix = |key: &String| key.starts_with(PREFIX);
+    let uses_registrator = task.env.keys().any(has_prefix) || container.labels.keys().any(has_prefix);
+    for (port, target) in service.ports {
+        let is_routed = routed.as_ref().is_some_and(|(routed, _)| routed == target);
+        if !uses_registrator && !is_routed {
+            continue;
+        }
+        let plain = |(key, text): (&String, &String)| (key.clone(), text.replace("$${", "${"));
+        let all: Vec<(String, String)> = task.env.iter().chain(&container.labels).map(plain).collect();
+        let mut labels =
+            ServiceLabels::for_port(all.iter().map(|(key, text)| (key.as_str(), text.as_str())), *target);
+        if labels.take("ignore").is_some() {
+            continue;
+        }
+        let is_named = labels.port_specific.contains("name");
+        let name = labels.take("name").unwrap_or_else(|| match uses_registrator {
+            true => registrator::default_name(&container.image).to_owned(),
+            false => service.name.to_owned(),
+        });
+        let name = if service.ports.len() > 1 && !is_named { format!("{name}-{target}") } else { name };
+        let mut tags = labels.take("tags").map(|text| registrator::parse_tags(&text)).unwrap_or_default();
+        tags.extend(routed.iter().filter(|_| is_routed).flat_map(|(_, tags)| tags.clone()));
+        labels.take("id");
+        let is_udp = group.ports.get(port).is_some_and(|port| port.protocol == Protocol::Udp);
+        let checks = check(project, service.at, &mut labels).filter(|_| !is_udp).into_iter().collect();
+        labels.values.retain(|key, text| Service::is_valid_meta(key, text));
+        group.services.push(Service {
+            name: Some(valid_service_name(project, service.at, &name)),
+            port: Some(port.clone()),
+            checks,
+            tags,
+            meta: labels.values,
+            ..Service::new(service.task)
+        });
+    }
+}
+
+/// Returns a valid service name, and adds a note if it differs from `name`.
+fn valid_service_name(project: &mut Project<'_>, at: Span, name: &str) -> String {
+    if names::is_service_name(name) {
+        return name.to_owned();
+    }
+    let valid = names::suggest_name(name);
+    let valid = if valid.is_empty() { "compose".to_owned() } else { valid };
+    if valid != name {
+        project.note(at, format!("the service is registered as `{valid}` instead of `{name}`"));
+    }
+    valid
+}
+
+/// Returns the container port that Traefik routes to, and the Traefik labels as tags. Returns `None` if
+/// Traefik is not used.
+fn traefik_route(container: &Container, ports: &[(String, u16)]) -> Option<(u16, Vec<String>)> {
+    let labels = || container.labels.iter().filter(|(key, _)| key.starts_with(TRAEFIK));
+    if labels().next().is_none() || container.labels.get("traefik.enable").is_some_and(|on| on == "false") {
+        return None;
+    }
+    let named = labels()
+        .find(|(key, _)| key.ends_with(PORT_LABEL_SUFFIX))
+        .and_then(|(_, port)| port.trim().parse().ok());
+    let port = named.or_else(|| ports.first().map(|(_, target)| *target))?;
+    let tags = labels().filter(|(key, _)| !key.ends_with(PORT_LABEL_SUFFIX));
+    Some((port, tags.map(|(key, text)| format!("{key}={text}")).collect()))
+}
+
+/// Converts the `SERVICE_CHECK_*` settings to a health check. `check_deregister_after` is ignored, because
+/// the agent deregisters services itself.
+fn check(project: &mut Project<'_>, at: Span, labels: &mut ServiceLabels) -> Option<Check> {
+    let method = labels.take("check_http_method");
+    let (http, https) = (labels.take("check_http"), labels.take("check_https"));
+    let tls = http.is_none() && https.is_some();
+    let path = http.or(https).filter(|path| {
+        let is_valid = rules::is_http_path(path);
+        if !is_valid {
+            project.note(
+                at,
+                format!("`{PREFIX}CHECK_HTTP` is ignored: `{path}` is not a path such as `/health`"),
+            );
+        }
+        is_valid
+    });
+    let probe = if let Some(path) = path {
+        Some(Probe::Http(HttpProbe {
+            method: method.unwrap_or_else(|| "GET".into()),
+            tls,
+            ..HttpProbe::get(path)
+        }))
+    } else if labels.take("check_tcp").is_some() {
+        Some(Probe::Tcp)
+    } else {
+        labels.take("check_grpc").map(|_| Probe::Grpc(String::new()))
+    };
+    let time = |text: Option<String>| text.and_then(|text| duration::parse_compose(&text));
+    let (interval, timeout) = (time(labels.take("check_interval")), time(labels.take("check_timeout")));
+    let is_passing = labels.take("check_initial_status").is_some_and(|status| status == "passing");
+    let rest: Vec<String> = labels.values.keys().filter(|key| key.starts_with("check_")).cloned().collect();
+    for key in rest {
+        labels.values.remove(&key);
+        if probe.is_none() && key != "check_deregister_after" {
+            let name = format!("{PREFIX}{}", key.to_uppercase());
+            project.note(at, format!("`{name}` is ignored: only HTTP, TCP and gRPC checks are converted; use a `script` check in a job file instead"));
+        }
+    }
+    let defaults = Check::new(probe?);
+    Some(Check {
+        interval: interval.unwrap_or(defaults.interval).max(Check::MIN_INTERVAL),
+        timeout: timeout.unwrap_or(defaults.timeout).max(Check::MIN_TIMEOUT),
+        initial: if is_passing { Initial::Passing } else { Initial::Critical },
+        ..defaults
+    })
+}

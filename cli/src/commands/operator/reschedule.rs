@@ -1,0 +1,51 @@
+//! `minijob operator reschedule`: ends the reschedule pause that follows the loss of many nodes at once.
+
+use proto::wire::v1;
+
+use crate::api_client::{Client, Servers};
+use crate::commands::write_result;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::Out;
+use crate::runtime;
+
+const EXAMPLES: &str = "\
+When a third of the nodes, across several failure domains, become unreachable at
+once, the cause is usually a network partition. Rescheduling is then paused for
+a minute and continues one node at a time. `minijob status` shows the pause.
+The settings mass_loss_threshold and reschedule_pause control it.
+
+Examples:
+  minijob operator reschedule resume  Reschedule all lost allocations now
+  minijob operator settings set reschedule_pause=10m";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    pub command: RescheduleCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum RescheduleCommand {
+    /// End the pause and reschedule all lost allocations now
+    Resume,
+}
+
+/// Runs the command.
+pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let RescheduleCommand::Resume = &args.command;
+    let request = v1::ResumeReschedulingRequest { request_id: write_result::request_id() };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.resume_rescheduling(request).await }
+    };
+    let mut out = Out::new(global);
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary = match result.changed {
+        true => "rescheduling resumed; replacing the lost allocations",
+        false => "nothing changed: rescheduling is not paused",
+    };
+    write_result::show(&mut out, &result, None, summary)
+}

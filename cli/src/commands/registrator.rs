@@ -1,0 +1,117 @@
+//! `minijob registrator`: previews how a host's Consul entries would change if an agent replaced Registrator.
+
+use std::path::PathBuf;
+
+use client::discovery::registrator::{self, Change, ChangeKind};
+use proto::error::{Error, Kind};
+use serde::Serialize;
+
+use crate::config::agent::{Flags, load};
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Cell, Out, Table, Tone};
+use crate::{config, runtime};
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob registrator --dry-run
+  minijob registrator --dry-run --config agent.yml
+
+To apply the changes, set `registrator: {containers: true}` in agent.yml or run
+`minijob agent --standalone`. Then stop Registrator.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Show the changes without applying them (required)
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Agent configuration file to read `registrator`, `registries` and `docker` from [default:
+    /// /etc/minijob/agent.yml, if present]
+    #[arg(long, env = "MINIJOB_CONFIG", value_name = "FILE", hide_env_values = true)]
+    pub config: Option<PathBuf>,
+    /// Address of the local Consul agent [default: from the configuration file, or 127.0.0.1:8500]
+    #[arg(long, env = "MINIJOB_CONSUL", value_name = "ADDR", hide_env_values = true, value_parser = config::consul_address)]
+    pub consul: Option<String>,
+}
+
+/// The `--json` output.
+#[derive(Serialize)]
+struct JsonOutput<'a> {
+    items: Vec<Item<'a>>,
+}
+
+#[derive(Serialize)]
+struct Item<'a> {
+    id: &'a str,
+    service: &'a str,
+    address: &'a str,
+    change: &'static str,
+}
+
+const fn change_label(kind: ChangeKind) -> &'static str {
+    match kind {
+        ChangeKind::New => "new",
+        ChangeKind::Changed => "changed",
+        ChangeKind::Dangling => "dangling",
+        ChangeKind::Duplicate => "duplicate",
+        ChangeKind::Unchanged => "same",
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Fails without `--dry-run`, or if Docker or Consul does not respond.
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    if !args.dry_run {
+        let hint = "run `minijob registrator --dry-run` to preview the changes";
+        let message = "containers are registered by a running agent: set `registrator: {containers: true}` in agent.yml, or run `minijob agent --standalone`";
+        return Err(Error::new(Kind::Invalid, message).hint(hint).into());
+    }
+    let file = config::Args { config: args.config.clone(), print_config: false };
+    let settings = load(&Flags { file, ..Flags::default() }, global)?;
+    let mut consul = settings.registries.value.consul.unwrap_or_default();
+    consul.address = args.consul.clone().or(consul.address);
+    let consul = consul.resolve(|name| std::env::var(name).ok())?;
+    let local_address = settings.advertise.value.unwrap_or_else(|| "127.0.0.1".into());
+    let options = settings.registrator.value.resolve(&settings.docker.value.socket, &local_address);
+    let changes = runtime::single_threaded(async {
+        let changes = registrator::preview(&options, consul).await;
+        Ok(changes.map_err(|reason| Error::new(Kind::Refused, reason))?)
+    })?;
+    show(&changes, &mut Out::new(global))
+}
+
+fn show(changes: &[Change], out: &mut Out) -> Result<Exit, Failure> {
+    if out.json {
+        let items = changes.iter().map(|it| Item {
+            id: &it.id,
+            service: &it.name,
+            address: &it.address,
+            change: change_label(it.kind),
+        });
+        out.write_json(&JsonOutput { items: items.collect() })?;
+        return Ok(Exit::SUCCESS);
+    }
+    if changes.is_empty() {
+        return out
+            .line("no container publishes a port, and Consul has no container entries")
+            .map(|()| Exit::SUCCESS);
+    }
+    let mut table = Table::new(out, &["CHANGE", "ID", "SERVICE", "ADDRESS"]);
+    for change in changes {
+        let tone = if change.kind == ChangeKind::Unchanged { Tone::Plain } else { Tone::Warn };
+        let address = if change.address.is_empty() { "-" } else { &change.address };
+        table.row(vec![
+            Cell::toned(tone, change_label(change.kind)),
+            change.id.as_str().into(),
+            change.name.as_str().into(),
+            address.into(),
+        ]);
+    }
+    out.line(&table.render())?;
+    let same = changes.iter().filter(|change| change.kind == ChangeKind::Unchanged).count();
+    out.line(&format!("{same} of {} unchanged; dry run, nothing was changed", changes.len()))
+        .map(|()| Exit::SUCCESS)
+}

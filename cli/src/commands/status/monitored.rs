@@ -1,0 +1,80 @@
+//! Shows monitored resources: external services and node conditions.
+
+use proto::model::{MonitoredResource, MonitoredState};
+use proto::time::Timestamp;
+use proto::view::MonitoredView;
+
+use crate::api_client::{Servers, read};
+use crate::exit::Failure;
+use crate::output::{Cell, Out, Table, Tone, ago};
+
+/// Prints the monitored resources, if there are any. With `failing`, shows only those that are down.
+pub(super) async fn show(
+    out: &mut Out,
+    servers: &Servers,
+    failing: bool,
+    now: Timestamp,
+) -> Result<(), Failure> {
+    // The job list has already been printed, so a failure of this second request does not fail the command.
+    let Ok(found) = read::monitored(servers).await else { return Ok(()) };
+    let found = found.view.items;
+    let is_shown = |view: &&MonitoredView| !failing || view.monitored.state == MonitoredState::Down;
+    let shown: Vec<&MonitoredView> = found.iter().filter(is_shown).collect();
+    if shown.is_empty() {
+        return Ok(());
+    }
+    out.line("")?;
+    let all = shown.into_iter().map(|view| (view.node_name.as_str(), &view.monitored));
+    let table = table(out, all, now);
+    out.line(&table)
+}
+
+/// Prints the monitored resources with this name. Returns `None` if there are none or they cannot be fetched.
+///
+/// # Errors
+/// Fails if the output cannot be written.
+pub(super) async fn show_named(
+    out: &mut Out,
+    servers: &Servers,
+    name: &str,
+    now: Timestamp,
+) -> Result<Option<()>, Failure> {
+    let Ok(found) = read::monitored(servers).await else { return Ok(None) };
+    let found: Vec<MonitoredView> =
+        found.view.items.into_iter().filter(|view| view.monitored.name == name).collect();
+    if found.is_empty() {
+        return Ok(None);
+    }
+    if out.json {
+        out.write_json(&serde_json::json!({"items": found}))?;
+    } else {
+        let table = table(out, found.iter().map(|view| (view.node_name.as_str(), &view.monitored)), now);
+        out.line(&table)?;
+    }
+    Ok(Some(()))
+}
+
+/// Renders a table of monitored resources, each paired with its node's name.
+pub(in crate::commands) fn table<'a>(
+    out: &Out,
+    all: impl Iterator<Item = (&'a str, &'a MonitoredResource)>,
+    now: Timestamp,
+) -> String {
+    let mut table = Table::new(out, &["MONITORED", "KIND", "NODE", "STATE", "SINCE", "REASON"]);
+    for (node, resource) in all {
+        let tone = match resource.state {
+            MonitoredState::Running => Tone::Good,
+            MonitoredState::Changing => Tone::Warn,
+            MonitoredState::Down => Tone::Bad,
+        };
+        table.row(vec![
+            Cell::toned(Tone::Strong, &resource.name),
+            resource.kind.as_str().into(),
+            node.into(),
+            Cell::toned(tone, resource.state.as_str()),
+            ago(now, resource.since).into(),
+            resource.message.as_str().into(),
+        ]);
+    }
+    table.render()
+}

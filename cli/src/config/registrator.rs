@@ -1,0 +1,167 @@
+//! The `registrator` section of agent.yml, which registers unmanaged containers as services.
+
+use std::net::ToSocketAddrs;
+use std::path::Path;
+use std::time::Duration;
+
+use client::discovery::registrator;
+use client_core::registry::registrator::{Policy, validate_tag};
+use jobspec::yaml::{Node, Reader};
+use proto::units::show_duration;
+
+use super::entry;
+use super::table::{Key, Table, supported};
+use super::values::{boolean, list_items, parse_with};
+use crate::host::host_name;
+
+/// Default interval between full scans of all containers.
+const DEFAULT_RESYNC: Duration = Duration::from_secs(60);
+/// Minimum scan interval. A scan costs the Docker daemon about a millisecond per container.
+const MIN_RESYNC: Duration = Duration::from_secs(5);
+
+/// Settings for registering containers that minijob did not start. The options match those of Registrator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RegistratorConfig {
+    /// Whether unmanaged containers are registered.
+    pub containers: bool,
+    /// Whether to register the container's own address and ports instead of the published ones.
+    pub internal: bool,
+    /// Whether to register only containers that set `SERVICE_NAME`.
+    pub explicit: bool,
+    /// Whether a container that fails stays registered until it is removed.
+    pub on_success: bool,
+    /// Interval between full scans of all containers.
+    pub resync: Duration,
+    /// Tags added to every service.
+    pub tags: Vec<String>,
+    /// The address to register for every service. Defaults to this host's address.
+    pub ip: Option<String>,
+    /// The name of a container label whose value is the address to register.
+    pub ip_from_label: Option<String>,
+}
+
+impl Default for RegistratorConfig {
+    fn default() -> Self {
+        Self {
+            containers: false,
+            internal: false,
+            explicit: false,
+            on_success: false,
+            resync: DEFAULT_RESYNC,
+            tags: Vec::new(),
+            ip: None,
+            ip_from_label: None,
+        }
+    }
+}
+
+impl RegistratorConfig {
+    /// Builds the agent's runtime configuration. `socket` is the Docker socket. `address` is the host's
+    /// address, used if the host name does not resolve to a usable one.
+    #[must_use]
+    pub fn resolve(&self, socket: &Path, address: &str) -> registrator::Config {
+        let hostname = host_name();
+        let policy = Policy {
+            address: resolve_hostname(&hostname).unwrap_or_else(|| address.to_owned()),
+            hostname,
+            ip: self.ip.clone(),
+            ip_from_label: self.ip_from_label.clone(),
+            internal: self.internal,
+            explicit: self.explicit,
+            tags: self.tags.clone(),
+        };
+        registrator::Config {
+            socket: socket.to_owned(),
+            policy,
+            on_success: self.on_success,
+            resync: self.resync,
+        }
+    }
+}
+
+/// Resolves the host name as Registrator does, preferring IPv4. Ignores loopback and unspecified addresses.
+fn resolve_hostname(hostname: &str) -> Option<String> {
+    let all: Vec<_> = (hostname, 0).to_socket_addrs().ok()?.map(|at| at.ip()).collect();
+    let all = all.iter().filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    all.min_by_key(|ip| ip.is_ipv6()).map(ToString::to_string)
+}
+
+/// Decodes `{containers: true, internal: false, explicit: false, deregister: always, resync: 60s, tags: [],
+/// ip: 10.0.0.7, ip_from_label: ip}`.
+pub(super) fn decode(reader: &mut Reader<'_>, node: &Node) -> Option<RegistratorConfig> {
+    const KEYS: &[Key] = &[
+        supported("containers"),
+        supported("ids"),
+        supported("internal"),
+        supported("explicit"),
+        supported("deregister"),
+        supported("resync"),
+        supported("tags"),
+        supported("ip"),
+        supported("ip_from_label"),
+    ];
+    let table = Table::read(reader, "", Some(node), KEYS, "registrator");
+    let mut is_on = |key: &str| table.node(key).and_then(|node| boolean(reader, node, key)).unwrap_or(false);
+    let (containers, internal, explicit) = (is_on("containers"), is_on("internal"), is_on("explicit"));
+    let mut word = |key: &str, words: &[(&str, bool)]| {
+        table.node(key).and_then(|node| reader.keyword(node, key, words)).unwrap_or(false)
+    };
+    // `registrator` is the only supported ID scheme, so the value is only validated.
+    word("ids", &[("registrator", true)]);
+    let on_success = word("deregister", &[("always", false), ("on_success", true), ("on-success", true)]);
+    let resync = table.node("resync").and_then(|node| reader.duration(node, "resync", MIN_RESYNC));
+    let tags = table.node("tags").and_then(|node| {
+        let tags = list_items(reader, node, "tags")?.into_iter();
+        tags.map(|node| parse_with(reader, node, "tags", parse_tag)).collect::<Option<Vec<_>>>()
+    });
+    let ip = table.node("ip").and_then(|node| {
+        let valid = |text: &str| text.parse::<std::net::IpAddr>().map(|ip| ip.to_string());
+        parse_with(reader, node, "ip", |text| {
+            valid(text).map_err(|_| format!("`{text}`: expected an address such as `10.0.0.7`"))
+        })
+    });
+    let label = table.node("ip_from_label").and_then(|node| reader.text(node, "ip_from_label"));
+    Some(RegistratorConfig {
+        containers,
+        internal,
+        explicit,
+        on_success,
+        resync: resync.unwrap_or(DEFAULT_RESYNC),
+        tags: tags.unwrap_or_default(),
+        ip,
+        ip_from_label: label.map(str::to_owned).filter(|label| !label.is_empty()),
+    })
+}
+
+/// Validates a tag, which may contain per-container variables such as `${container.name}`.
+fn parse_tag(text: &str) -> Result<String, String> {
+    match validate_tag(text) {
+        Ok(()) => Ok(text.to_owned()),
+        Err(name) => Err(format!(
+            "unknown variable `${{{name}}}`; expected container.name, container.id, container.image, env.NAME or label.NAME"
+        )),
+    }
+}
+
+/// Formats the section as YAML. Returns `None` if all settings have their default values.
+pub(super) fn to_yaml(config: &RegistratorConfig) -> Option<String> {
+    let default = RegistratorConfig::default();
+    if *config == default {
+        return None;
+    }
+    let tags = entry::list(config.tags.iter().map(String::as_str));
+    let text = |key: &'static str, text: &Option<String>| {
+        text.as_deref().map(|text| (key, entry::scalar(text).into_owned()))
+    };
+    let all = [
+        Some(("containers", config.containers.to_string())),
+        config.internal.then(|| ("internal", "true".into())),
+        config.explicit.then(|| ("explicit", "true".into())),
+        config.on_success.then(|| ("deregister", "on_success".into())),
+        (config.resync != default.resync).then(|| ("resync", show_duration(config.resync))),
+        (!config.tags.is_empty()).then_some(("tags", tags)),
+        text("ip", &config.ip),
+        text("ip_from_label", &config.ip_from_label),
+    ];
+    Some(entry::mapping(all.into_iter().flatten()))
+}

@@ -1,0 +1,58 @@
+//! Tests of an orderly host shutdown and the following reboot.
+
+use proto::model::Lifecycle;
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn allocations_resume_after_host_shutdown() {
+    let mut fixture = Fixture::new().await;
+    let mut web = scripted(JobType::Service, &[("web", "run forever"), ("sweep", "run 1s")]);
+    web.group.tasks.get_mut("sweep").expect("task exists").lifecycle = Lifecycle::Poststop;
+    fixture.run(1, web).await;
+    fixture.run(2, scripted(JobType::Batch, &[("count", "run 1000s")])).await;
+    for id in [1, 2] {
+        fixture.until(id, "running", |status| status.state == AllocState::Running).await;
+    }
+    let agent = fixture.agent.as_ref().expect("agent is running");
+    let queued = agent.outbox.len();
+    agent.halt().await.expect("agent is running");
+    assert_eq!(
+        fixture.mock.list().await.expect("driver responds"),
+        [],
+        "all attempts are stopped and collected"
+    );
+    assert_eq!(fixture.attempts(), [1, 1], "poststop does not run, because the allocation is not terminal");
+    assert_eq!(agent.outbox.len(), queued, "the exits are not reported");
+    assert!(fixture.manager().registration().await.is_err(), "the agent does not register again");
+
+    fixture.reboot().await;
+    fixture.assign(vec![], vec![]).await;
+    for id in [1, 2] {
+        fixture.until(id, "running again", |status| status.state == AllocState::Running).await;
+    }
+    assert_eq!(fixture.attempts(), [2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sidecars_stop_after_main_tasks_on_host_shutdown() {
+    let mut fixture = Fixture::new().await;
+    let mut spec =
+        scripted(JobType::Service, &[("proxy", "run forever"), ("web", "ignore-term; run forever")]);
+    spec.group.tasks.get_mut("proxy").expect("task exists").lifecycle = Lifecycle::Prestart { sidecar: true };
+    let timeout = spec.group.tasks["web"].stop_timeout;
+    fixture.run(1, spec).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    let started_at = Instant::now();
+    let halt = fixture.agent.as_ref().expect("agent is running").halt();
+    let observe = async {
+        tokio::time::sleep(timeout / 2).await;
+        let phase = |status: &AllocStatus, name| task(status, name).phase.clone();
+        let status = fixture.until(1, "here", |_| true).await;
+        (phase(&status, "web"), phase(&status, "proxy"))
+    };
+    let (halted, phases) = tokio::join!(halt, observe);
+    halted.expect("agent is running");
+    assert_eq!(phases, (TaskPhase::Stopping, TaskPhase::Running));
+    assert!(started_at.elapsed() >= timeout, "the task gets its full stop_timeout");
+}

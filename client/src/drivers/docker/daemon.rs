@@ -1,0 +1,256 @@
+//! Connection to the Docker daemon and tracking of its availability.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bollard::errors::Error;
+use bollard::{API_DEFAULT_VERSION, Docker};
+use executor::clock;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::lock;
+
+/// How often the Docker daemon is pinged. A node without it should stop receiving containers quickly.
+pub const DOCKER_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Timeout of a simple Docker API request. A daemon that is starting 100 containers takes a second or two.
+pub const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a start waits for an unavailable Docker daemon, so that a Docker upgrade does not exhaust restart
+/// attempts.
+pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Availability of the Docker daemon.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Status {
+    Up {
+        /// The daemon's version.
+        version: String,
+    },
+    Unavailable {
+        /// The error of the last connection attempt.
+        message: String,
+    },
+}
+
+/// The Docker daemon did not respond.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Docker is unavailable: {message}")]
+pub struct Unavailable {
+    pub(super) message: String,
+}
+
+/// A connection to one Docker daemon.
+#[derive(Debug)]
+pub struct Daemon {
+    socket: PathBuf,
+    /// A client with a negotiated API version. `None` if the last request found the daemon unavailable.
+    client: Mutex<Option<Docker>>,
+    status: watch::Sender<Status>,
+    outage: Mutex<Outage>,
+}
+
+/// The daemon's most recent outage. Times are in Unix milliseconds.
+#[derive(Debug, Clone, Copy, Default)]
+struct Outage {
+    since_ms: u64,
+    until_ms: u64,
+    /// Whether containers survive a daemon restart (`live-restore`). If so, Docker knows their real exit
+    /// codes.
+    live_restore: bool,
+}
+
+impl Daemon {
+    /// Creates a handle without connecting.
+    pub fn new(socket: &Path) -> Daemon {
+        let initial = Status::Unavailable { message: "not connected yet".into() };
+        Daemon {
+            socket: socket.to_owned(),
+            client: Mutex::new(None),
+            status: watch::Sender::new(initial),
+            outage: Mutex::default(),
+        }
+    }
+
+    /// Subscribes to the daemon's availability.
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Returns a client, reconnecting if the daemon was unavailable.
+    ///
+    /// # Errors
+    /// If the daemon does not respond within [`DOCKER_TIMEOUT`].
+    pub async fn client(&self) -> Result<Docker, Unavailable> {
+        let cached = lock(&self.client).clone();
+        match cached {
+            Some(client) => Ok(client),
+            None => self.connect().await,
+        }
+    }
+
+    /// Returns a client, waiting for the daemon if necessary. A Docker upgrade takes a few seconds, and
+    /// containers should restart afterward.
+    ///
+    /// # Errors
+    /// If the daemon stays unavailable for [`DOCKER_RESTART_TIMEOUT`].
+    pub(super) async fn await_client(&self) -> Result<Docker, Unavailable> {
+        let until = Instant::now() + DOCKER_RESTART_TIMEOUT;
+        loop {
+            match self.client().await {
+                Err(_) if Instant::now() < until => tokio::time::sleep(DOCKER_POLL_INTERVAL / 4).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns whether an exit at the given Unix time in milliseconds was caused by a daemon outage.
+    pub(super) fn outage_caused_exit(&self, ended_at_ms: u64) -> bool {
+        // Docker cleans up old containers at startup, before it serves requests, so those exits fall within
+        // the outage.
+        let outage = *lock(&self.outage);
+        !outage.live_restore
+            && (outage.since_ms..=outage.until_ms).contains(&ended_at_ms)
+            && outage.since_ms > 0
+    }
+
+    /// Connects and negotiates the API version. Old daemons do not support new versions, and new daemons
+    /// reject old ones.
+    async fn connect(&self) -> Result<Docker, Unavailable> {
+        let handshake = async {
+            // Upper limit for any single request. It does not apply to streams.
+            let seconds = DOCKER_TIMEOUT.as_secs() * 24;
+            let client =
+                Docker::connect_with_unix(&self.socket.display().to_string(), seconds, API_DEFAULT_VERSION)?;
+            let client = client.negotiate_version().await?;
+            let info = client.info().await?;
+            Ok::<_, Error>((client, info))
+        };
+        match timeout(DOCKER_TIMEOUT, handshake).await {
+            Ok(Ok((client, info))) => {
+                let mut outage = lock(&self.outage);
+                *outage = Outage {
+                    until_ms: clock::wall_ms(),
+                    live_restore: info.live_restore_enabled == Some(true),
+                    ..*outage
+                };
+                drop(outage);
+                *lock(&self.client) = Some(client.clone());
+                self.set_status(Status::Up { version: info.server_version.unwrap_or_default() });
+                Ok(client)
+            }
+            Ok(Err(error)) => Err(self.mark_unavailable(&self.describe(&error))),
+            Err(_) => Err(self.mark_unavailable(&format!("timed out after {DOCKER_TIMEOUT:?}"))),
+        }
+    }
+
+    /// Marks the daemon as unavailable and returns the corresponding error.
+    pub(super) fn mark_unavailable(&self, message: &str) -> Unavailable {
+        if lock(&self.client).take().is_some() {
+            let mut outage = lock(&self.outage);
+            *outage = Outage { since_ms: clock::wall_ms(), until_ms: u64::MAX, ..*outage };
+        }
+        self.set_status(Status::Unavailable { message: message.to_owned() });
+        Unavailable { message: message.to_owned() }
+    }
+
+    /// Returns the daemon's error response as `Ok`. A transport error marks the daemon as unavailable and is
+    /// returned as `Err`.
+    pub fn classify(&self, error: Error) -> Result<ApiError, Unavailable> {
+        match error {
+            Error::DockerResponseServerError { status_code, message } => {
+                Ok(ApiError { status: status_code, message })
+            }
+            Error::DockerStreamError { error } => Ok(ApiError { status: 500, message: error }),
+            // The daemon responded, but not as expected.
+            error @ (Error::JsonDataError { .. } | Error::DockerContainerWaitError { .. }) => {
+                Ok(ApiError { status: 500, message: error.to_string() })
+            }
+            error => Err(self.mark_unavailable(&self.describe(&error))),
+        }
+    }
+
+    /// Pings the daemon periodically and updates its status, until the future is dropped.
+    pub(super) async fn monitor(&self) {
+        loop {
+            let cached = lock(&self.client).clone();
+            match cached {
+                Some(client) => match timeout(DOCKER_TIMEOUT, client.ping()).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(error)) => drop(self.mark_unavailable(&self.describe(&error))),
+                    Err(_) => drop(self.mark_unavailable(&format!("timed out after {DOCKER_TIMEOUT:?}"))),
+                },
+                None => drop(self.connect().await),
+            }
+            tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
+        }
+    }
+
+    fn set_status(&self, status: Status) {
+        self.status.send_if_modified(|current| {
+            let changed = std::mem::discriminant(current) != std::mem::discriminant(&status);
+            match &status {
+                Status::Up { version } if changed => tracing::info!(version, "Docker is available"),
+                Status::Unavailable { message } if changed => {
+                    tracing::warn!(error = message, "Docker is unavailable")
+                }
+                _ => {}
+            }
+            let differs = *current != status;
+            *current = status;
+            differs
+        });
+    }
+
+    /// Describes a connection error by its root cause, or with an installation hint if the socket is missing.
+    fn describe(&self, error: &Error) -> String {
+        let socket = self.socket.display();
+        if !self.socket.exists() {
+            return format!("{socket} not found; install Docker, for example Debian's docker.io package");
+        }
+        let mut cause: &dyn std::error::Error = error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        format!("{socket}: {cause}")
+    }
+}
+
+/// An error response from the Docker API.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct ApiError {
+    /// HTTP status code.
+    pub(super) status: u16,
+    pub(super) message: String,
+}
+
+impl ApiError {
+    pub(super) const fn is_not_found(&self) -> bool {
+        self.status == 404
+    }
+
+    pub(super) fn is_image_missing(&self) -> bool {
+        self.is_not_found() && self.message.contains("No such image")
+    }
+
+    /// Returns whether the object already exists or is in a conflicting state.
+    pub(super) const fn is_conflict(&self) -> bool {
+        self.status == 409
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn missing_socket_error_has_install_hint() {
+        let daemon = Daemon::new(Path::new("/nonexistent/docker.sock"));
+        let error = daemon.client().await.expect_err("the socket does not exist");
+        assert!(error.to_string().contains("/nonexistent/docker.sock not found; install Docker"), "{error}");
+        assert_eq!(*daemon.status().borrow(), Status::Unavailable { message: error.message });
+    }
+}

@@ -1,0 +1,93 @@
+//! Directory layout of an allocation under `DATA_DIR/allocs/<id>`.
+//!
+//! `tasks/<task>` is a task's working directory, `shared` is visible to all tasks, `logs` holds their output,
+//! and `files` holds files that are mounted into containers.
+
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use crate::drivers::UserIds;
+
+/// The directories of one task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskDirs {
+    /// The task's private working directory.
+    pub task: PathBuf,
+    /// Shared by all tasks of the allocation. It is world-writable like `/tmp`, because they may run as
+    /// different users.
+    pub shared: PathBuf,
+    /// Output of all tasks. It belongs to the driver, not the tasks.
+    pub logs: PathBuf,
+    /// Staging directory for files that are mounted into a container at absolute paths.
+    pub files: PathBuf,
+}
+
+impl TaskDirs {
+    /// Returns the paths for `task` below the allocation directory `alloc`.
+    #[must_use]
+    pub fn new(alloc: &Path, task: &str) -> Self {
+        Self {
+            task: alloc.join("tasks").join(task),
+            shared: alloc.join("shared"),
+            logs: alloc.join("logs"),
+            files: alloc.join("files").join(task),
+        }
+    }
+
+    /// Creates the directories for a container. The task directory is world-writable, because the image
+    /// decides which users exist. On the host, the permissions of the parent directories protect it.
+    ///
+    /// # Errors
+    /// Returns the directory that could not be created.
+    pub fn create_for_container(&self) -> Result<(), (PathBuf, io::Error)> {
+        self.create(None)?;
+        let world_writable = std::fs::Permissions::from_mode(0o1777);
+        let result = std::fs::set_permissions(&self.task, world_writable)
+            .and_then(|()| std::fs::create_dir_all(&self.files));
+        result.map_err(|error| (self.task.clone(), error))
+    }
+
+    /// Creates missing directories, and makes `user` the owner of the task directory. Idempotent.
+    ///
+    /// # Errors
+    /// Returns the directory that could not be created.
+    pub fn create(&self, user: Option<&UserIds>) -> Result<(), (PathBuf, io::Error)> {
+        let with_path =
+            |path: &Path, result: io::Result<()>| result.map_err(|error| (path.to_owned(), error));
+        for path in [&self.task, &self.shared, &self.logs] {
+            with_path(path, std::fs::create_dir_all(path))?;
+        }
+        for (path, mode) in [(&self.task, 0o700), (&self.shared, 0o1777), (&self.logs, 0o700)] {
+            with_path(path, std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)))?;
+        }
+        if let Some(user) = user {
+            with_path(&self.task, chown(&self.task, Some(user.uid), Some(user.gid)))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn creating_directories_is_idempotent() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let dirs = TaskDirs::new(dir.path(), "logs");
+        dirs.create(None).expect("first create succeeds");
+        std::fs::write(dirs.task.join("data"), "kept").expect("write file");
+        dirs.create(None).expect("second create succeeds");
+        assert_eq!(std::fs::read_to_string(dirs.task.join("data")).expect("read file"), "kept");
+    }
+
+    #[test]
+    fn error_names_directory_that_cannot_be_created() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        std::fs::write(dir.path().join("tasks"), "a file in the way").expect("write file");
+        let dirs = TaskDirs::new(dir.path(), "web");
+        let (path, _) = dirs.create(None).expect_err("a file blocks the directory");
+        assert_eq!(path, dirs.task);
+    }
+}

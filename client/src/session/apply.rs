@@ -1,0 +1,80 @@
+//! Applies assignments in order. It runs separately from the receive loop, so that slow disk writes do not
+//! delay acknowledgments.
+
+use std::time::Duration;
+
+use client_core::assignments::AssignmentUpdate;
+use proto::ids::Revision;
+use proto::time::BootTime;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::uplink::{Closed, Uplink};
+use crate::runner::allocs::manager::{ApplyOutcome, Handle};
+
+/// How often the full assignment set is requested until the session has received one.
+const COMPLETE_RETRY: Duration = Duration::from_secs(5);
+
+/// A server message that must be applied in order.
+pub(super) enum Update {
+    /// A complete or incremental set of assignments.
+    Assignments(AssignmentUpdate),
+    /// The servers confirmed the heartbeat that was sent at this time. All earlier assignments precede this
+    /// message, so the confirmation cannot start an allocation that was already replaced.
+    Confirmed(BootTime),
+}
+
+/// Applies updates until the session ends.
+pub(super) async fn run(manager: Handle, uplink: Uplink, mut messages: mpsc::Receiver<Update>) {
+    let mut base: Option<Revision> = None;
+    // The server sends a complete set after registration without being asked.
+    let mut request_at = Instant::now() + COMPLETE_RETRY;
+    loop {
+        let outcome = tokio::select! {
+            message = messages.recv() => match message {
+                // Fences are only renewed while the server's assignments are being applied.
+                Some(Update::Confirmed(_)) if base.is_none() => Ok(()),
+                Some(Update::Confirmed(sent)) => manager.confirm_heartbeat(sent).await.map_err(|_| Closed),
+                Some(Update::Assignments(assignments)) => apply_set(&manager, &uplink, assignments, &mut base, &mut request_at).await,
+                None => return,
+            },
+            () = tokio::time::sleep_until(request_at), if base.is_none() => {
+                request_at = Instant::now() + COMPLETE_RETRY;
+                uplink.request_full_sync().await
+            }
+        };
+        if outcome.is_err() {
+            return;
+        }
+    }
+}
+
+async fn apply_set(
+    manager: &Handle,
+    uplink: &Uplink,
+    assignments: AssignmentUpdate,
+    base: &mut Option<Revision>,
+    request_at: &mut Instant,
+) -> Result<(), Closed> {
+    let is_complete = assignments.base.is_none();
+    let had_base = base.is_some();
+    match manager.apply(assignments, *base).await.map_err(|_| Closed)? {
+        ApplyOutcome::Applied(revision) => *base = Some(revision),
+        ApplyOutcome::Duplicate => {}
+        ApplyOutcome::Ignored => tracing::warn!("ignoring assignments from another cluster"),
+        ApplyOutcome::NeedFullSync => {
+            *base = None;
+            if is_complete {
+                // Requesting it again immediately would return the same outdated set.
+                tracing::warn!(
+                    "the servers' state is older than what this agent has seen; ignoring assignments until they catch up"
+                );
+                *request_at = Instant::now() + COMPLETE_RETRY;
+            } else if had_base {
+                *request_at = Instant::now() + COMPLETE_RETRY;
+                uplink.request_full_sync().await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! Handles small server requests, such as signals and usage queries, on the session stream.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _};
+use proto::error::{Error, Kind};
+use proto::ids::AllocId;
+use proto::model::{Auth, ServiceOverlay};
+use proto::view::ImagePull;
+use proto::wire::v1::{self, AgentRequest, AgentResponse, agent_message, agent_request, agent_response};
+use tokio::time::{Instant, timeout_at};
+
+use super::task_ops::{TaskOps, error_to_wire, not_running};
+use super::uplink::Uplink;
+use crate::discovery::lookup::LookupError;
+use crate::runner::tasks::additions;
+use crate::runner::tasks::perform::attempt_id;
+
+/// Timeout for resolving image tags to digests. A job submission waits for this, and continues without the
+/// digests.
+pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum number of concurrent digest lookups.
+const MAX_DIGEST_LOOKUPS: usize = 8;
+
+/// Handles one request in the background. A request with a known request ID gets the cached response and is
+/// not executed again.
+pub(super) fn serve(ops: &Arc<TaskOps>, uplink: &Uplink, request: AgentRequest) {
+    let number = request.number;
+    let (ops, uplink) = (ops.clone(), uplink.clone());
+    let tracker = ops.tasks.tracker.clone();
+    // This task outlives the session, so the request completes and its response is cached for a retry.
+    tracker.spawn(async move {
+        let kind = match ops.requests.clone().try_acquire_owned() {
+            Ok(_permit) => {
+                ops.response_cell(&request.request_id).get_or_init(|| handle(&ops, request)).await.clone()
+            }
+            Err(_) => agent_response::Kind::Error(error_to_wire(
+                Error::new(Kind::Unavailable, "too many concurrent requests to this node").hint("try again"),
+            )),
+        };
+        // The session may have ended.
+        let _ = uplink.send(agent_message::Kind::Response(AgentResponse { number, kind: Some(kind) })).await;
+    });
+}
+
+async fn handle(ops: &TaskOps, request: AgentRequest) -> agent_response::Kind {
+    let id = AllocId(request.alloc_id);
+    let done =
+        match request.kind {
+            Some(agent_request::Kind::Signal(request)) => signal(ops, id, request).await,
+            Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
+            Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
+            Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
+            None => Err(Error::new(Kind::Refused, "this agent does not support the request")
+                .hint("upgrade the agent")),
+        };
+    done.unwrap_or_else(|error| agent_response::Kind::Error(error_to_wire(error)))
+}
+
+async fn signal(ops: &TaskOps, id: AllocId, request: v1::SendSignal) -> Result<agent_response::Kind, Error> {
+    let attempt = ops.attempt(id, &request.task).await?;
+    let number = i32::try_from(request.signal).ok().filter(|number| (1..=64).contains(number));
+    let number = number
+        .ok_or_else(|| Error::new(Kind::Invalid, format!("signal {} does not exist", request.signal)))?;
+    match ops.driver().signal(attempt, number).await {
+        Ok(Ok(())) => Ok(agent_response::Kind::SignalSent(v1::SignalSent {})),
+        Ok(Err(rejection)) if rejection.kind == "unknown" => Err(not_running(&request.task, id)),
+        Ok(Err(rejection)) => Err(Error::new(Kind::Refused, rejection.message)),
+        Err(error) => Err(Error::new(Kind::Unavailable, error.to_string())
+            .hint("the signal may have been sent; the agent reconnects to its executor automatically")),
+    }
+}
+
+async fn set_service(
+    ops: &TaskOps,
+    id: AllocId,
+    request: v1::SetService,
+) -> Result<agent_response::Kind, Error> {
+    let v1::SetService { task, service, tags, meta } = request;
+    ops.attempt(id, &task).await?;
+    if !ops.tasks.lookup.has_consul() {
+        return Err(Error::new(Kind::Refused, LookupError::NoConsul.to_string()));
+    }
+    additions::replace(&ops.tasks, id, &task, service, ServiceOverlay { tags, meta }).await?;
+    Ok(agent_response::Kind::Done(v1::Done {}))
+}
+
+/// Resolves image tags to digests. All lookups share one [`DIGEST_TIMEOUT`].
+async fn digests(ops: &TaskOps, images: Vec<v1::read_digests::Image>) -> agent_response::Kind {
+    let until = Instant::now() + DIGEST_TIMEOUT;
+    let lookups = images.into_iter().map(|image| async move {
+        let auth = image.auth.map(|v1::Auth { username, password }| Auth { username, password });
+        let result = timeout_at(until, ops.driver().digest(image.name.clone(), auth)).await;
+        (image.name, result.unwrap_or_else(|_| Err("the registry did not respond".to_owned())))
+    });
+    let mut results = stream::iter(lookups).buffer_unordered(MAX_DIGEST_LOOKUPS);
+    let mut found = v1::Digests::default();
+    while let Some((image, result)) = results.next().await {
+        match result {
+            Ok(digest) => found.resolved.insert(image, digest),
+            Err(message) => found.failed.insert(image, message),
+        };
+    }
+    agent_response::Kind::Digests(found)
+}
+
+/// Returns the resource usage of running tasks and the image pull progress of the others. Tasks that cannot
+/// be measured are omitted.
+async fn usage(ops: &TaskOps, id: AllocId) -> Result<agent_response::Kind, Error> {
+    let view = ops.view(id).await?;
+    let mut tasks = std::collections::BTreeMap::new();
+    for (task, attempt) in view.running {
+        if let Ok(Ok(usage)) = ops.driver().stats(attempt_id(id, &task, attempt)).await {
+            let usage = v1::TaskUsage {
+                memory_bytes: usage.memory_bytes,
+                memory_peak_bytes: usage.memory_peak_bytes,
+                cpu_us: usage.cpu_us,
+                processes: usage.processes,
+            };
+            tasks.insert(task, usage);
+        }
+    }
+    let pulls = ops.driver().pulls(id).into_iter().map(|(task, pull)| {
+        let ImagePull { layers_done, layers, bytes_done, bytes } = pull;
+        (task, v1::ImagePull { layers_done, layers, bytes_done, bytes })
+    });
+    Ok(agent_response::Kind::Usage(v1::Usage { tasks, pulls: pulls.collect() }))
+}

@@ -1,0 +1,142 @@
+//! Server operations on running tasks: signals, usage and exec commands.
+//!
+//! This state outlives sessions, so a request that is retried through another server is deduplicated, and
+//! commands survive a leader change.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use proto::error::{Error, Kind};
+use proto::ids::AllocId;
+use proto::wire::v1::{AgentError, agent_response};
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::drivers::{AttemptId, Driver};
+use crate::runner::allocs::manager::Handle;
+use crate::runner::allocs::view::View;
+use crate::runner::tasks::perform::{Context, attempt_id};
+
+/// Maximum number of concurrent exec commands. Each one uses a connection, a thread and a process.
+const MAX_EXECS: usize = 16;
+
+/// Maximum number of server requests handled concurrently.
+const MAX_REQUESTS: usize = 64;
+
+/// Number of responses cached by request id. Retries arrive within seconds.
+const RESPONSE_CACHE_SIZE: usize = 256;
+
+/// Gives server requests access to the node's running tasks.
+pub struct TaskOps {
+    pub(super) tasks: Arc<Context>,
+    pub(super) manager: Handle,
+    /// Limits concurrent exec commands.
+    pub(super) execs: Arc<Semaphore>,
+    /// Limits concurrent requests.
+    pub(super) requests: Arc<Semaphore>,
+    responses: Mutex<ResponseCache>,
+}
+
+/// A response that is complete or still being computed.
+pub(super) type ResponseCell = Arc<OnceCell<agent_response::Kind>>;
+
+/// Recent responses by request ID, oldest first.
+#[derive(Default)]
+struct ResponseCache(VecDeque<(Bytes, ResponseCell)>);
+
+impl ResponseCache {
+    /// Returns the cache cell of a request. A request without an ID gets a new, uncached cell.
+    fn cell(&mut self, request: &Bytes) -> ResponseCell {
+        if request.is_empty() {
+            return ResponseCell::default();
+        }
+        if let Some((_, cached)) = self.0.iter().find(|(id, _)| id == request) {
+            return cached.clone();
+        }
+        if self.0.len() >= RESPONSE_CACHE_SIZE {
+            self.0.pop_front();
+        }
+        let cell = ResponseCell::default();
+        self.0.push_back((request.clone(), cell.clone()));
+        cell
+    }
+}
+
+impl TaskOps {
+    #[must_use]
+    pub fn new(tasks: Arc<Context>, manager: Handle) -> Self {
+        let (execs, requests) = (Arc::new(Semaphore::new(MAX_EXECS)), Arc::new(Semaphore::new(MAX_REQUESTS)));
+        Self { tasks, manager, execs, requests, responses: Mutex::default() }
+    }
+
+    pub(super) fn driver(&self) -> &dyn Driver {
+        self.tasks.driver.as_ref()
+    }
+
+    pub(super) fn response_cell(&self, request: &Bytes) -> ResponseCell {
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner).cell(request)
+    }
+
+    /// Returns the latest snapshot of an allocation.
+    pub(super) async fn view(&self, id: AllocId) -> Result<View, Error> {
+        let stopping = |_| Error::new(Kind::Unavailable, "the agent is shutting down").hint("try again");
+        let view = self.manager.watch(id).await.map_err(stopping)?;
+        let missing = || Error::new(Kind::NotFound, format!("allocation {id} not found on this node"));
+        view.map(|view| view.borrow().clone()).ok_or_else(missing)
+    }
+
+    /// Returns the running attempt of a task.
+    pub(super) async fn attempt(&self, id: AllocId, task: &str) -> Result<AttemptId, Error> {
+        let view = self.view(id).await?;
+        if !view.spec.group.tasks.contains_key(task) {
+            return Err(Error::new(Kind::NotFound, format!("allocation {id} has no task `{task}`")));
+        }
+        let attempt = view.running.get(task).ok_or_else(|| not_running(task, id))?;
+        Ok(attempt_id(id, task, *attempt))
+    }
+}
+
+/// Returns the error for a task that is not currently running on this node.
+pub(super) fn not_running(task: &str, id: AllocId) -> Error {
+    let error = Error::new(Kind::Refused, format!("task `{task}` of allocation {id} is not running"));
+    error.hint(format!("run `minijob status {id}` for details"))
+}
+
+/// Converts an error to its wire format.
+pub(super) fn error_to_wire(error: Error) -> AgentError {
+    AgentError { kind: error.kind.as_str().to_owned(), message: error.message, hint: error.hint }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: usize) -> Bytes {
+        Bytes::from(number.to_string())
+    }
+
+    #[test]
+    fn same_request_id_shares_one_cell() {
+        let mut responses = ResponseCache::default();
+        let first = responses.cell(&id(1));
+        assert!(Arc::ptr_eq(&first, &responses.cell(&id(1))));
+        assert!(!Arc::ptr_eq(&first, &responses.cell(&id(2))));
+        assert!(
+            !Arc::ptr_eq(&responses.cell(&Bytes::new()), &responses.cell(&Bytes::new())),
+            "requests without an ID are not cached"
+        );
+    }
+
+    #[test]
+    fn cache_is_bounded_and_evicts_oldest() {
+        let mut responses = ResponseCache::default();
+        let first = responses.cell(&id(0));
+        for number in 1..RESPONSE_CACHE_SIZE {
+            responses.cell(&id(number));
+        }
+        assert!(Arc::ptr_eq(&first, &responses.cell(&id(0))));
+        responses.cell(&id(RESPONSE_CACHE_SIZE));
+        assert_eq!(responses.0.len(), RESPONSE_CACHE_SIZE);
+        assert!(!Arc::ptr_eq(&first, &responses.cell(&id(0))), "the oldest entry was evicted");
+    }
+}

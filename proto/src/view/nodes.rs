@@ -1,0 +1,135 @@
+//! Nodes and servers.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{AllocView, List, NodeView, Version};
+use crate::ids::{NodeId, Revision, ServerId};
+use crate::model::{Event, MonitoredResource};
+use crate::time::Timestamp;
+
+/// The detailed status of a node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeStatus {
+    #[serde(flatten)]
+    pub node: NodeView,
+    /// Non-terminal allocations, sorted by name.
+    pub running: Vec<AllocView>,
+    /// Slots that are waiting for this node because their data is on it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<SlotView>,
+    /// Monitored external services and node conditions. Those that are down come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub monitored: Vec<MonitoredResource>,
+    /// The node's most recent events, oldest first.
+    pub events: Vec<Event>,
+    /// The state revision that this document reflects.
+    pub revision: Revision,
+}
+
+/// The monitored resources of all nodes.
+pub type MonitoredList = List<MonitoredView>;
+
+/// A monitored resource and its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MonitoredView {
+    pub node: NodeId,
+    pub node_name: String,
+    #[serde(flatten)]
+    pub monitored: MonitoredResource,
+}
+
+/// A slot of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SlotView {
+    /// The job's namespace.
+    pub namespace: String,
+    /// `job.group.index`.
+    pub name: String,
+}
+
+/// All volume bindings, sorted by job and slot.
+pub type VolumeList = List<VolumeView>;
+
+/// The binding of a slot to the node that holds its local data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeView {
+    /// The job's namespace.
+    pub namespace: String,
+    /// `job.group.index`.
+    pub name: String,
+    pub node: NodeId,
+    pub node_name: String,
+    /// The volume names and host paths that hold the data. Empty if the current job version uses none.
+    pub volumes: Vec<String>,
+    /// `used`, `pending` if the slot is waiting for the node, or `released` if nothing currently uses the
+    /// data.
+    pub state: String,
+}
+
+/// A Prometheus target group, in the format of HTTP service discovery (`http_sd`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ScrapeGroup {
+    /// `host:port`.
+    pub targets: Vec<String>,
+    /// Labels that start with `__meta_` are only available for relabeling.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The status of a node drain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DrainView {
+    /// `draining`, or `drained` once no allocations remain.
+    pub state: String,
+    /// The user who started the drain.
+    pub by: String,
+    /// The user's comment.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    pub started_at: Timestamp,
+    /// When the remaining allocations are stopped. Absent if there is no deadline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Timestamp>,
+    /// Whether the deadline has passed.
+    #[serde(default)]
+    pub overdue: bool,
+    /// Number of allocations still on the node.
+    pub remaining: u32,
+    /// When the drain finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_at: Option<Timestamp>,
+}
+
+/// All servers of the cluster.
+pub type ServerList = List<ServerView>;
+
+/// One server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServerView {
+    pub id: ServerId,
+    pub name: String,
+    /// The server's advertised address.
+    pub address: String,
+    /// Whether the server is the leader.
+    pub leader: bool,
+    /// Whether the server is a Raft voter. Otherwise it is a learner.
+    pub voter: bool,
+    /// Whether the server responded while this request was handled.
+    pub reachable: bool,
+    /// Number of log entries by which the server is behind the leader or the queried server. Absent if it did
+    /// not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// The server's program and protocol versions, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// Free bytes on the file system of the data directory, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_disk: Option<u64>,
+    /// When the server's certificate expires. It is normally renewed long before. Absent if unknown or if the
+    /// server has no certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_expires_at: Option<Timestamp>,
+}

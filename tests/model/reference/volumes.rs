@@ -1,0 +1,23 @@
+//! Volume bindings: a slot with node-local data starts only on that node.
+
+use proto::ids::NodeId;
+use proto::model::{Group, VolumeSource};
+use server_core::state::JobRecord;
+
+/// Returns whether a group keeps data on its nodes, in an unshared Docker volume or an unshared writable
+/// mount.
+pub fn has_local_data(spec: &Group) -> bool {
+    let mounts: Vec<_> = spec.tasks.values().flat_map(|task| &task.mounts).collect();
+    let mut volumes = spec.volumes.iter().filter(|(_, volume)| !volume.shared);
+    let has_data = volumes.any(|(name, volume)| match volume.source {
+        VolumeSource::Docker(_) => true,
+        _ => !volume.read_only && mounts.iter().any(|mount| mount.volume == *name && !mount.read_only),
+    });
+    has_data && !spec.kind.is_per_node()
+}
+
+/// Returns the node that a slot is bound to.
+pub fn node_of(record: &JobRecord, group: &str, index: u32) -> Option<NodeId> {
+    let allocs = record.volume_bindings.iter().find(|(name, slot, _)| *name == group && *slot == index);
+    allocs.map(|(_, _, node)| node).filter(|_| has_local_data(&record.current().job.groups[group]))
+}

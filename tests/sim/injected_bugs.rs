@@ -1,0 +1,133 @@
+//! Bugs that the simulation can inject around the production code, to prove that an invariant detects each of
+//! them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::assignments::{Action, Decision, LocalAlloc, Position};
+use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
+use proto::ids::{AllocId, RequestId};
+use server_core::fence::Fences;
+use server_core::state::{Applied, Command, Kind, State};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Bug {
+    /// The unmodified production code.
+    #[default]
+    None,
+    /// The state machine records three times the capacity that a node reports.
+    OverCommit,
+    /// The leader acknowledges a write before the commit, so the write is lost if the leader is deposed.
+    EarlyAcknowledgement,
+    /// A restarted server resets its ID counter.
+    ReusedIds,
+    /// An agent stops the allocations that are missing from a complete set.
+    AbsenceIsAStop,
+    /// An agent restarts a stopped task.
+    RestartOfStopped,
+    /// A retried write is applied again.
+    NoDeduplication,
+    /// A restarted server applies the last command of its snapshot again.
+    ReplayedTwice,
+    /// A deposed leader keeps its agent sessions.
+    SessionsOutliveEpoch,
+    /// An agent accepts assignments from any leader epoch.
+    AcceptsAnyEpoch,
+    /// A leader acknowledges fence heartbeats without confirming its leadership.
+    UnconfirmedFenceAck,
+    /// A leader replaces lost allocations before their fences have expired.
+    IgnoresFences,
+}
+
+impl Bug {
+    /// Applies a command.
+    pub fn apply(self, state: &mut State, command: &Command) -> Applied {
+        let mut taken = command.clone();
+        if self == Self::NoDeduplication {
+            taken.request = RequestId(0);
+        }
+        let applied = state.apply(taken);
+        if self == Self::OverCommit
+            && let Kind::RegisterNode { identity, .. } = &command.kind
+            && let Some(mut node) = state.nodes.get_mut(&identity.id)
+        {
+            std::sync::Arc::make_mut(&mut node.identity).capacity =
+                identity.capacity.plus(identity.capacity).plus(identity.capacity);
+        }
+        applied
+    }
+
+    /// Runs after a server has restored its state, with or without a snapshot.
+    pub fn after_restore(self, state: &mut State) {
+        if self == Self::ReusedIds {
+            state.next_id = 1;
+        }
+    }
+
+    /// Returns whether the bug changes the state of a restarted server, so that replicas cannot be compared.
+    pub fn shows_in_rebuilt_state(self) -> bool {
+        self == Self::ReusedIds
+    }
+
+    /// Returns the index of the first command to replay after a snapshot of `from` commands.
+    pub fn first_replayed(self, from: usize) -> usize {
+        if self == Self::ReplayedTwice { from.saturating_sub(1) } else { from }
+    }
+
+    /// Returns whether deposed leaders keep their sessions.
+    pub fn sessions_outlive_epoch(self) -> bool {
+        self == Self::SessionsOutliveEpoch
+    }
+
+    /// Returns the position that an agent treats as its newest when it evaluates a set.
+    pub fn newest(self, newest: Position, remote: Position) -> Position {
+        if self != Self::AcceptsAnyEpoch || remote.is_not_older_than(newest) {
+            return newest;
+        }
+        remote
+    }
+
+    /// Returns whether leaders acknowledge fence heartbeats without a quorum.
+    pub fn skips_fence_confirmation(self) -> bool {
+        self == Self::UnconfirmedFenceAck
+    }
+
+    /// Returns the fence state that the leader uses to replace lost allocations.
+    pub fn fences(self, known: Fences) -> Fences {
+        if self == Self::IgnoresFences { Fences::default() } else { known }
+    }
+
+    /// Whether leaders acknowledge before the commit.
+    pub fn acknowledges_before_commit(self) -> bool {
+        self == Self::EarlyAcknowledgement
+    }
+
+    /// Runs after an agent has evaluated a complete set.
+    pub fn absent_are_stopped(
+        self,
+        decision: &mut Decision,
+        held: &BTreeMap<AllocId, LocalAlloc>,
+        named: &BTreeSet<AllocId>,
+    ) {
+        if self != Self::AbsenceIsAStop {
+            return;
+        }
+        if *decision == Decision::Resync {
+            *decision = Decision::Apply(Vec::new());
+        }
+        if let Decision::Apply(actions) = decision {
+            let absent = held.iter().filter(|(id, entry)| !entry.has_ended && !named.contains(id));
+            actions.extend(absent.map(|(id, _)| Action::Stop(*id)));
+        }
+    }
+
+    /// Runs after each step of a task state machine.
+    pub fn after_step(self, state: TaskState, effects: Vec<Effect>) -> (TaskState, Vec<Effect>) {
+        let stopped = state.phase == Phase::Ended(Outcome::Stopped) && effects.contains(&Effect::Save);
+        if self != Self::RestartOfStopped || !stopped {
+            return (state, effects);
+        }
+        let attempt = state.attempt + 1;
+        let state = TaskState { phase: Phase::Starting, attempt, ..state };
+        (state, vec![Effect::Save, Effect::Start(attempt), Effect::Report])
+    }
+}

@@ -1,0 +1,70 @@
+//! Runs the invariant checks after every command. Each invariant has its own module.
+
+use server_core::state::{Applied, Command, State};
+
+use crate::capacity::Capacity;
+use crate::durability::Acknowledged;
+use crate::explicit_stop::ExplicitStop;
+use crate::fence_exclusion::Tokens;
+use crate::group_count::Count;
+use crate::health_and_alerts::HealthAndAlerts;
+use crate::leader_epochs::LeaderEpochs;
+use crate::monotonicity::Monotonicity;
+use crate::sim::Violation;
+use crate::uniqueness::Uniqueness;
+
+/// The state of all invariant checkers.
+#[derive(Default)]
+pub struct Invariants {
+    pub capacity: Capacity,
+    pub count: Count,
+    pub monotonicity: Monotonicity,
+    pub explicit_stop: ExplicitStop,
+    pub acknowledged: Acknowledged,
+    pub uniqueness: Uniqueness,
+    pub tokens: Tokens,
+    pub epochs: LeaderEpochs,
+    pub health_and_alerts: HealthAndAlerts,
+}
+
+/// An applied command, with the states before and after it.
+pub struct Step<'a> {
+    pub before: &'a State,
+    pub command: &'a Command,
+    pub applied: &'a Applied,
+    pub after: &'a State,
+}
+
+impl Invariants {
+    /// Checks the invariants for one applied command.
+    pub fn check(
+        &mut self,
+        before: &State,
+        command: &Command,
+        applied: &Applied,
+        after: &State,
+    ) -> Result<(), Violation> {
+        let step = Step { before, command, applied, after };
+        self.capacity.step(&step)?;
+        self.count.step(&step)?;
+        self.monotonicity.step(&step)?;
+        self.acknowledged.step(&step)?;
+        self.uniqueness.step(&step)?;
+        self.epochs.step(&step)?;
+        self.health_and_alerts.step(&step)?;
+        let found = after.check();
+        match found.first() {
+            None => Ok(()),
+            Some(first) => Err(Violation { invariant: "state_check", message: first.to_string() }),
+        }
+    }
+}
+
+/// Returns a violation of `invariant` unless `holds` is true.
+pub fn ensure(
+    invariant: &'static str,
+    holds: bool,
+    message: impl FnOnce() -> String,
+) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation { invariant, message: message() }) }
+}

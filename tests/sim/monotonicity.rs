@@ -1,0 +1,99 @@
+//! Invariant: every field has one writer, and observed state only moves forward.
+
+use std::sync::Arc;
+
+use proto::model::Desired;
+use server_core::state::{Alloc, DrainStep, Kind};
+
+use crate::invariants::{Step, ensure};
+use crate::sim::Violation;
+
+const INVARIANT: &str = "monotonicity";
+
+/// Compares the states before and after a command.
+#[derive(Default)]
+pub struct Monotonicity;
+
+impl Monotonicity {
+    pub fn step(&self, step: &Step<'_>) -> Result<(), Violation> {
+        ensure(INVARIANT, step.after.revision.0 == step.before.revision.0 + 1, || {
+            "a command must advance the revision by one".into()
+        })?;
+        ensure(INVARIANT, step.after.now >= step.before.now, || "state time went back".into())?;
+        ensure(INVARIANT, step.after.next_id >= step.before.next_id, || "next_id went back".into())?;
+        for (id, after) in step.after.allocs.iter() {
+            if let Some(before) = step.before.allocs.get(id) {
+                check_immutable_fields(before, after)?;
+                check_observed(&step.command.kind, before, after)?;
+                check_desired(&step.command.kind, before, after)?;
+            }
+        }
+        for (id, after) in step.after.nodes.iter() {
+            if let Some(before) = step.before.nodes.get(id) {
+                let registers = matches!(step.command.kind, Kind::RegisterNode { .. });
+                let same = before.generation == after.generation;
+                ensure(INVARIANT, same || registers, || format!("the generation of {} changed", id.0))?;
+                ensure(INVARIANT, after.generation >= before.generation, || "a generation went back".into())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation> {
+    let same = before.job == after.job
+        && before.group == after.group
+        && before.index == after.index
+        && before.node == after.node
+        && before.spec_version == after.spec_version
+        && before.resources == after.resources
+        && before.ports == after.ports
+        && before.created == after.created
+        && before.previous == after.previous;
+    ensure(INVARIANT, same, || format!("an immutable field of alloc {} changed", before.id.0))?;
+    ensure(INVARIANT, after.version >= before.version, || format!("the version of {} went back", before.id.0))
+}
+
+/// Checks the observed state, which only the owning agent writes through status reports and registration.
+fn check_observed(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Violation> {
+    let id = before.id.0;
+    let changed = before.state != after.state
+        || before.reported != after.reported
+        || !(Arc::ptr_eq(&before.tasks, &after.tasks) || before.tasks == after.tasks);
+    let by_agent = match kind {
+        Kind::AllocStatus { node, .. } => *node == after.node,
+        Kind::RegisterNode { identity, .. } => identity.id == after.node,
+        _ => false,
+    };
+    ensure(INVARIANT, !changed || by_agent, || format!("{kind:?} changed the observed state of {id}"))?;
+    let forward = before.state == after.state || before.state.can_transition_to(after.state);
+    ensure(INVARIANT, forward, || format!("{id} went from {:?} to {:?}", before.state, after.state))?;
+    ensure(INVARIANT, after.reported >= before.reported, || {
+        format!("an outdated report for {id} was applied")
+    })?;
+    let is_frozen = !before.state.is_terminal() || (!changed && before.ended_at == after.ended_at);
+    ensure(INVARIANT, is_frozen, || format!("{id} changed after it became terminal"))
+}
+
+/// Checks the desired state, which only plans, node registration, allocation restarts and drains may change.
+fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Violation> {
+    let id = before.id.0;
+    let by_server = match kind {
+        Kind::ApplyPlan(_) | Kind::RegisterNode { .. } => true,
+        Kind::RestartAlloc { alloc } => *alloc == before.id,
+        Kind::DrainNode { node, step: DrainStep::Advance } => *node == before.node,
+        _ => false,
+    };
+    let changed = before.desired != after.desired;
+    ensure(INVARIANT, !changed || by_server, || format!("{kind:?} changed the desired state of {id}"))?;
+    ensure(INVARIANT, !changed || before.desired == Desired::Run, || {
+        format!("the stop request for {id} was changed")
+    })?;
+    let healthier = after.healthy && !before.healthy;
+    ensure(INVARIANT, !healthier || matches!(kind, Kind::PutHealth { .. }), || {
+        format!("{kind:?} made {id} healthy")
+    })?;
+    let lost = after.lost && !before.lost;
+    let by_absence = matches!(kind, Kind::NodeLiveness(_) | Kind::RegisterNode { .. });
+    ensure(INVARIANT, !lost || by_absence, || format!("{kind:?} marked {id} as lost"))
+}
