@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=api");
-    let ours = ["agent", "control", "enrol", "job", "peer", "raft", "reach", "status", "store"]
+    let ours = ["agent", "control", "enrollment", "exec", "job", "peer", "raft", "status", "store"]
         .map(|name| format!("minijob/v1/{name}.proto"));
     let files = ours.into_iter().chain(["grpc/health/v1/health.proto".to_owned()]);
     let descriptors = protox::compile(files, ["api"])?;

@@ -87,14 +87,28 @@ pub fn did_you_mean(word: &str) -> String {
     format!("did you mean `{word}`?")
 }
 
+/// Returns the display name of a group: `shop.api`, or just `web` if the group is named after its job, as it
+/// is in a job file without `groups`.
+#[must_use]
+pub fn group_name(job: &str, group: &str) -> String {
+    if job == group { job.to_owned() } else { format!("{job}.{group}") }
+}
+
+/// Returns the name of an allocation: its [`group_name`] and its index, such as `web.0` or `shop.api.0`.
+/// A replacement has the same name as the allocation that it replaces.
+#[must_use]
+pub fn alloc_name(job: &str, group: &str, index: u32) -> String {
+    format!("{}.{index}", group_name(job, group))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn names_are_dns_labels() {
-        for good in ["a", "0", "a-b", "a--b", &"a".repeat(63)] {
-            assert!(is_name(good), "{good}");
+        for valid in ["a", "0", "a-b", "a--b", &"a".repeat(63)] {
+            assert!(is_name(valid), "{valid}");
         }
         for bad in ["", "-", "a-", "-a", "A", "a_b", "a.b", "é", &"a".repeat(64)] {
             assert!(!is_name(bad), "{bad}");
@@ -103,8 +117,8 @@ mod tests {
 
     #[test]
     fn host_names_allow_dots_and_capitals() {
-        for good in ["vm7", "VM-7", "vm7.example.com", &"a".repeat(63)] {
-            assert!(is_host_name(good), "{good}");
+        for valid in ["vm7", "VM-7", "vm7.example.com", &"a".repeat(63)] {
+            assert!(is_host_name(valid), "{valid}");
         }
         for bad in ["", "a b", ".a", "a.", "a/b", "a_b", "é", &"a".repeat(64)] {
             assert!(!is_host_name(bad), "{bad}");

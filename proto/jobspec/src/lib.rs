@@ -1,6 +1,7 @@
 //! Parsers for the files that users write: job files, the alert file, and the small languages embedded in them.
 //!
-//! Nothing in this crate reads a file, a clock or the environment. Callers supply referenced files through [`yaml::Files`].
+//! Nothing in this crate reads a file, a clock or the environment. Callers supply referenced files through
+//! [`yaml::FileSource`].
 #![forbid(unsafe_code)]
 
 pub mod alertfile;

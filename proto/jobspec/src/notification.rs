@@ -25,7 +25,7 @@ pub const VARIABLES: [(&str, &str); 21] = [
     ("subject", "`job default/web`, `node n2`"),
     ("namespace", "the job's namespace"),
     ("job", "the job"),
-    ("alloc", "`job.group.index`"),
+    ("alloc", "the allocation's name, such as `web.0`"),
     ("task", "the task"),
     ("node", "the node"),
     ("reason", "the cause as one word: `exit`, `oom`"),

@@ -122,7 +122,7 @@ pub struct Alert {
     pub namespace: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// The most recently failed allocation, as `job.group.index`.
+    /// The most recently failed allocation, such as `web.0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alloc: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -129,7 +129,7 @@ pub enum ExitReason {
     /// The task was fenced because its node could not reach the servers in time.
     Lease,
     /// The Docker daemon or executor that ran the task went away, so the exit status is unknown.
-    DockerUnavailable,
+    Unknown,
     /// The task's container was removed outside of minijob.
     Removed,
 }
@@ -153,7 +153,7 @@ impl ExitReason {
             Self::StartFailed { .. } => "start_failed",
             Self::CheckFailed { .. } => "check_failed",
             Self::Lease => "lease",
-            Self::DockerUnavailable => "docker_unavailable",
+            Self::Unknown => "unknown",
             Self::Removed => "removed",
         }
     }
@@ -170,7 +170,7 @@ impl fmt::Display for ExitReason {
             Self::StartFailed { message, .. } => write!(f, "could not start: {message}"),
             Self::CheckFailed { message } => write!(f, "restarted, because a check failed: {message}"),
             Self::Lease => f.write_str("fenced: its node could not reach the servers in time"),
-            Self::DockerUnavailable => f.write_str("exited with unknown status while unsupervised"),
+            Self::Unknown => f.write_str("exited with unknown status while unsupervised"),
             Self::Removed => f.write_str("its container was removed outside of minijob"),
         }
     }

@@ -1,6 +1,6 @@
 //! The JSON documents shared by `--json` output, the HTTP API and the gRPC control API.
 //!
-//! Conventions (docs/api.md): keys are snake_case, IDs are strings, and times are RFC 3339 in UTC with
+//! Conventions (docs/reference/api.md): keys are snake_case, IDs are strings, and times are RFC 3339 in UTC with
 //! milliseconds. Durations and sizes are integers with the unit in the key. Enum values are lower case. Lists
 //! have the form `{items, next, revision}`. Within v1, fields are only ever added.
 
@@ -79,6 +79,9 @@ pub struct JobSummary {
     pub down_since: Option<Timestamp>,
     /// One-line explanation of the job's health. May be empty.
     pub message: String,
+    /// When the step at the end of `message`, such as a restart, is due. Absent if none is scheduled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_at: Option<Timestamp>,
     /// The directory that the job was submitted from with `run DIR`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
@@ -160,7 +163,7 @@ impl Waiting {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AllocView {
     pub id: AllocId,
-    /// `job.group.index`.
+    /// The allocation's name, such as `web.0` or `shop.api.0`.
     pub name: String,
     pub namespace: String,
     pub job: String,
@@ -201,6 +204,9 @@ pub struct AllocView {
     /// Describes what happens next for a failed allocation. Empty if it has not failed or has been replaced.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub next: String,
+    /// When the step in `next` is due. Absent if none is scheduled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_at: Option<Timestamp>,
     /// Sorted by name.
     pub tasks: Vec<TaskView>,
 }

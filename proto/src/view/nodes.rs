@@ -46,7 +46,7 @@ pub struct MonitoredView {
 pub struct SlotView {
     /// The job's namespace.
     pub namespace: String,
-    /// `job.group.index`.
+    /// The allocation's name, such as `web.0` or `shop.api.0`.
     pub name: String,
 }
 
@@ -58,7 +58,7 @@ pub type VolumeList = List<VolumeView>;
 pub struct VolumeView {
     /// The job's namespace.
     pub namespace: String,
-    /// `job.group.index`.
+    /// The allocation's name, such as `web.0` or `shop.api.0`.
     pub name: String,
     pub node: NodeId,
     pub node_name: String,

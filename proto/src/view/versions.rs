@@ -110,7 +110,7 @@ pub struct GroupPlan {
 /// The node ranking for one allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Choice {
-    /// `job.group.index`.
+    /// The allocation's name, such as `web.0` or `shop.api.0`.
     pub name: String,
     /// Number of nodes that could run the allocation.
     pub feasible: u32,

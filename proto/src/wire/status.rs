@@ -164,7 +164,7 @@ pub fn reason_to_wire(reason: &ExitReason) -> v1::ExitReason {
         }
         ExitReason::CheckFailed { message } => Kind::CheckFailed(CheckFailed { message: message.clone() }),
         ExitReason::Lease => Kind::Lease(Empty {}),
-        ExitReason::DockerUnavailable => Kind::DockerUnavailable(Empty {}),
+        ExitReason::Unknown => Kind::Unknown(Empty {}),
         ExitReason::Removed => Kind::Removed(Empty {}),
     };
     v1::ExitReason { kind: Some(kind) }
@@ -191,7 +191,7 @@ pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage
             ExitReason::CheckFailed { message: truncated(failed.message, MAX_MESSAGE_BYTES) }
         }
         Kind::Lease(_) => ExitReason::Lease,
-        Kind::DockerUnavailable(_) => ExitReason::DockerUnavailable,
+        Kind::Unknown(_) => ExitReason::Unknown,
         Kind::Removed(_) => ExitReason::Removed,
     })
 }

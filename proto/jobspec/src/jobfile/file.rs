@@ -20,7 +20,7 @@ pub(super) fn read(file: &str, text: &str, inputs: &Inputs<'_>) -> ParsedFile {
         let source = Source::new(file, "");
         let message = format!("the file is too large: {} bytes (limit {})", text.len(), JOB_FILE_BYTES);
         let errors = Diagnostics(vec![source.diagnostic(Mark::START, message, String::new())]);
-        return ParsedFile { jobs: Err(errors), variables: BTreeSet::new() };
+        return ParsedFile { jobs: Err(errors), variables: BTreeSet::new(), warnings: BTreeSet::new() };
     }
     let source = Source::new(file, text);
     let mut reader = Reader::new(&source, inputs);
@@ -30,11 +30,12 @@ pub(super) fn read(file: &str, text: &str, inputs: &Inputs<'_>) -> ParsedFile {
         jobs(&mut reader, &source)
     };
     let variables = std::mem::take(&mut reader.declared);
+    let warnings = std::mem::take(&mut reader.warnings);
     let jobs = match reader.finish() {
         Some(errors) => Err(errors),
         None => Ok(jobs),
     };
-    ParsedFile { jobs, variables }
+    ParsedFile { jobs, variables, warnings }
 }
 
 /// Parses a variable file: one mapping of names to scalars.

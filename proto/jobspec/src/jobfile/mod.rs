@@ -49,6 +49,8 @@ pub struct ParsedFile {
     pub jobs: Result<Vec<Job>, Diagnostics>,
     /// The variables that the jobs declare. Set even if the file has errors.
     pub variables: BTreeSet<String>,
+    /// Valid values that are probably unintended, as line number and message.
+    pub warnings: BTreeSet<(u32, String)>,
 }
 
 /// Parses a job file of at most [`crate::yaml::JOB_FILE_BYTES`]. `file` is the name shown in errors.

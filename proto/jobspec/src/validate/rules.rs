@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn task_path_cannot_escape_task_directory() {
-        for good in ["a", "local/nginx.conf", "a/..b/c.", ".env", "é"] {
-            assert_eq!(in_task_dir(good), Ok(()), "{good}");
+        for valid in ["a", "local/nginx.conf", "a/..b/c.", ".env", "é"] {
+            assert_eq!(in_task_dir(valid), Ok(()), "{valid}");
         }
         for bad in ["", "/", "/etc/passwd", "..", "a/../../b", "a/..", "./a", "a//b", "a/", "a\0b", "a\nb"] {
             assert!(in_task_dir(bad).is_err(), "{bad:?}");
@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn node_path_must_be_absolute_and_normalized() {
-        for good in ["/a", "/var/lib/x/", "/a b"] {
-            assert_eq!(absolute(good), Ok(()), "{good}");
+        for valid in ["/a", "/var/lib/x/", "/a b"] {
+            assert_eq!(absolute(valid), Ok(()), "{valid}");
         }
         for bad in ["", "/", "//", "a", "./a", "/a/../b", "/a//b", "/a\0"] {
             assert!(absolute(bad).is_err(), "{bad:?}");
@@ -182,8 +182,8 @@ mod tests {
 
     #[test]
     fn users_may_have_a_group() {
-        for good in ["root", "1000", "www-data:adm", "0:0"] {
-            assert!(is_user(good), "{good}");
+        for valid in ["root", "1000", "www-data:adm", "0:0"] {
+            assert!(is_user(valid), "{valid}");
         }
         for bad in ["", ":", "a:", ":b", "a:b:c", "a b", "${x}"] {
             assert!(!is_user(bad), "{bad}");

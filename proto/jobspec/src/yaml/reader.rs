@@ -26,6 +26,8 @@ pub struct Reader<'r> {
     pub inputs: &'r Inputs<'r>,
     /// The variables that the file's jobs declare.
     pub declared: BTreeSet<String>,
+    /// Valid values that are probably unintended, as line number and message.
+    pub warnings: BTreeSet<(u32, String)>,
     /// Total size of the strings produced by variable substitution, in bytes.
     pub substituted_bytes: usize,
     /// Total size of the files read for the current job, in bytes.
@@ -46,6 +48,7 @@ impl<'r> Reader<'r> {
             source,
             inputs,
             declared: BTreeSet::new(),
+            warnings: BTreeSet::new(),
             substituted_bytes: 0,
             file_bytes: 0,
             skipped: BTreeSet::new(),
@@ -209,9 +212,19 @@ impl<'r> Reader<'r> {
         Some(bytes)
     }
 
-    /// Decodes an amount of CPU in millicores.
+    /// Decodes an amount of CPU in millicores. Warns about a large number of cores, because Nomad's `cpu` is
+    /// in MHz and `cpu: 100` is common there.
     pub fn cpu(&mut self, node: &Node, key: &str) -> Option<u32> {
-        self.quantity(node, key, "an amount of CPU such as `500m` or `0.5`", units::parse_cpu)
+        const SUSPICIOUS_CORES: u32 = 32;
+        let millis =
+            self.quantity(node, key, "an amount of CPU such as `500m` or `0.5`", units::parse_cpu)?;
+        let cores = millis / 1000;
+        let is_bare = matches!(&node.value, Value::Text { text, .. } if *text == cores.to_string());
+        if is_bare && cores > SUSPICIOUS_CORES {
+            let warning = format!("`{key}: {cores}` means {cores} cores; for millicores, write `{cores}m`");
+            self.warnings.insert((node.at.line, warning));
+        }
+        Some(millis)
     }
 
     fn quantity<T>(

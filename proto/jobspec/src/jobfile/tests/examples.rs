@@ -73,7 +73,7 @@ fn snippets(manual: &str) -> Vec<&str> {
 
 #[test]
 fn manual_snippets_parse() {
-    let manual = read(&repository().join("docs/job-file.md"));
+    let manual = read(&repository().join("docs/reference/job-file.md"));
     let snippets = snippets(&manual);
     assert!(snippets.len() >= 8, "only {} snippets", snippets.len());
     for snippet in snippets {
@@ -83,10 +83,10 @@ fn manual_snippets_parse() {
 
 #[test]
 fn the_manual_names_every_key() {
-    let manual = read(&repository().join("docs/job-file.md"));
+    let manual = read(&repository().join("docs/reference/job-file.md"));
     for key in keys::Level::ALL.iter().flat_map(|level| level.keys()) {
         let named = manual.contains(&format!("`{}`", key.name)) || key.name == "static";
-        assert!(named, "`{}` is not in docs/job-file.md", key.name);
+        assert!(named, "`{}` is not in docs/reference/job-file.md", key.name);
     }
 }
 
@@ -141,8 +141,8 @@ fn schema_accepts_examples_and_their_full_form() {
             assert_valid(&validator, &name, &explain(&job));
         }
     }
-    for snippet in snippets(&read(&repository().join("docs/job-file.md"))) {
-        assert_valid(&validator, "docs/job-file.md", snippet);
+    for snippet in snippets(&read(&repository().join("docs/reference/job-file.md"))) {
+        assert_valid(&validator, "docs/reference/job-file.md", snippet);
     }
 }
 
