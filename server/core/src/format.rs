@@ -1,31 +1,14 @@
 //! Formats durations, names and causes for messages.
 
 use std::borrow::Cow;
-use std::time::Duration;
 
 use proto::ids::NodeId;
 
+pub use crate::duration::approx_duration;
 use crate::state::{DecidingScore, State};
 
 /// The maximum length of a cause in a list, so that it fits in one or two terminal lines.
 const LINE_CHARS: usize = 240;
-
-/// Formats a duration with about two significant figures: `25ms`, `0.3s`, `2.3s`, `42s`, `1m 5s`, `2h 5m`,
-/// `3d 4h`.
-#[must_use]
-pub fn approx_duration(duration: Duration) -> String {
-    let millis = duration.as_millis();
-    let (tenths, seconds) = ((millis + 50) / 100, (millis + 500) / 1000);
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
-    match seconds {
-        _ if millis < 100 => format!("{millis}ms"),
-        _ if tenths < 100 && tenths % 10 > 0 => format!("{}.{}s", tenths / 10, tenths % 10),
-        0..60 => format!("{seconds}s"),
-        60..3600 => format!("{minutes}m {}s", seconds % 60),
-        3600..86_400 => format!("{hours}h {}m", minutes % 60),
-        _ => format!("{}d {}h", hours / 24, hours % 24),
-    }
-}
 
 /// Converts a string to a single line. Control characters become spaces, and long strings are truncated with
 /// an ellipsis.
@@ -64,15 +47,6 @@ pub fn node_name(state: &State, id: NodeId) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_rounded_to_two_figures() {
-        let shown: Vec<String> = [0, 25, 250, 1_960, 2345, 3_990, 41_600, 65_000, 7_500_000, 273_600_000]
-            .map(Duration::from_millis)
-            .map(approx_duration)
-            .into();
-        assert_eq!(shown, ["0ms", "25ms", "0.3s", "2s", "2.3s", "4s", "42s", "1m 5s", "2h 5m", "3d 4h"]);
-    }
 
     #[test]
     fn one_line_replaces_control_characters_and_truncates() {

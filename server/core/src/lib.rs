@@ -8,6 +8,7 @@
 pub mod alerts;
 pub mod blocks;
 pub mod controllers;
+mod duration;
 pub mod fence;
 pub mod format;
 pub mod health;

@@ -107,7 +107,7 @@ async fn unlisted_path(uri: Uri) -> Response {
             .hint("check that the client and the server have the same version")
     } else {
         Error::new(Kind::NotFound, format!("path `{path}` not found"))
-            .hint("docs/api.md and /v1/openapi.json list the paths")
+            .hint("docs/reference/api.md and /v1/openapi.json list the paths")
     };
     access::error_response(access::is_grpc(&uri), error)
 }

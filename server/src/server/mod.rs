@@ -90,7 +90,7 @@ pub enum StartError {
         "a cluster of several servers needs the same key file on every server; create one with `minijob operator key FILE` and pass it with --key-file"
     )]
     NoKey,
-    /// The bootstrap intent cannot be read.
+    /// The file that records which cluster this server agreed to create or join cannot be read.
     #[error("cannot determine which cluster this server belongs to")]
     Membership(#[source] membership::IntentError),
     /// The certificates in the data directory are unusable, or a new one cannot be created.
@@ -146,16 +146,11 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     };
     let cluster = Cluster::start(log, identity.member).await.map_err(StartError::Raft)?;
     bootstrap_single_server_ca(certificates.as_ref(), waits_for_peers).map_err(StartError::Certificates)?;
-    let membership = membership::Config {
-        data_dir,
-        own,
-        join,
-        expect,
-        dial: dialers.by_key,
-        certificates: certificates.clone(),
-        cluster: cluster_id,
+    let peers = {
+        let (dial, certificates, cluster) = (dialers.by_key, certificates.clone(), cluster_id);
+        membership::Config { data_dir, own, join, expect, dial, certificates, cluster }
     };
-    let membership = Membership::new(membership, cluster.clone()).map_err(StartError::Membership)?;
+    let membership = Membership::new(peers, cluster.clone()).map_err(StartError::Membership)?;
     let leases = LeaseTable::default();
     let hub = Hub::new(cluster.clone(), leases.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -164,16 +159,11 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let secret_store = SecretStore::new(certificates.clone(), &identity.token);
     let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
-    let leader_context = LeaderContext {
-        cluster: cluster.clone(),
-        leases,
-        pending_restarts,
-        monitored,
-        overrides,
-        snapshots,
-        alerts,
+    let leader = {
+        let cluster = cluster.clone();
+        LeaderContext { cluster, leases, pending_restarts, monitored, overrides, snapshots, alerts }
     };
-    tasks.spawn(leader::run(leader_context, cluster.leadership(), stop.clone()));
+    tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());
     let services = services(&hub, &membership, certificates.as_ref(), &cluster);
     let context = api::Context {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    ALERT_TAIL_BYTES, Alert, AlertKind, Event, EventKind, Health, JobAlerts, Liveness, MonitoredKind,
-    MonitoredState, Severity,
+    ALERT_TAIL_BYTES, Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, JobAlerts, Liveness,
+    MonitoredKind, MonitoredState, Severity,
 };
+use proto::names::alloc_name;
 use proto::time::Timestamp;
 
 use crate::format::{approx_duration, node_name, one_line};
@@ -112,14 +113,19 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     };
     let caused_by = causing_node_loss(state, record, kind, since, now);
     let key = &record.key;
-    let summary = shorten_summary(record, &strip_timestamps(&health.summary));
+    // The summary of a failing job starts with the name of an allocation, which includes the job's name.
+    let summary = match health.health {
+        Health::Waiting => format!("{key}: {}", health.summary),
+        _ if key.namespace == DEFAULT_NAMESPACE => health.summary,
+        _ => format!("{}/{}", key.namespace, health.summary),
+    };
     let mut alert = new_alert(kind, subject_of_job(key), since, summary);
     (alert.namespace, alert.job) = (Some(key.namespace.clone()), Some(key.name.clone()));
     alert.next = format!("minijob why {key}");
     if let Some(event) = last {
         let subject = &event.subject;
         alert.alloc = match (&subject.group, subject.index) {
-            (Some(group), Some(index)) => Some(format!("{}.{group}.{index}", key.name)),
+            (Some(group), Some(index)) => Some(alloc_name(&key.name, group, index)),
             _ => None,
         };
         alert.task.clone_from(&subject.task);
@@ -342,47 +348,6 @@ fn truncate_tail(tail: &str) -> &str {
     if from == 0 { cut } else { cut.split_once('\n').map_or(cut, |(_, rest)| rest) }
 }
 
-/// Removes redundant group and task names from a summary. For example, `web.web.0 on n2: task web: ...`
-/// becomes `web on n2: ...`.
-fn shorten_summary(record: &JobRecord, text: &str) -> String {
-    let (key, job) = (&record.key, &record.current().job);
-    let mut text = text.to_owned();
-    if let Some(group) = job.groups.get(&key.name).filter(|_| job.groups.len() == 1) {
-        if group.count == 1 && !group.kind.is_per_node() {
-            text = text.replace(&format!("{0}.{0}.0 ", key.name), &format!("{} ", key.name));
-        }
-        if group.tasks.len() == 1 {
-            text = text
-                .replace(&format!(": task {}: ", key.name), ": ")
-                .replace(&format!(": task {} ", key.name), ": it ");
-        }
-    }
-    let is_named = text.strip_prefix(key.name.as_str()).is_some_and(|rest| rest.starts_with([' ', '.', ':']));
-    match (is_named, key.namespace == proto::model::DEFAULT_NAMESPACE) {
-        (true, true) => text,
-        (true, false) => format!("{}/{text}", key.namespace),
-        (false, _) => format!(
-            "{}: {text}",
-            if key.namespace == proto::model::DEFAULT_NAMESPACE { key.name.clone() } else { key.to_string() }
-        ),
-    }
-}
-
-/// Removes every ` at <timestamp>` from a summary, because the time may have passed when the notification is
-/// read.
-fn strip_timestamps(text: &str) -> String {
-    let mut parts = text.split(" at ");
-    let mut stripped = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let time = part.split_at_checked("2026-11-21T09:30:00.000Z".len());
-        match time.filter(|(time, _)| time.parse::<Timestamp>().is_ok()) {
-            Some((_, rest)) => stripped += rest,
-            None => stripped += &format!(" at {part}"),
-        }
-    }
-    stripped
-}
-
 #[cfg(test)]
 mod tests {
     use proto::model::MonitoredResource;
@@ -390,12 +355,6 @@ mod tests {
     use super::*;
     use crate::state::Kind;
     use crate::testing::World;
-
-    #[test]
-    fn strip_timestamps_keeps_other_text() {
-        let text = "exit code 1; try 2 of 4 at 2026-11-21T09:30:00.000Z; it listens at home";
-        assert_eq!(strip_timestamps(text), "exit code 1; try 2 of 4; it listens at home");
-    }
 
     #[test]
     fn truncated_tail_starts_at_a_line_boundary() {

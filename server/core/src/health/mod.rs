@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::model::{ExitReason, HealthInterval, TaskExit, TaskPhase, TaskStatus};
+use proto::names::alloc_name;
 use proto::time::Timestamp;
 use proto::view::Health;
 
@@ -37,6 +38,15 @@ pub struct JobHealth {
     pub message: String,
     /// The cause without advice, for job lists.
     pub summary: String,
+    /// When the step at the end of `message` and `summary` is due, if it is scheduled. The texts contain no
+    /// times, so they can be stored and sent in notifications.
+    pub next_at: Option<Timestamp>,
+}
+
+impl JobHealth {
+    fn without_problem(health: Health, message: String) -> Self {
+        Self { health, down_since: None, summary: message.clone(), message, next_at: None }
+    }
 }
 
 /// One problem of a job.
@@ -48,6 +58,14 @@ struct Cause {
     next: String,
     /// The next step without advice.
     next_summary: String,
+    next_at: Option<Timestamp>,
+}
+
+impl Cause {
+    /// Creates a cause without a next step.
+    fn new(health: Health, since: Option<Timestamp>, text: String) -> Self {
+        Self { health, since, text, next: String::new(), next_summary: String::new(), next_at: None }
+    }
 }
 
 /// Returns a job's health, which is the worst health of its groups. The counts must come from the same state;
@@ -70,7 +88,7 @@ pub fn job_health(
     if record.stopped {
         let remaining = record.filled.values().map(imbl::OrdMap::len).sum::<usize>();
         let message = if remaining == 0 { String::new() } else { format!("{remaining} still stopping") };
-        return JobHealth { health: Health::Stopped, down_since: None, summary: message.clone(), message };
+        return JobHealth::without_problem(Health::Stopped, message);
     }
     let mut causes = failures(state, record, now.max(state.now));
     causes.extend(waits(state, record));
@@ -79,7 +97,7 @@ pub fn job_health(
         let complete =
             record.current().job.is_batch() && counts_by_group.values().all(GroupCounts::is_complete);
         let health = if complete { Health::Complete } else { Health::Healthy };
-        return JobHealth { health, down_since: None, message: String::new(), summary: String::new() };
+        return JobHealth::without_problem(health, String::new());
     };
     let down_since = causes.iter().filter_map(|cause| cause.since).min();
     causes.retain(|cause| cause.health == worst);
@@ -89,6 +107,7 @@ pub fn job_health(
         down_since,
         message,
         summary: format_causes(&causes, |cause| &cause.next_summary),
+        next_at: next_step_at(&causes),
     }
 }
 
@@ -99,6 +118,21 @@ pub fn health_interval(state: &State, record: &JobRecord, now: Timestamp) -> Hea
     let since = current.down_since.filter(|_| current.health.is_down()).unwrap_or(now).min(now);
     let message = current.summary.chars().take(HEALTH_MESSAGE_CHARS).collect();
     HealthInterval { health: current.health, since, message, times: 1, breaks_ms: 0 }
+}
+
+/// Returns the time of the step that ends the output of [`format_causes`].
+fn next_step_at(causes: &[Cause]) -> Option<Timestamp> {
+    let last = causes.last()?;
+    if causes.iter().all(|cause| cause.next == last.next) {
+        return causes.iter().filter_map(|cause| cause.next_at).min();
+    }
+    last.next_at.filter(|_| causes.len() <= CAUSES_SHOWN)
+}
+
+/// Returns `: task NAME`, or nothing if the task is the allocation's only one and is named after the job.
+fn task_label(alloc: &Alloc, task: &TaskStatus) -> String {
+    let is_implied = alloc.tasks.len() == 1 && task.name == alloc.job.name;
+    if is_implied { String::new() } else { format!(": task {}", task.name) }
 }
 
 fn format_causes(causes: &[Cause], next_of: impl Fn(&Cause) -> &str) -> String {
@@ -147,9 +181,8 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
 fn unhealthy(state: &State, alloc: &Alloc) -> Option<Cause> {
     let (task, check) = failing_check(alloc).filter(|(_, check)| check.is_failing())?;
     let (name, node) = (alloc.name(), node_name(state, alloc.node));
-    let text = format!("{name} on {node}: task {} is unhealthy: {}", task.name, check.message);
-    let next = String::new();
-    Some(Cause { health: Health::Failing, since: Some(check.since), text, next_summary: next.clone(), next })
+    let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
+    Some(Cause::new(Health::Failing, Some(check.since), text))
 }
 
 /// Returns the cause for an allocation whose containers are in an unknown state because the Docker daemon is
@@ -157,11 +190,10 @@ fn unhealthy(state: &State, alloc: &Alloc) -> Option<Cause> {
 fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Cause> {
     let group = record.version(alloc.version)?.job.groups.get(&*alloc.group)?;
     let node = state.nodes.get(&alloc.node).filter(|_| group.has_containers() && !alloc.lost)?;
-    let reason = node.identity.attributes.get("docker.away")?;
+    let error = node.identity.attributes.get("docker.error")?;
     let (name, node) = (alloc.name(), &node.identity.name);
-    let text = format!("{name} on {node}: the Docker daemon is not responding: {reason}");
-    let (next, next_summary) = (String::new(), String::new());
-    Some(Cause { health: Health::Failing, since: None, text, next, next_summary })
+    let text = format!("{name} on {node}: the Docker daemon is not responding: {error}");
+    Some(Cause::new(Health::Failing, None, text))
 }
 
 fn failed_slot(
@@ -175,40 +207,54 @@ fn failed_slot(
     let last = state.allocs.get(slot.last);
     let tasks = last.into_iter().flat_map(|alloc| alloc.tasks.iter());
     // Report the earliest failure, because later ones may be its consequences.
-    let reason = tasks
+    let failure = tasks
         .filter_map(|task| Some((task, unexpected_exit(record, group, task)?)))
         .min_by_key(|(_, exit)| exit.at);
-    let failed_task = reason.map(|(task, _)| task);
-    let reason =
-        reason.map_or(String::new(), |(task, exit)| format!(": task {}: {}", task.name, exit.reason));
+    let detail = last.zip(failure).map_or(String::new(), |(alloc, (task, exit))| {
+        format!("{}: {}", task_label(alloc, task), exit.reason)
+    });
     let node = node_name(state, slot.node);
-    let task = failed_task.map(|task| task.name.as_str());
+    let task = failure.map(|(task, _)| task.name.as_str());
     let since = exit_series(record, group, index, task).map_or(slot.failed_at, |series| series.since);
-    let text = format!("{}.{group}.{index} failed on {node}{reason}", record.key.name);
-    let (next, next_summary) = next.map(|next| (next.with_time(), next.summary())).unwrap_or_default();
-    let (next, next_summary) = (format!("; {next}"), format!("; {next_summary}"));
-    Cause { health: Health::Failing, since: Some(since), text, next, next_summary }
+    let text = format!("{} failed on {node}{detail}", alloc_name(&record.key.name, group, index));
+    let cause = Cause::new(Health::Failing, Some(since), text);
+    let Some(next) = next else { return cause };
+    Cause {
+        next: format!("; {next}"),
+        next_summary: format!("; {}", next.summary()),
+        next_at: next.at,
+        ..cause
+    }
 }
 
 /// Returns the cause for an allocation whose task crashed and has not yet recovered.
 fn crash_loop(state: &State, record: &JobRecord, alloc: &Alloc, now: Timestamp) -> Option<Cause> {
     let (task, exit) = unrecovered_task(state, record, alloc, now)?;
     let of = task.max_attempts.map_or(String::new(), |max_attempts| format!(" of {max_attempts}"));
-    let next = match task.phase {
+    let attempt = format!("; attempt {}{of}", task.restart_attempt);
+    let (next, next_at) = match task.phase {
         // The exit belongs to the previous allocation.
-        _ if !alloc.tasks.iter().any(|own| std::ptr::eq(own, task)) => String::new(),
-        TaskPhase::Backoff(until) => format!("; attempt {}{of} at {until}", task.restart_attempt),
-        TaskPhase::Ended => String::new(),
-        _ => format!("; attempt {}{of}", task.restart_attempt),
+        _ if !alloc.tasks.iter().any(|own| std::ptr::eq(own, task)) => (String::new(), None),
+        TaskPhase::Backoff(until) => (attempt, Some(until)),
+        TaskPhase::Ended => (String::new(), None),
+        _ => (attempt, None),
     };
     let series = exit_series(record, &alloc.group, alloc.index, Some(&task.name));
     let how = match series.as_ref().and_then(|series| series.describe_count(now)) {
         Some(count) => format!(" is in a crash loop: {count}, last: {}", exit.reason),
         None => format!(": {}", exit.reason),
     };
-    let text = format!("{} on {}: task {}{how}", alloc.name(), node_name(state, alloc.node), task.name);
+    let text =
+        format!("{} on {}{}{how}", alloc.name(), node_name(state, alloc.node), task_label(alloc, task));
     let since = series.map_or(exit.at, |series| series.since);
-    Some(Cause { health: Health::Failing, since: Some(since), text, next_summary: next.clone(), next })
+    Some(Cause {
+        health: Health::Failing,
+        since: Some(since),
+        text,
+        next_summary: next.clone(),
+        next,
+        next_at,
+    })
 }
 
 /// Returns a task that has not recovered from a crash, with its last exit. The task may belong to the
@@ -267,13 +313,7 @@ fn waits<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = Ca
             0 => format!("{name} has no node to run on: {}", waits.message),
             count => format!("{} of {name} cannot be placed: {}", allocations(count), waits.message),
         };
-        Cause {
-            health: Health::Waiting,
-            since: Some(since),
-            text,
-            next: String::new(),
-            next_summary: String::new(),
-        }
+        Cause::new(Health::Waiting, Some(since), text)
     })
 }
 
@@ -309,14 +349,13 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
     }
     let since = of_group.iter().filter_map(|alloc| outage(state, record, alloc)).min();
     // A new task has no check output at first. Include the output once there is some.
-    let reason = of_group
+    let why = of_group
         .iter()
         .filter(|alloc| alloc.is_active() && is_current(record, alloc))
         .find_map(|alloc| failing_check(alloc));
-    let reason =
-        reason.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
-    let text = format!("{group}: {}{reason}", parts.join(", "));
-    Cause { health: Health::Pending, since, text, next: String::new(), next_summary: String::new() }
+    let why = why.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
+    let text = format!("{group}: {}{why}", parts.join(", "));
+    Cause::new(Health::Pending, since, text)
 }
 
 /// Returns when the outage of an allocation's slot began, if the slot was lost or failed and is not healthy

@@ -1,5 +1,8 @@
 //! Describes whether and when a failed slot is rescheduled. All commands share these texts.
 
+use std::fmt;
+
+use proto::names::alloc_name;
 use proto::time::Timestamp;
 use proto::view::Waiting;
 
@@ -12,36 +15,39 @@ use crate::state::{Alloc, FailedSlot, GroupState, JobRecord, State, Wait};
 /// The maximum number of nodes named in one message. The rest are only counted.
 const NODES_NAMED: usize = 3;
 
-/// The next step for a failed slot.
+/// The next step for a failed slot. It is displayed with its advice and without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextAttempt {
     /// When the slot is rescheduled, if known.
     pub at: Option<Timestamp>,
-    action: &'static str,
-    detail: String,
+    is_final: bool,
+    text: String,
 }
 
 impl NextAttempt {
+    fn never(advice: &str) -> Self {
+        Self { at: None, is_final: true, text: format!("will not be retried: {advice}") }
+    }
+
+    /// `text` must end so that the CLI can append `in 5s` if `at` is set.
+    fn rescheduling(at: Option<Timestamp>, text: String) -> Self {
+        Self { at, is_final: false, text }
+    }
+
     /// Returns whether the slot stays failed until an operator intervenes.
     pub fn is_final(&self) -> bool {
-        self.action == "will not be retried"
+        self.is_final
     }
 
-    /// Formats the step without its time.
-    pub fn without_time(&self) -> String {
-        format!("{}{}", self.action, self.detail)
+    /// Returns the step without advice, for lists.
+    pub fn summary(&self) -> &'static str {
+        if self.is_final { "will not be retried" } else { "rescheduling" }
     }
+}
 
-    /// Formats the step with its time but without advice, for lists.
-    pub fn summary(&self) -> String {
-        let at = self.at.map_or(String::new(), |at| format!(" at {at}"));
-        format!("{}{at}", self.action)
-    }
-
-    /// Formats the step with its time, if known, and its advice.
-    pub fn with_time(&self) -> String {
-        let at = self.at.map_or(String::new(), |at| format!(" at {at}"));
-        format!("{}{at}{}", self.action, self.detail)
+impl fmt::Display for NextAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 
@@ -73,35 +79,31 @@ impl<'s> RescheduleInfo<'s> {
     /// Returns the next step for a failed slot.
     pub fn next(&self, index: u32, slot: &FailedSlot) -> NextAttempt {
         let job = &self.record.key;
-        let (at, action, detail) = match (slot.due, &self.prediction) {
+        let fix_job =
+            format!("fix the cause, then run `minijob restart {job}` or submit a corrected job file");
+        let is_excluded = self.group_state.avoid.contains(&slot.node);
+        match (slot.due, &self.prediction) {
             (None, _) => {
-                let name = format!("{}.{}.{index}", job.name, self.name);
-                let how = format!(": fix the cause, then run `minijob restart {name}`");
-                (None, "will not be retried", how)
+                let name = alloc_name(&job.name, self.name, index);
+                NextAttempt::never(&format!("fix the cause, then run `minijob restart {name}`"))
             }
-            (Some(_), _) if self.is_system && self.group_state.avoid.contains(&slot.node) => {
-                let how = format!(
-                    ": {}; fix the cause, then run `minijob restart {job}` or submit a corrected job file",
-                    self.excluded_nodes()
-                );
-                (None, "will not be retried", how)
+            (Some(_), _) if self.is_system && is_excluded => {
+                NextAttempt::never(&format!("{}; {fix_job}", self.excluded_nodes()))
             }
-            (Some(_), Some(NextReschedule::AllNodesExcluded)) => {
-                let how = format!(
-                    ": {}, and there is no other node; fix the cause, then run `minijob restart {job}` or submit a corrected job file",
-                    self.excluded_nodes()
-                );
-                (None, "will not be retried", how)
-            }
-            (Some(_), Some(NextReschedule::Blocked(reason))) => {
-                (None, "rescheduling", format!(" as soon as a node is available: {reason}"))
-            }
-            (due, _) if self.group_state.avoid.contains(&slot.node) => {
-                (due, "rescheduling", format!(" on another node: {}", self.excluded_nodes()))
-            }
-            (due, _) => (due, "rescheduling", String::new()),
-        };
-        NextAttempt { at, action, detail }
+            (Some(_), Some(NextReschedule::AllNodesExcluded)) => NextAttempt::never(&format!(
+                "{}, and there is no other node; {fix_job}",
+                self.excluded_nodes()
+            )),
+            (Some(_), Some(NextReschedule::Blocked(reason))) => NextAttempt::rescheduling(
+                None,
+                format!("rescheduling as soon as a node is available: {reason}"),
+            ),
+            (due, _) if is_excluded => NextAttempt::rescheduling(
+                due,
+                format!("{}; rescheduling on another node", self.excluded_nodes()),
+            ),
+            (due, _) => NextAttempt::rescheduling(due, "rescheduling".to_owned()),
+        }
     }
 
     /// Returns the earliest time at which a failed slot is rescheduled, if a node can take it.
@@ -123,9 +125,9 @@ impl<'s> RescheduleInfo<'s> {
         let failed = self.group_state.failed.values().filter(|slot| slot.due.is_some()).count();
         match (&self.group_state.wait, &self.prediction) {
             (_, Some(NextReschedule::AllNodesExcluded)) => None,
-            (None, Some(NextReschedule::Blocked(reason))) => {
+            (None, Some(NextReschedule::Blocked(why))) => {
                 let count = u32::try_from(failed).unwrap_or(u32::MAX);
-                Some(Waiting { count, message: reason.clone(), advice: String::new() })
+                Some(Waiting { count, message: why.clone(), advice: String::new() })
             }
             (wait, _) => wait.as_ref().map(|wait| waiting(self.state, self.record, self.name, wait)),
         }
@@ -161,12 +163,12 @@ pub fn shortage(shortage: Shortage) -> Waiting {
     Waiting { count, message, advice }
 }
 
-/// Describes the next step after a failed allocation. Returns an empty string if it did not fail, was already
-/// replaced, or its job is stopped.
-pub fn after_failure(alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> String {
+/// Returns the next step after a failed allocation, or `None` if it did not fail, was already replaced, or
+/// its job is stopped.
+pub fn after_failure(alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> Option<NextAttempt> {
     let slot = reschedule.and_then(|reschedule| {
         let slot = reschedule.group_state.failed.get(&alloc.index).filter(|slot| slot.last == alloc.id)?;
         Some((reschedule, slot)).filter(|_| !reschedule.record.stopped)
     });
-    slot.map_or(String::new(), |(reschedule, slot)| reschedule.next(alloc.index, slot).with_time())
+    slot.map(|(reschedule, slot)| reschedule.next(alloc.index, slot))
 }

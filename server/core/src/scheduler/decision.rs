@@ -120,10 +120,8 @@ impl fmt::Display for PlacementInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "place {}.{}.{} on {}: best of {} feasible nodes; {} of the group already there; {}% cpu and {}% memory in use afterwards",
-            self.job,
-            self.group,
-            self.index,
+            "place {} on {}: best of {} feasible nodes; {} of the group already there; {}% cpu and {}% memory in use afterwards",
+            proto::names::alloc_name(&self.job.to_string(), &self.group, self.index),
             self.node,
             self.feasible,
             self.anti_affinity,

@@ -162,7 +162,6 @@ impl Progress {
 
     fn describe(&self, dependency: &Dependency) -> Unmet {
         let Self { desired, ready, exhausted, .. } = self;
-        let verb = if *desired == 1 || *ready == 1 { "is" } else { "are" };
         let failed = match exhausted {
             0 => String::new(),
             1 => ", 1 has failed permanently".to_owned(),
@@ -170,7 +169,7 @@ impl Progress {
         };
         Unmet {
             message: format!("waiting for {dependency} to be {}", dependency.condition.as_str()),
-            progress: format!("{ready} of {desired} {verb}{failed}"),
+            progress: format!("{ready} of {desired} ready{failed}"),
         }
     }
 }

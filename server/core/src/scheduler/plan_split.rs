@@ -3,11 +3,11 @@
 use crate::state::{Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait};
 
 // Upper bounds of the encoded size of each plan element, including its field names.
-const RUN_BYTES: usize = 207;
-const STOP_BYTES: usize = 48;
+const RUN_BYTES: usize = 224;
+const STOP_BYTES: usize = 56;
 const UPDATE_BYTES: usize = 40;
 /// The size of an item or a wait without its strings and runs.
-const HEAD_BYTES: usize = 80;
+const HEAD_BYTES: usize = 96;
 
 /// Splits a plan into parts that encode to at most `max_bytes` each. Stops come first, before any placement.
 ///

@@ -29,7 +29,8 @@ pub struct OperatorToken {
 /// A revoked member. The record is kept until the member's last certificate has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// The member's role and name, for display.
+    /// `server` or `agent`.
+    pub role: String,
     pub name: String,
     /// When the record can be removed.
     #[serde(with = "stored")]

@@ -10,6 +10,7 @@ use proto::model::{
     AllocState, Desired, Eligibility, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity, Port,
     Resources, TaskStatus,
 };
+use proto::names::alloc_name;
 use proto::time::Timestamp;
 
 use super::{Drain, NodeSlots, PlaceReason, Ports, RecentEvents, VolumeBindings};
@@ -420,10 +421,10 @@ impl Alloc {
         self.state.is_terminal()
     }
 
-    /// Returns `job.group.index`.
+    /// Returns the name, such as `web.0` or `shop.api.0`.
     #[must_use]
     pub fn name(&self) -> String {
-        format!("{}.{}.{}", self.job.name, self.group, self.index)
+        alloc_name(&self.job.name, &self.group, self.index)
     }
 }
 

@@ -72,7 +72,7 @@ pub async fn revoke_member(
         return Ok(unchanged(&state));
     }
     let until = cluster.now().plus(CERTIFICATE_VALIDITY).plus(REVOCATION_MARGIN);
-    let revoked = Some(Revocation { name: format!("{} `{}`", found.role, found.name), until });
+    let revoked = Some(Revocation { role: found.role.clone(), name: found.name.clone(), until });
     let done = cluster.write(&caller.actor, request, Kind::RevokeMember { id: found.id.0, revoked }).await;
     // A removed server can no longer be found by name, so suggest retrying with its ID.
     let done = done.map_err(|error| match error.kind {
@@ -123,18 +123,12 @@ fn all_members(state: &State, servers: &[MemberStatus]) -> BTreeMap<ServerId, Me
         servers.iter().map(|status| view(status.member.id, Role::Server.as_str(), &status.member.name));
     let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, Role::Agent.as_str(), &node.identity.name));
     let mut all: BTreeMap<_, _> = of_servers.chain(of_nodes).map(|view| (view.id, view)).collect();
-    for (id, denied) in state.revoked.iter().filter(|(_, denied)| denied.until > state.now) {
-        let (role, name) = parse_role_and_name(&denied.name);
-        let member = all.entry(ServerId(*id)).or_insert_with(|| view(*id, role, name));
-        (member.revoked, member.revoked_until) = (true, Some(denied.until));
+    for (id, revocation) in state.revoked.iter().filter(|(_, revocation)| revocation.until > state.now) {
+        let member =
+            all.entry(ServerId(*id)).or_insert_with(|| view(*id, &revocation.role, &revocation.name));
+        (member.revoked, member.revoked_until) = (true, Some(revocation.until));
     }
     all
-}
-
-/// Parses the role and name from the human-readable name of a revocation entry.
-fn parse_role_and_name(text: &str) -> (&str, &str) {
-    let (role, name) = text.split_once(' ').unwrap_or((UNKNOWN, text));
-    (Role::parse(role).map_or(UNKNOWN, Role::as_str), name.trim_matches('`'))
 }
 
 /// Finds a member by ID or name. If several share the name, prefers those whose revocation state equals
@@ -172,7 +166,6 @@ fn find(
 
 #[cfg(test)]
 mod tests {
-    use pki::Member;
 
     use super::*;
 
@@ -213,12 +206,5 @@ mod tests {
         assert_eq!((unknown.id, unknown.role.as_str()), (ServerId(7), UNKNOWN));
         let refused = find(&members(&[]), "vm9", false).expect_err("nobody");
         assert!(refused.kind == ErrorKind::NotFound && refused.hint.contains("member list"), "{refused:?}");
-    }
-
-    #[test]
-    fn parses_role_and_name_of_revoked_member() {
-        let member = Member { role: Role::Agent, name: "n 1".into(), id: 1 };
-        assert_eq!(parse_role_and_name(&member.to_string()), ("agent", "n 1"));
-        assert_eq!(parse_role_and_name("unknown `0000000000007`"), (UNKNOWN, "0000000000007"));
     }
 }

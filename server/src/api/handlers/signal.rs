@@ -165,7 +165,7 @@ mod tests {
         let (world, id) = world();
         let found = running_task(&world.state, &Caller::operator(), &query("web", ""));
         assert_eq!(found, Ok(RunningTask { alloc: id, task: "web".into(), node: NodeId(1) }));
-        assert_eq!(running_task(&world.state, &Caller::operator(), &query("web.web.0", "web")), found);
+        assert_eq!(running_task(&world.state, &Caller::operator(), &query("web.0", "web")), found);
     }
 
     #[test]

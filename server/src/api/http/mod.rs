@@ -1,4 +1,4 @@
-//! The HTTP/JSON endpoints of `docs/api.md`. Each one decodes its request, calls a handler and encodes the result.
+//! The HTTP/JSON endpoints of `docs/reference/api.md`. Each one decodes its request, calls a handler and encodes the result.
 
 pub(super) mod alerts;
 mod failure;

@@ -60,7 +60,7 @@ async fn grpc_returns_same_documents_as_http() {
     assert_eq!(serde_json::to_value(&status).unwrap(), rig.request("GET /v1/jobs/web").await.json());
     let query = v1::AllocStatusRequest { alloc: name.clone(), ..Default::default() };
     let alloc: AllocView = read(client.alloc_status(query).await.unwrap());
-    assert_eq!(alloc.name, "web.web.0");
+    assert_eq!(alloc.name, "web.0");
     let jobs: JobList = read(client.list_jobs(v1::ListJobsRequest::default()).await.unwrap());
     assert_eq!(jobs.items.len(), 1);
     let nodes: NodeList = read(client.list_nodes(v1::ListNodesRequest::default()).await.unwrap());

@@ -1,4 +1,4 @@
-//! Checks that the examples in `docs/api.md` equal the documents that the API returns for a small test state.
+//! Checks that the examples in `docs/reference/api.md` equal the documents that the API returns for a small test state.
 //!
 //! Run with `MINIJOB_WRITE_DOCS=1` to regenerate the examples, and review the diff before committing.
 
@@ -18,7 +18,7 @@ use crate::api::handlers;
 use crate::api::views;
 use crate::testing::{World, job, running, task_exit};
 
-const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/api.md");
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/api.md");
 
 /// Returns a state with two nodes, a service with one healthy and one crashing allocation, and a job that
 /// cannot be placed.

@@ -31,7 +31,7 @@ async fn a_job_is_submitted_placed_shown_and_stopped() {
     let shown = rig.request("GET /v1/jobs/web").await.json();
     assert_eq!((&shown["running"], &shown["groups"]["web"]["desired"]), (&json!(2), &json!(2)));
     let id = shown["allocs"][0]["id"].as_str().unwrap().to_owned();
-    for name in [&id, &id[..8], "web.web.0"] {
+    for name in [&id, &id[..8], "web.0"] {
         let alloc = rig.request(&format!("GET /v1/allocs/{name}")).await.json();
         assert_eq!((&alloc["id"], &alloc["node_name"]), (&json!(id), &json!("n1")), "{name}");
     }
@@ -201,7 +201,7 @@ async fn logs_of_disconnected_node_end_with_notice() {
     let response = rig.request("GET /v1/jobs/web/logs?stdout&tail=5").await;
     assert!(response.head.to_ascii_lowercase().contains("text/plain"), "{response:?}");
     let expected = "minijob: node n1 is not connected: \
-       the output of web.web.0, web.web.1 cannot be read until the node is available again\n";
+       the output of web.0, web.1 cannot be read until the node is available again\n";
     assert_eq!(response.body, expected, "{response:?}");
 }
 

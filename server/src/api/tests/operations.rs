@@ -77,7 +77,7 @@ async fn errors_list_alternatives_and_next_step() {
     let (status, message, _) = post_error(&rig, "/v1/jobs/web/scale", json!({ "count": 10_001 })).await;
     assert_eq!((status, message.as_str()), (400, "`count` is 10001, at most 10000 are allowed"));
     rig.request("DELETE /v1/jobs/web").await;
-    for path in ["/v1/jobs/web/restart", "/v1/allocs/web.web.0/restart"] {
+    for path in ["/v1/jobs/web/restart", "/v1/allocs/web.0/restart"] {
         let (status, message, hint) = post_error(&rig, path, json!({})).await;
         assert_eq!((status, hint.as_str()), (422, "start it with `minijob start web`"), "{message}");
     }
@@ -88,14 +88,14 @@ async fn errors_list_alternatives_and_next_step() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_allocation_keeps_slot_and_is_explained() {
     let rig = running().await;
-    let node = rig.request("GET /v1/allocs/web.web.0").await.json()["node_name"].clone();
-    let before = rig.request("GET /v1/allocs/web.web.0").await.json()["id"].clone();
-    assert_eq!(post_ok(&rig, "/v1/allocs/web.web.0/restart", json!({})).await, (true, 1));
-    let stopping = rig.request("GET /v1/allocs/web.web.0").await.json();
+    let node = rig.request("GET /v1/allocs/web.0").await.json()["node_name"].clone();
+    let before = rig.request("GET /v1/allocs/web.0").await.json()["id"].clone();
+    assert_eq!(post_ok(&rig, "/v1/allocs/web.0/restart", json!({})).await, (true, 1));
+    let stopping = rig.request("GET /v1/allocs/web.0").await.json();
     assert_eq!((&stopping["desired"], &stopping["stop_reason"]), (&json!("stop"), &json!("restarted")));
-    let explanation = rig.request("GET /v1/why/web.web.0").await.json();
+    let explanation = rig.request("GET /v1/why/web.0").await.json();
     assert!(
-        explanation.to_string().contains("the servers requested that web.web.0 stop: restarted"),
+        explanation.to_string().contains("the servers requested that web.0 stop: restarted"),
         "{explanation}"
     );
     let number = if node == "n1" { 1 } else { 2 };
@@ -104,13 +104,13 @@ async fn restarted_allocation_keeps_slot_and_is_explained() {
     let after = loop {
         let shown = rig.request(&format!("GET /v1/jobs/web?wait=5s&revision={revision}")).await.json();
         revision = shown["revision"].as_u64().expect("a revision");
-        let one = rig.request("GET /v1/allocs/web.web.0").await.json();
+        let one = rig.request("GET /v1/allocs/web.0").await.json();
         if one["id"] != before {
             break one;
         }
     };
     assert_eq!((&after["node_name"], &after["replaces"]), (&node, &before));
-    let explanation = rig.request("GET /v1/why/web.web.0").await.json().to_string();
+    let explanation = rig.request("GET /v1/why/web.0").await.json().to_string();
     assert!(explanation.contains("it was restarted on its previous node"), "{explanation}");
     assert!(
         rig.request("GET /v1/why/web").await.json()["headline"]

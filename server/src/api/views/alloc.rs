@@ -20,6 +20,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         Desired::Run => ("run", ""),
         Desired::Stop(reason) => ("stop", stop_reason_code(reason)),
     };
+    let next = after_failure(alloc, reschedule);
     AllocView {
         id: alloc.id,
         name: alloc.name(),
@@ -41,7 +42,8 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         ports: alloc.ports.iter().cloned().collect(),
         replaces: alloc.previous,
         replacements: alloc.replacements,
-        next: after_failure(alloc, reschedule),
+        next_at: next.as_ref().and_then(|next| next.at),
+        next: next.map(|next| next.to_string()).unwrap_or_default(),
         tasks: alloc.tasks.iter().map(task).collect(),
     }
 }

@@ -1,8 +1,8 @@
 //! Adds node names and version differences to stored events.
 
-use proto::model::{Event, EventKind};
+use proto::model::Event;
 use server_core::job_diff::changed_keys;
-use server_core::state::State;
+use server_core::state::{SPEC_CHANGED, State};
 
 /// Returns an event with its node's current name filled in, unless the node has been purged. For a new job
 /// version, appends the changed keys if both it and the previous version are still retained.
@@ -17,14 +17,13 @@ pub fn event(state: &State, event: &Event) -> Event {
     shown
 }
 
-/// Returns the job file keys changed by the version that `event` announces.
+/// Returns the job file keys changed by the version that `event` reports.
 fn changed(state: &State, event: &Event) -> Option<String> {
-    let is_version = matches!(event.kind, EventKind::JobUpdated | EventKind::JobSubmitted);
+    let is_version = event.reason == SPEC_CHANGED;
     let record = state.jobs.get(&event.subject.job_key()?).filter(|_| is_version)?;
     let at = record.versions.iter().position(|version| version.revision == event.revision)?;
     let (before, after) = (record.versions.get(at.checked_sub(1)?)?, &record.versions[at]);
-    let lacks_details = event.message.ends_with(&format!("to version {}", after.version));
-    (lacks_details && before.version.next() == after.version).then(|| changed_keys(&before.job, &after.job))
+    (before.version.next() == after.version).then(|| changed_keys(&before.job, &after.job))
 }
 
 #[cfg(test)]

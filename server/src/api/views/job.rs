@@ -109,6 +109,7 @@ fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info
         healthy: total.healthy,
         down_since: health_info.down_since,
         message: health_info.message,
+        next_at: health_info.next_at,
         origin: record.current().job.origin.clone(),
     }
 }

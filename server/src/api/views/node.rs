@@ -2,6 +2,7 @@
 
 use proto::ids::NodeId;
 use proto::model::MonitoredState;
+use proto::names::alloc_name;
 use proto::view::{AllocView, DrainView, NodeList, NodeStatus, NodeView, SlotView};
 use server_core::state::{Drain, NodeRecord, State};
 
@@ -51,7 +52,7 @@ fn waiting(state: &State, node: NodeId) -> Vec<SlotView> {
         let desired = free.filter(|(group, index, _)| is_desired(group, *index));
         waiting.extend(desired.map(|(group, index, _)| SlotView {
             namespace: key.namespace.clone(),
-            name: format!("{}.{group}.{index}", key.name),
+            name: alloc_name(&key.name, group, index),
         }));
     }
     waiting

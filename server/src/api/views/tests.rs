@@ -70,7 +70,7 @@ fn healthy_job_serializes_to_expected_json() {
         "created_at": "2023-11-14T22:13:20.000Z", "submitted_at": "2023-11-14T22:13:20.000Z", "revision": 6,
         "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0}},
         "allocs": [{
-            "id": "ALLOC", "name": "web.web.0", "namespace": "default", "job": "web", "version": 1,
+            "id": "ALLOC", "name": "web.0", "namespace": "default", "job": "web", "version": 1,
             "group": "web", "index": 0, "node": "NODE", "node_name": "n1",
             "desired": "run", "state": "running", "healthy": true, "lost": false,
             "created_at": "2023-11-14T22:13:20.000Z", "ports": {"http": 20000}, "replacements": 0,
@@ -112,8 +112,8 @@ fn crash_loop_is_failing_since_first_crash() {
         world.advance(3);
     }
     let shown = status(&world, "web");
-    let reason = "web.web.0 on n1: task web is in a crash loop: 2 exits in the last minute, last: exit code 7; attempt 3 of 4";
-    assert_eq!(shown.summary.message, reason);
+    let why = "web.0 on n1 is in a crash loop: 2 exits in the last minute, last: exit code 7; attempt 3 of 4";
+    assert_eq!(shown.summary.message, why);
     let task = &shown.allocs[0].tasks[0];
     assert_eq!(task.last_exit_text, "exit code 7 after 2.3s");
     assert_eq!(task.last_exit.as_ref().map(|end| end.tail.as_str()), Some("boom\n"));
@@ -155,11 +155,8 @@ fn short_lived_task_never_looks_healthy_between_crashes() {
         assert_eq!(summary.down_since, Some(first));
         dies_after(&mut world, id, 1, attempt);
     }
-    let reason = status(&world, "web").summary.message;
-    assert!(
-        reason.contains(" is in a crash loop: 4 exits in the last minute, last: exit code 1"),
-        "{reason}"
-    );
+    let why = status(&world, "web").summary.message;
+    assert!(why.contains(" is in a crash loop: 4 exits in the last minute, last: exit code 1"), "{why}");
     mark_healthy(&mut world, id);
     world.advance(3);
     assert_eq!(brief(&world, "web").0, Health::Healthy, "it has outlasted all earlier attempts");
@@ -205,10 +202,8 @@ fn a_service_that_exits_with_0_is_failing_too() {
     world.report(id, AllocState::Running, vec![down]);
     let shown = status(&world, "web");
     assert_eq!(shown.summary.health, Health::Failing);
-    assert_eq!(
-        shown.summary.message,
-        "web.web.0 on n1: task web: exit code 0; attempt 2 of 4 at 2023-11-14T22:13:23.000Z"
-    );
+    assert_eq!(shown.summary.message, "web.0 on n1: exit code 0; attempt 2 of 4");
+    assert_eq!(as_json(&shown.summary)["next_at"], "2023-11-14T22:13:23.000Z");
     assert_eq!(as_json(&shown.allocs[0].tasks[0])["next_start_at"], "2023-11-14T22:13:23.000Z");
 }
 
@@ -224,8 +219,8 @@ fn failed_slot_reports_reschedule_time() {
     let shown = status(&world, "web");
     assert_eq!((shown.summary.health, shown.summary.running), (Health::Failing, 0));
     assert_eq!(shown.summary.down_since, Some(failed_at));
-    let reason = "web.web.0 failed on n1: task web: killed by signal 9 (SIGKILL); rescheduling at 2023-11-14T22:13:26.000Z";
-    assert_eq!(shown.summary.message, reason);
+    let why = "web.0 failed on n1: killed by signal 9 (SIGKILL); rescheduling";
+    assert_eq!((shown.summary.message.as_str(), shown.summary.next_at), (why, shown.groups["web"].next_at));
     assert_eq!(shown.groups["web"].next_at, Some(failed_at.plus(Duration::from_secs(5))));
     world.advance(6);
     let replacement = world.place("web", 0, 1);
@@ -251,16 +246,14 @@ fn start_failure_on_only_node_is_not_retried() {
     let task = cannot_start(&world, "web");
     world.report(id, AllocState::Failed, vec![task]);
     let next = "will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
-    let reason = format!(
-        "web.web.0 failed on n1: task web: could not start: /no/such: No such file or directory; {next}"
-    );
+    let why = format!("web.0 failed on n1: could not start: /no/such: No such file or directory; {next}");
     for due in [false, true] {
         let shown = status(&world, "web");
-        assert_eq!((shown.summary.health, &shown.summary.message), (Health::Failing, &reason), "due: {due}");
+        assert_eq!((shown.summary.health, &shown.summary.message), (Health::Failing, &why), "due: {due}");
         assert_eq!((shown.groups["web"].next_at, &shown.groups["web"].waiting), (None, &None), "due: {due}");
         assert_eq!(shown.allocs[0].next, next);
         let list = job_list(&world.state, |_| true, world.now);
-        let cause = "web.web.0 failed on n1: task web: could not start: /no/such: No such file or directory";
+        let cause = "web.0 failed on n1: could not start: /no/such: No such file or directory";
         assert_eq!(
             list.items[0].message,
             format!("{cause}; will not be retried"),
@@ -281,19 +274,16 @@ fn common_advice_is_stated_once() {
         world.report(id, AllocState::Failed, vec![task]);
     }
     let shown = status(&world, "web");
-    let reason = &shown.summary.message;
-    assert_eq!(
-        (reason.matches("`minijob restart web`").count(), reason.matches("failed on n1").count()),
-        (1, 2)
-    );
-    assert!(reason.contains("; and 1 more; will not be retried: n1 is excluded"), "{reason}");
+    let why = &shown.summary.message;
+    assert_eq!((why.matches("`minijob restart web`").count(), why.matches("failed on n1").count()), (1, 2));
+    assert!(why.contains("; and 1 more; will not be retried: n1 is excluded"), "{why}");
     let text = "could not start: /no/such: No such file or directory";
     assert_eq!(shown.allocs[0].tasks[0].last_exit_text, text, "a failed start has no duration");
     let record = world.state.jobs.get(&JobKey::new("default", "web")).expect("the job");
     let next = of_job(&world.state, record, world.now).next;
     assert_eq!(next.len(), 1, "{next:?}");
     assert!(
-        next[0].text.starts_with("3 allocations of web.web: will not be retried: n1 is excluded"),
+        next[0].text.starts_with("3 allocations of web: will not be retried: n1 is excluded"),
         "{next:?}"
     );
 }
@@ -307,13 +297,13 @@ fn start_failure_is_rescheduled_on_another_node() {
     world.report(id, AllocState::Failed, vec![task]);
     let shown = status(&world, "web");
     let at = shown.groups["web"].next_at.expect("a reschedule is planned");
-    let next = format!("rescheduling at {at} on another node: n1 is excluded for this version");
-    assert_eq!(shown.allocs[0].next, next);
-    assert!(shown.summary.message.ends_with(&next), "{}", shown.summary.message);
+    let next = "n1 is excluded for this version; rescheduling on another node";
+    assert_eq!((shown.allocs[0].next.as_str(), shown.allocs[0].next_at), (next, Some(at)));
+    assert!(shown.summary.message.ends_with(next), "{}", shown.summary.message);
     world.lose(2);
     let shown = status(&world, "web");
-    let reason = "1 of 2 nodes is down, 1 of 2 nodes cannot start it (could not start: /no/such: No such file or directory)";
-    assert_eq!(shown.allocs[0].next, format!("rescheduling as soon as a node is available: {reason}"));
+    let why = "1 of 2 nodes is down, 1 of 2 nodes cannot start it (could not start: /no/such: No such file or directory)";
+    assert_eq!(shown.allocs[0].next, format!("rescheduling as soon as a node is available: {why}"));
     assert_eq!(shown.groups["web"].next_at, None, "no reschedule time is known");
     assert_eq!(shown.groups["web"].waiting.as_ref().map(|waiting| waiting.count), Some(1));
 }
@@ -343,7 +333,7 @@ fn exhausted_batch_job_reports_no_retry() {
         shown
             .summary
             .message
-            .ends_with("will not be retried: fix the cause, then run `minijob restart sum.sum.0`")
+            .ends_with("will not be retried: fix the cause, then run `minijob restart sum.0`")
     );
     assert_eq!(shown.groups["sum"].next_at, None);
 }
@@ -423,11 +413,11 @@ fn volume_state_is_used_pending_or_released() {
         let rows = rows.map(|row| format!("{} {} {} {}", row.name, row.node_name, row.volumes[0], row.state));
         rows.collect::<Vec<_>>()
     };
-    assert_eq!(shown(&world), ["db.db.0 n1 db_data used", "db.db.1 n2 db_data used"]);
+    assert_eq!(shown(&world), ["db.0 n1 db_data used", "db.1 n2 db_data used"]);
     world.lose(1);
-    assert_eq!(shown(&world), ["db.db.0 n1 db_data pending", "db.db.1 n2 db_data used"]);
+    assert_eq!(shown(&world), ["db.0 n1 db_data pending", "db.1 n2 db_data used"]);
     world.stop("db");
-    assert_eq!(shown(&world)[0], "db.db.0 n1 db_data released");
+    assert_eq!(shown(&world)[0], "db.0 n1 db_data released");
 }
 
 #[test]
@@ -452,7 +442,7 @@ fn running_service_with_metrics_is_a_scrape_target() {
     assert_eq!((label("__metrics_path__"), label("job")), (Some("/metrics"), Some("web")));
     assert_eq!(
         (label("__meta_minijob_alloc"), label("__meta_minijob_meta_team")),
-        (Some("web.web.0"), Some("a"))
+        (Some("web.0"), Some("a"))
     );
 }
 
@@ -468,14 +458,14 @@ fn job_is_failing_when_docker_is_unavailable() {
     world.healthy(id);
     assert_eq!(brief(&world, "web").0, Health::Healthy);
     let mut away = identity(1);
-    away.attributes.insert("docker.away".into(), "/run/d.sock: Connection refused".into());
+    away.attributes.insert("docker.error".into(), "/run/d.sock: Connection refused".into());
     let alloc = world.state.allocs.get(id).expect("the allocation");
     let held = AllocStatus { id, seq: 0, state: alloc.state, tasks: alloc.tasks.to_vec() };
     let reported = vec![(world.state.cluster_epoch.expect("a cluster"), held, alloc.resources)];
     world.apply(Kind::RegisterNode { identity: away, reported, seen: None });
     let shown = status(&world, "web").summary;
-    let reason = "web.web.0 on n1: the Docker daemon is not responding: /run/d.sock: Connection refused";
-    assert_eq!((shown.health, shown.message.as_str()), (Health::Failing, reason));
+    let why = "web.0 on n1: the Docker daemon is not responding: /run/d.sock: Connection refused";
+    assert_eq!((shown.health, shown.message.as_str()), (Health::Failing, why));
 }
 
 #[test]
@@ -572,5 +562,6 @@ fn large_job_status_is_bounded_and_keeps_unhealthy_allocations() {
     assert_eq!(ends.map(|end| end.tail.len()).sum::<usize>(), 2 * tail, "only two outputs fit in the budget");
     let summary = status(&world, "web").summary;
     assert_eq!((summary.desired, summary.healthy), (60, 55), "the counts cover all allocations");
-    assert!(summary.message.contains("; and 3 more; attempt 1 of 4 at "), "{}", summary.message);
+    assert!(summary.message.ends_with("; and 3 more; attempt 1 of 4"), "{}", summary.message);
+    assert!(summary.next_at.is_some());
 }

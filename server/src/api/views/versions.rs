@@ -2,6 +2,7 @@
 
 use jobspec::jobfile::explain;
 use proto::ids::{JobVersion, NodeId};
+use proto::names::alloc_name;
 use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
 use server_core::format::{node_name, runner_up_reason};
 use server_core::health::shortage;
@@ -96,7 +97,7 @@ fn choice(state: &State, placed: &PlacementInfo) -> Choice {
         behind: one.lost_on.map(runner_up_reason).unwrap_or_default().to_owned(),
     };
     Choice {
-        name: format!("{}.{}.{}", placed.job.name, placed.group, placed.index),
+        name: alloc_name(&placed.job.name, &placed.group, placed.index),
         feasible: u32::try_from(placed.feasible).unwrap_or(u32::MAX),
         candidates: placed.scores.iter().map(candidate).collect(),
     }

@@ -1,5 +1,6 @@
 //! The list of node-local volume bindings.
 
+use proto::names::alloc_name;
 use proto::view::{VolumeList, VolumeView};
 use server_core::format::node_name;
 use server_core::state::{JobRecord, State};
@@ -24,7 +25,7 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
         let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
         VolumeView {
             namespace: record.key.namespace.clone(),
-            name: format!("{}.{group}.{index}", record.key.name),
+            name: alloc_name(&record.key.name, group, index),
             node,
             node_name: node_name(state, node).into_owned(),
             volumes: names.map(|volume| volume.source.name().to_owned()).collect(),

@@ -105,7 +105,7 @@ impl TlsServer {
 
     async fn set_revoked(&self, number: u64, denied: bool) {
         let until = now().plus(CERTIFICATE_VALIDITY);
-        let revoked = denied.then(|| Revocation { name: format!("agent `n{number}`"), until });
+        let revoked = denied.then(|| Revocation { role: "agent".into(), name: format!("n{number}"), until });
         let kind = Kind::RevokeMember { id: node(number).id.0, revoked };
         let outcome = self.server().cluster().propose(kind).await.expect("the cluster has a leader");
         assert!(matches!(outcome, Outcome::Written { changed: true, .. }), "{outcome:?}");

@@ -288,7 +288,11 @@ impl<'a> Advisor<'a> {
 
 /// Formats the selected resources, such as `300MiB of memory`, `500m of cpu`, or both.
 fn format_resources(cpu: bool, memory: bool, cpu_millis: u64, memory_bytes: u64) -> String {
-    let cpu = cpu.then(|| format!("{} of cpu", show_cpu(u32::try_from(cpu_millis).unwrap_or(u32::MAX))));
+    let cpu = cpu.then(|| match cpu_millis {
+        1000 => "1 core".to_owned(),
+        2000.. if cpu_millis.is_multiple_of(1000) => format!("{} cores", cpu_millis / 1000),
+        _ => format!("{} of cpu", show_cpu(u32::try_from(cpu_millis).unwrap_or(u32::MAX))),
+    });
     // Round down to whole MiB, because a host's memory is rarely a round number.
     let memory = memory.then(|| format!("{} of memory", show_size(memory_bytes >> 20 << 20)));
     cpu.into_iter().chain(memory).collect::<Vec<_>>().join(" and ")

@@ -49,7 +49,7 @@ fn reports_request_larger_than_every_node() {
     let text = advice_for(&mut World::new(1), with_resources(job("web", 1), 9000, 1 << 20));
     assert_eq!(
         text,
-        "no node is large enough: n0 has 4 of cpu in total; request less under `resources`, or add a larger node"
+        "no node is large enough: n0 has 4 cores in total; request less under `resources`, or add a larger node"
     );
 }
 

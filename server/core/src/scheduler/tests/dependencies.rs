@@ -74,7 +74,7 @@ fn group_waits_until_its_dependency_has_started() {
     world.put(shop(Condition::Started));
     world.settle();
     assert_eq!(active(&world, "shop"), ["db.0"]);
-    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be started: 0 of 1 is");
+    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be started: 0 of 1 ready");
     check(&world, "");
     let db = alloc_of_group(&world, "shop", "db");
     report_running(&mut world, db);
@@ -94,7 +94,7 @@ fn healthy_condition_requires_all_allocations_to_be_healthy() {
         report_running(&mut world, id);
     }
     world.settle();
-    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be healthy: 0 of 2 are");
+    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be healthy: 0 of 2 ready");
     world.settle_healthy();
     assert_eq!(active(&world, "shop"), ["db.0", "db.1", "web.0"]);
 }
@@ -107,10 +107,9 @@ fn dependency_progress_does_not_produce_new_plans() {
     world.put(shop);
     world.settle();
     for (ready, id) in world.live("shop").into_iter().enumerate().take(2) {
-        let verb = if ready == 1 { "is" } else { "are" };
         assert_eq!(
             wait_message(&world, "shop", "web"),
-            format!("waiting for group `db` to be started: {ready} of 3 {verb}")
+            format!("waiting for group `db` to be started: {ready} of 3 ready")
         );
         report_running(&mut world, id);
         check(&world, "");
@@ -128,7 +127,7 @@ fn completed_condition_waits_for_a_job_submitted_later() {
     changes.merge(world.apply(put).changes);
     assert!(changes.jobs.contains(&key("web")), "the dependent job is marked as changed");
     world.settle_healthy();
-    assert_eq!(wait_message(&world, "web", "web"), "waiting for job `migrate` to be completed: 0 of 1 is");
+    assert_eq!(wait_message(&world, "web", "web"), "waiting for job `migrate` to be completed: 0 of 1 ready");
     let id = world.live("migrate")[0];
     report_exit(&mut world, id, ExitReason::Exit(0));
     world.settle();
@@ -158,7 +157,7 @@ fn permanently_failed_dependency_is_reported() {
     world.settle();
     assert_eq!(
         wait_message(&world, "web", "web"),
-        "waiting for group `migrate` of job `migrate` to be completed: 0 of 1 is, 1 has failed permanently"
+        "waiting for group `migrate` of job `migrate` to be completed: 0 of 1 ready, 1 has failed permanently"
     );
 }
 
@@ -233,7 +232,7 @@ fn update_replaces_dependency_first_and_keeps_dependent_running() {
     world.settle();
     let web = alloc_of_group(&world, "shop", "web");
     assert!(world.alloc(web).is_active(), "an allocation keeps running until its replacement can start");
-    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be healthy: 0 of 1 is");
+    assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be healthy: 0 of 1 ready");
     let stopping = world.alloc(alloc_of_group(&world, "shop", "db")).desired;
     assert_eq!(stopping, proto::model::Desired::Stop(StopReason::Replaced));
     (0..5).for_each(|_| world.settle_healthy());
@@ -258,7 +257,7 @@ fn dry_run_reports_groups_that_would_wait() {
     let mut world = World::new(1);
     let preview =
         dry_run(&world.state, shop(Condition::Healthy), world.state.now).expect("the dry run succeeds");
-    let message = "waiting for group `db` to be healthy: 0 of 1 is".to_owned();
+    let message = "waiting for group `db` to be healthy: 0 of 1 ready".to_owned();
     let shortage = Shortage { count: 1, message, advice: String::new() };
     assert_eq!(
         (preview.groups["web"].waiting.clone(), preview.groups["db"].placed.len()),

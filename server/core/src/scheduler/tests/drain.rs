@@ -202,7 +202,7 @@ fn batch_allocations_finish_and_system_allocations_stop_last() {
     world.settle_healthy();
     assert_eq!(
         world.allocs_on(0),
-        [("log.log.0".to_owned(), false)],
+        [("log.0".to_owned(), false)],
         "the system allocation stops once it is the last on the node"
     );
     world.settle_healthy();

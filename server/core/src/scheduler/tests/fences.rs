@@ -79,7 +79,7 @@ fn lost_allocation_is_replaced_after_its_fence_expires() {
         (
             1,
             format!(
-                "web.web.0 may still be running on unreachable node n{original_node}: it is replaced when its fence (10s) has expired, 11200ms after the node's last heartbeat"
+                "web.0 may still be running on unreachable node n{original_node}: it is replaced when its fence (10s) has expired, 11200ms after the node's last heartbeat"
             )
         )
     );

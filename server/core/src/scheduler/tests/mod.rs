@@ -109,9 +109,9 @@ fn group_spreads_over_nodes_before_sharing_one() {
     check(
         &world,
         "
-        place web.web.0 on n0: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
-        place web.web.1 on n1: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
-        place web.web.2 on n0: best of 2 feasible nodes; 1 of the group already there; 50% cpu and 25% memory in use afterwards
+        place web.0 on n0: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
+        place web.1 on n1: best of 2 feasible nodes; 0 of the group already there; 25% cpu and 12% memory in use afterwards
+        place web.2 on n0: best of 2 feasible nodes; 1 of the group already there; 50% cpu and 25% memory in use afterwards
         ",
     );
 }
@@ -125,9 +125,9 @@ fn different_jobs_are_bin_packed() {
     check(
         &world,
         "
-        place a.a.0 on n0: best of 3 feasible nodes; 0 of the group already there; 25% cpu and 25% memory in use afterwards
-        place b.b.0 on n0: best of 3 feasible nodes; 0 of the group already there; 50% cpu and 50% memory in use afterwards
-        place c.c.0 on n0: best of 3 feasible nodes; 0 of the group already there; 75% cpu and 75% memory in use afterwards
+        place a.0 on n0: best of 3 feasible nodes; 0 of the group already there; 25% cpu and 25% memory in use afterwards
+        place b.0 on n0: best of 3 feasible nodes; 0 of the group already there; 50% cpu and 50% memory in use afterwards
+        place c.0 on n0: best of 3 feasible nodes; 0 of the group already there; 75% cpu and 75% memory in use afterwards
         ",
     );
 }
@@ -168,7 +168,7 @@ fn static_port_conflict_names_the_holder() {
     world.put(on_port(job("first", 1), 8080));
     world.settle();
     world.put(on_port(job("second", 1), 8080));
-    check(&world, "1 of second.second wait: the only node has port 8080 in use by first.first.0 on n0");
+    check(&world, "1 of second.second wait: the only node has port 8080 in use by first.0 on n0");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn failed_allocation_is_rescheduled_elsewhere_after_delay() {
     world.advance(5000);
     check(
         &world,
-        "place web.web.0 on n1: best of 2 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
+        "place web.0 on n1: best of 2 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
     );
 }
 
@@ -213,7 +213,7 @@ fn failed_allocation_reuses_node_only_as_last_resort() {
     world.advance(5000);
     check(
         &world,
-        "place web.web.0 on n0: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards; it failed on this node, but no other node fits",
+        "place web.0 on n0: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards; it failed on this node, but no other node fits",
     );
 }
 
@@ -254,9 +254,9 @@ fn scale_down_stops_the_highest_index() {
     check(
         &world,
         "
-        stop web.web.2: scaled_down
-        update web.web.0 to version 2
-        update web.web.1 to version 2
+        stop web.2: scaled_down
+        update web.0 to version 2
+        update web.1 to version 2
         ",
     );
 }
@@ -267,7 +267,7 @@ fn destructive_update_replaces_one_allocation_at_a_time() {
     world.put(job("web", 2));
     world.settle_healthy();
     world.put(with_resources(job("web", 2), 200, 1 << 20));
-    check(&world, "stop web.web.0: replaced");
+    check(&world, "stop web.0: replaced");
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn update_with_scale_down_stops_highest_index_first() {
     world.advance(5000);
     world.settle_healthy();
     world.put(with_resources(job("web", 2), 200, 1 << 20));
-    check(&world, "stop web.web.2: scaled_down");
+    check(&world, "stop web.2: scaled_down");
     let plan = decide(&world.state).plan;
     world.plan(plan);
     check(&world, "");
@@ -306,6 +306,6 @@ fn allocations_on_lost_node_are_replaced_immediately() {
     world.lose(node);
     check(
         &world,
-        "place web.web.0 on n1: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
+        "place web.0 on n1: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards",
     );
 }

@@ -320,7 +320,7 @@ fn release_is_rejected_while_any_allocation_is_stopping() {
     report_failed(&mut world, &quick, ExitReason::Exit(0));
     let (message, hint) = apply_rejected(&mut world, release(None));
     let index = world.alloc(slow).index;
-    assert_eq!(message, format!("db.db.{index} is still stopping: its volumes are in use"));
+    assert_eq!(message, format!("db.{index} is still stopping: its volumes are in use"));
     assert!(hint.contains("`minijob status db`"), "{hint}");
     world.settle_healthy();
     assert!(apply_changed(&mut world, release(None)));

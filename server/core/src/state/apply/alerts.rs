@@ -19,7 +19,7 @@ const MAX_RESOLVED_ALERTS: usize = 200;
 const MAX_MUTES: usize = 1_000;
 
 /// The reference stored for a delivered message if the receiver did not assign an id.
-const NO_REFERENCE: &str = "taken";
+const NO_REFERENCE: &str = "delivered";
 
 impl State {
     pub(super) fn change_alerts(

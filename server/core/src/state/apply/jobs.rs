@@ -11,6 +11,9 @@ use crate::state::events::EventDraft;
 use crate::state::passwords::{has_redacted, unredact};
 use crate::state::{Changes, JobRecord, NodeSlots, Outcome, Rejection, State, VersionRecord};
 
+/// The `reason` of the event for a version that a submit, scale or rollback created.
+pub const SPEC_CHANGED: &str = "spec_changed";
+
 impl State {
     pub(super) fn put_job(
         &mut self,
@@ -48,7 +51,7 @@ impl State {
                     (true, false) => format!("started again and updated {target}"),
                     _ => format!("updated {target}"),
                 };
-                self.update_job(&record, next, &text, changes)
+                self.update_job(&record, next, if same { "started" } else { SPEC_CHANGED }, &text, changes)
             }
             None => self.create_job(job, actor, message, changes),
         }
@@ -91,6 +94,7 @@ impl State {
         &mut self,
         before: &JobRecord,
         next: Option<VersionRecord>,
+        reason: &'static str,
         text: &str,
         changes: &mut Changes,
     ) -> Outcome {
@@ -131,7 +135,8 @@ impl State {
         }
         self.sync_system_jobs(&key);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
-        self.record(changes, EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}")));
+        let event = EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}"));
+        self.record(changes, event.reason(reason));
         changes.jobs.insert(key.clone());
         self.job_written(&key, true)
     }

@@ -13,6 +13,7 @@ use proto::model::{
 use proto::time::Timestamp;
 
 use super::plans::subject_of;
+use crate::duration::approx_duration;
 use crate::state::MIN_HEALTHY_TIME;
 use crate::state::events::EventDraft;
 use crate::state::{Alloc, Changes, GroupState, Outcome, Rejection, State};
@@ -229,7 +230,8 @@ fn task_exit_event(
     let next = match &task.phase {
         TaskPhase::Backoff(until) => {
             let of = task.max_attempts.map_or(String::new(), |max_attempts| format!(" of {max_attempts}"));
-            format!("; attempt {}{of} at {until}", task.restart_attempt)
+            let delay = approx_duration(until.since(exit.at));
+            format!("; restarting in {delay} (attempt {}{of})", task.restart_attempt)
         }
         _ => String::new(),
     };

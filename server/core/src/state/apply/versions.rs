@@ -50,7 +50,9 @@ impl State {
         match self.jobs.get(key).cloned() {
             None => Outcome::Rejected(job_not_found(key)),
             Some(record) if !record.stopped => self.job_written(key, false),
-            Some(record) => self.update_job(&record, None, &format!("started again by {actor}"), changes),
+            Some(record) => {
+                self.update_job(&record, None, "started", &format!("started again by {actor}"), changes)
+            }
         }
     }
 
@@ -94,7 +96,7 @@ impl State {
         let version = next.version;
         next.spec_version.values_mut().for_each(|spec_version| *spec_version = version);
         next.at_once = at_once;
-        self.update_job(&record, Some(next), &text, changes)
+        self.update_job(&record, Some(next), "restarted", &text, changes)
     }
 
     /// Pins the job to new image digests and deploys the result. Does nothing if no digest changed.
@@ -117,7 +119,7 @@ impl State {
         }
         let text = format!("updated to the latest images by {actor}");
         let next = self.new_version(Some(record.current()), job, actor, "images updated".to_owned());
-        self.update_job(&record, Some(VersionRecord { at_once, ..next }), &text, changes)
+        self.update_job(&record, Some(VersionRecord { at_once, ..next }), "images_updated", &text, changes)
     }
 
     fn require_running_job(&self, key: &JobKey, verb: &str) -> Result<Arc<JobRecord>, Rejection> {

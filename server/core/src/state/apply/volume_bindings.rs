@@ -3,6 +3,7 @@
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EventKind, Severity, Subject};
+use proto::names::alloc_name;
 
 use super::node_admin::node_not_found;
 use crate::state::events::EventDraft;
@@ -50,8 +51,8 @@ impl State {
         if let Some(stopping) = filled.iter().find(|(name, slot, _)| self.is_slot_stopping(key, name, *slot))
         {
             let message = format!(
-                "{}.{}.{} is still stopping: its volumes are in use",
-                key.name, stopping.0, stopping.1
+                "{} is still stopping: its volumes are in use",
+                alloc_name(&key.name, &stopping.0, stopping.1)
             );
             let hint = format!("try again when `minijob status {key}` shows that it has stopped");
             return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
@@ -70,7 +71,7 @@ impl State {
                 }
             }
             let subject = Subject { group: Some(name.clone()), index: Some(*slot), ..Subject::job(key) };
-            let (slot_name, from) = (format!("{}.{name}.{slot}", key.name), self.node_display_name(*from));
+            let (slot_name, from) = (alloc_name(&key.name, name, *slot), self.node_display_name(*from));
             let text = match to.map(|node| self.node_display_name(node)) {
                 Some(node) => format!("{actor} rebound the volumes of {slot_name} from {from} to {node}"),
                 None => format!(

@@ -23,9 +23,14 @@ pub(super) fn token_from_wire(token: &v1::OperatorToken) -> Result<OperatorToken
 }
 
 pub(super) fn revocation_to_wire((id, revoked): (&u64, &Revocation)) -> v1::RevokedMember {
-    v1::RevokedMember { id: *id, name: revoked.name.clone(), until_ms: revoked.until.0 }
+    v1::RevokedMember {
+        id: *id,
+        role: revoked.role.clone(),
+        name: revoked.name.clone(),
+        until_ms: revoked.until.0,
+    }
 }
 
 pub(super) fn revocation_from_wire(revoked: v1::RevokedMember) -> (u64, Revocation) {
-    (revoked.id, Revocation { name: revoked.name, until: Timestamp(revoked.until_ms) })
+    (revoked.id, Revocation { role: revoked.role, name: revoked.name, until: Timestamp(revoked.until_ms) })
 }

@@ -35,9 +35,9 @@ impl Source<'_> {
         self.alloc.node
     }
 
-    /// Returns the allocation's name as `job.group.index`.
+    /// Returns the allocation's name.
     pub(super) fn name(&self) -> String {
-        format!("{}.{}.{}", self.alloc.job.name, self.alloc.group, self.alloc.index)
+        self.alloc.name()
     }
 
     pub(super) fn request(&self, range: LogRange, follow: bool) -> SourceRequest {

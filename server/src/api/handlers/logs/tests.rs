@@ -253,7 +253,7 @@ async fn down_node_produces_one_notice() {
         let mut pieces = std::pin::pin!(pieces);
         let notice = next(&mut pieces).await.expect("a notice");
         assert!(notice.missing && notice.notice.contains(" has been down for "), "{notice:?}");
-        assert!(notice.notice.contains("the output of web.web.0 cannot be read"), "{notice:?}");
+        assert!(notice.notice.contains("the output of web.0 cannot be read"), "{notice:?}");
         if follow {
             let more = timeout(Duration::from_millis(1500), pieces.next()).await;
             assert!(more.is_err(), "the notice is sent only once: {more:?}");

@@ -88,18 +88,15 @@ mod tests {
         {
             let superseded = index != 1;
             let error = Error::new(Kind::Unavailable, reason);
-            unreadable.record(NodeId(node), format!("web.web.{index}"), &error, superseded);
+            unreadable.record(NodeId(node), format!("web.{index}"), &error, superseded);
         }
         let now = since.plus(std::time::Duration::from_secs(180));
         let name = &world.state.nodes.get(&NodeId(1)).expect("it").identity.name;
         let expected = [
-            (
-                "busy: the output of web.web.2 cannot be read until the node is available again".to_owned(),
-                false,
-            ),
+            ("busy: the output of web.2 cannot be read until the node is available again".to_owned(), false),
             (
                 format!(
-                    "node {name} has been down for 3m 0s: the output of web.web.0, web.web.1 cannot be read until the node is available again"
+                    "node {name} has been down for 3m 0s: the output of web.0, web.1 cannot be read until the node is available again"
                 ),
                 true,
             ),
@@ -109,7 +106,7 @@ mod tests {
 
     #[test]
     fn long_lists_are_truncated() {
-        let names: BTreeSet<String> = (10..30).map(|index| format!("w.w.{index}")).collect();
-        assert!(list(&names).ends_with("w.w.17 and 12 more"), "{}", list(&names));
+        let names: BTreeSet<String> = (10..30).map(|index| format!("w.{index}")).collect();
+        assert!(list(&names).ends_with("w.17 and 12 more"), "{}", list(&names));
     }
 }

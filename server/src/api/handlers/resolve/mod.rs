@@ -19,7 +19,7 @@ const CANDIDATES: usize = 10;
 pub enum Target {
     /// A job, given by name.
     Job(JobKey),
-    /// A slot, given as `job.group.index`, or as `job.index` if the job has only one group.
+    /// A slot, given as `job.group.index`, or as `job.index`.
     Slot(JobKey, String, u32),
     /// An allocation, given by ID or ID prefix.
     Alloc(AllocId),
@@ -68,7 +68,7 @@ pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Re
     let namespace = caller.namespace(namespace)?;
     if text.is_empty() {
         let error = Error::new(Kind::Invalid, "no job or allocation was specified");
-        return Err(error.hint("specify a job, an allocation id, or job.group.index"));
+        return Err(error.hint("specify a job, an allocation name such as `web.0`, or an allocation ID"));
     }
     let known = text.parse().ok().and_then(|id: AllocId| state.allocs.get(id));
     if let Some(alloc) = known.filter(|alloc| caller.can_access(&alloc.job.namespace)) {
@@ -204,16 +204,18 @@ fn no_alloc(text: &str) -> Error {
     Error::new(Kind::NotFound, format!("allocation `{text}` not found"))
 }
 
-/// Parses `job.group.index`, or `job.index` for a job with one group. Returns `None` if `text` has neither
-/// form. Job and group names cannot contain dots.
+/// Parses `job.group.index`, or `job.index` for the group that is named after the job or is its only group.
+/// Returns `None` if `text` has neither form. Job and group names cannot contain dots.
 fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<Result<Target, Error>> {
     let (name, index) = text.rsplit_once('.')?;
     let index = index.parse().ok()?;
     let Some((name, group)) = name.split_once('.') else {
         let key = JobKey::new(namespace, name);
         let groups = &state.jobs.get(&key)?.current().job.groups;
-        let only = groups.keys().next().filter(|_| groups.len() == 1)?.clone();
-        return Some(Ok(Target::Slot(key, only, index)));
+        let has_own_name =
+            groups.contains_key(name) || allocs_of(state, &key).any(|alloc| *alloc.group == *name);
+        let group = if has_own_name { name } else { groups.keys().next().filter(|_| groups.len() == 1)? };
+        return Some(Ok(Target::Slot(key, group.to_owned(), index)));
     };
     if group.contains('.') {
         return None;

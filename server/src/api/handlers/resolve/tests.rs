@@ -31,7 +31,7 @@ fn ambiguous_name_lists_candidates() {
     let (mut world, _) = world();
     let error = one(&world, "web").expect_err("three of them");
     assert_eq!((error.kind, error.details.len()), (Kind::Invalid, 3));
-    assert!(error.details[0].ends_with(" web.web.0 on n1"), "{error:?}");
+    assert!(error.details[0].ends_with(" web.0 on n1"), "{error:?}");
     // There are more allocations than the 32 possible first digits, so at least two IDs share one.
     world.put(&job("many", 40));
     let ids: Vec<String> = (0..40).map(|index| world.place("many", index, 1).to_string()).collect();

@@ -53,10 +53,10 @@ fn healthy_allocation_explains_its_placement() {
         &of_one(&world, id),
         &format!(
             "
-        web.web.0 ({id}) on n2 is healthy
-        past 0 task web of web.web.0 started (pid 4711)
-        present 0 web.web.0 was placed on n2; 3 of 3 nodes could run it, and n2 had none of this group's allocations and was the best fit
-        present 0 web.web.0 is healthy
+        web.0 ({id}) on n2 is healthy
+        past 0 task web of web.0 started (pid 4711)
+        present 0 web.0 was placed on n2; 3 of 3 nodes could run it, and n2 had none of this group's allocations and was the best fit
+        present 0 web.0 is healthy
         "
         ),
     );
@@ -75,13 +75,13 @@ fn crash_loop_shows_last_exit_and_next_attempt() {
     check(
         &explanation,
         "
-        web is failing: web.web.0 on n1: task web: exit code 7; attempt 2 of 4 at 2023-11-14T22:14:23.000Z
+        web is failing: web.0 on n1: exit code 7; attempt 2 of 4
         past 0 job `web` was submitted
-        past 61 task web of web.web.0 ended: exit code 7; attempt 2 of 4 at 2023-11-14T22:14:23.000Z
+        past 61 task web of web.0 ended: exit code 7; restarting in 2s (attempt 2 of 4)
         present 0 version 1 was submitted by server
-        present 0 web.web.0 was placed on n1; it is the only node
-        present 61 task web of web.web.0 is waiting to start attempt 2 of 4; its last attempt ended after 9s: exit code 7
-        next 63 attempt 2 of 4 of task web of web.web.0
+        present 0 web.0 was placed on n1; it is the only node
+        present 61 task web of web.0 is waiting to start attempt 2 of 4; its last attempt ended after 9s: exit code 7
+        next 63 attempt 2 of 4 of task web of web.0
         ",
     );
     assert_eq!(explanation.present[2].tail, "boom\n", "the output is attached to the exit");
@@ -99,8 +99,8 @@ fn unplaced_job_shows_reason_and_next_step() {
         past 0 job `web` was submitted
         past 0 1 allocation of job `web` cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
         present 0 version 1 was submitted by server
-        present 0 1 allocation of web.web cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
-        next - web.web will be placed as soon as a node can run it
+        present 0 1 allocation of web cannot be placed: 2 of 2 nodes lack memory (16GiB requested)
+        next - web will be placed as soon as a node can run it
         ",
     );
 }
@@ -120,14 +120,10 @@ fn replacement_and_lost_allocation_refer_to_each_other() {
         "{explanation}"
     );
     let explanation = text(&of_one(&world, first));
+    assert!(explanation.contains("present 11 web.0 is lost: its node is not responding"), "{explanation}");
     assert!(
-        explanation.contains("present 11 web.web.0 is lost: its node is not responding"),
-        "{explanation}"
-    );
-    assert!(
-        explanation.ends_with(&format!(
-            "next - it was replaced by {second}; run `minijob why web.web.0` for details"
-        )),
+        explanation
+            .ends_with(&format!("next - it was replaced by {second}; run `minijob why web.0` for details")),
         "{explanation}"
     );
 }
@@ -144,7 +140,7 @@ fn exhausted_allocation_suggests_restart_command() {
     let id = world.place("web", 0, 1);
     world.report(id, AllocState::Failed, vec![failed(&world, TaskPhase::Ended)]);
     let explanation = text(&of_one(&world, id));
-    let next = "next - web.web.0: will not be retried: fix the cause, then run `minijob restart web.web.0`";
+    let next = "next - web.0: will not be retried: fix the cause, then run `minijob restart web.0`";
     assert!(explanation.ends_with(next), "{explanation}");
     assert!(text(&of_web(&world)).ends_with(next));
 }
@@ -159,7 +155,7 @@ fn start_failure_on_only_node_shows_no_retry() {
     world.report(id, AllocState::Failed, vec![TaskStatus { last_exit, ..failed(&world, TaskPhase::Ended) }]);
     world.advance(60);
     world.wait("web", 1, "1 of 1 node cannot start it (could not start: no such file)");
-    let next = "next - web.web.0: will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
+    let next = "next - web.0: will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
     for explanation in [of_web(&world), of_one(&world, id)] {
         assert!(text(&explanation).ends_with(next), "{}", text(&explanation));
         assert_eq!(explanation.next.len(), 1, "{}", text(&explanation));
@@ -176,8 +172,7 @@ fn backoff_is_in_headline_and_output_appears_once() {
     let until = world.now.plus(Duration::from_secs(8));
     world.report(id, AllocState::Running, vec![failed(&world, TaskPhase::Backoff(until))]);
     let explanation = of_one(&world, id);
-    let headline =
-        format!("web.web.0 ({id}) on n1 is waiting to start attempt 2 of 4 at 2023-11-14T22:13:28.000Z");
+    let headline = format!("web.0 ({id}) on n1 is waiting to start attempt 2 of 4");
     assert_eq!(explanation.headline, headline);
     let lines = [&explanation.past, &explanation.present, &explanation.next].into_iter().flatten();
     assert_eq!(lines.filter(|one| one.tail == "boom\n").count(), 1, "{explanation:?}");
@@ -196,8 +191,8 @@ fn late_report_uses_actual_exit_time() {
     world.report(id, AllocState::Complete, vec![ended]);
     let explanation = of_one(&world, id);
     let text = text(&explanation);
-    assert!(text.contains("present 12 web.web.0 has ended: complete"), "{text}");
-    let past = "task web of web.web.0 ended: exit code 0 (2023-11-14T22:13:32.000Z, reported later)";
+    assert!(text.contains("present 12 web.0 has ended: complete"), "{text}");
+    let past = "task web of web.0 ended: exit code 0 (2023-11-14T22:13:32.000Z, reported later)";
     assert!(text.contains(past), "{text}");
 }
 
@@ -239,9 +234,9 @@ fn stop_and_restart_show_who_requested_them() {
     world.healthy(id);
     world.apply(Kind::RestartAlloc { alloc: id });
     let explanation = text(&of_one(&world, id));
-    assert!(explanation.contains("past 1 stopping web.web.0: restart requested by a user"), "{explanation}");
+    assert!(explanation.contains("past 1 stopping web.0: restart requested by a user"), "{explanation}");
     assert!(
-        explanation.contains("present - the servers requested that web.web.0 stop: restarted"),
+        explanation.contains("present - the servers requested that web.0 stop: restarted"),
         "{explanation}"
     );
     world.stop("web");

@@ -56,8 +56,8 @@ fn alloc_is_healthy_only_while_checks_pass() {
     world.report(0, check_report(id, 4, CheckStatus::Passing));
     assert!(healthy_after_delay(&mut world, id));
     let bad = event_messages(&world, EventKind::TaskUnhealthy);
-    assert_eq!(bad, ["task web of web.web.0 is unhealthy: GET /health: 503"]);
-    assert_eq!(event_messages(&world, EventKind::TaskHealthy), ["task web of web.web.0 is healthy again"]);
+    assert_eq!(bad, ["task web of web.0 is unhealthy: GET /health: 503"]);
+    assert_eq!(event_messages(&world, EventKind::TaskHealthy), ["task web of web.0 is healthy again"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn authority(sealed: u8, trust: &str) -> Kind {
 fn revoke(id: u64, until: u64) -> Kind {
     Kind::RevokeMember {
         id,
-        revoked: Some(Revocation { name: format!("agent `n{id}`"), until: Timestamp(until) }),
+        revoked: Some(Revocation { role: "agent".into(), name: format!("n{id}"), until: Timestamp(until) }),
     }
 }
 

@@ -200,7 +200,7 @@ fn restarted_alloc_keeps_its_slot_and_node() {
     );
     assert_eq!(
         events(&world, EventKind::AllocStopRequested),
-        ["stopping web.web.1: restart requested by a user"]
+        ["stopping web.1: restart requested by a user"]
     );
     // Make the allocation's node the lowest-scoring one.
     let other = with_large_cpu(job("other", 1));
@@ -217,8 +217,8 @@ fn restarted_alloc_keeps_its_slot_and_node() {
         "the restart request is cleared"
     );
     let late = rejection(&mut world, Kind::RestartAlloc { alloc: before.id });
-    assert!(late.message.contains("web.web.1 was replaced"), "{late:?}");
-    assert_eq!(late.hint, "restart the replacement with `minijob restart web.web.1`");
+    assert!(late.message.contains("web.1 was replaced"), "{late:?}");
+    assert_eq!(late.hint, "restart the replacement with `minijob restart web.1`");
 }
 
 fn with_large_cpu(mut job: Job) -> Job {

@@ -120,7 +120,7 @@ fn failure_event_names_the_first_failed_task() {
     world.report(0, AllocStatus { id, seq: 1, state: AllocState::Failed, tasks });
     let failure =
         world.state.all_events().find(|event| event.kind == EventKind::AllocFailed).expect("a failure event");
-    assert_eq!(failure.message, "web.web.0 failed: task web: exit code 7");
+    assert_eq!(failure.message, "web.0 failed: task web: exit code 7");
     world.advance(6000);
     world.settle();
     assert_eq!(world.live("web").len(), 1, "the node can start it");
@@ -136,6 +136,6 @@ fn service_failed_after_clean_exit_reports_the_exit() {
     let key = JobKey::new("default", "web");
     let failed = world.state.events_of_job(&key);
     let failed = failed.filter(|event| event.kind == EventKind::AllocFailed).last().expect("it failed");
-    assert_eq!(failed.message, "web.web.0 failed: task web: exit code 0");
+    assert_eq!(failed.message, "web.0 failed: task web: exit code 0");
     assert_eq!(failed.reason, ExitReason::Exit(0).as_str());
 }

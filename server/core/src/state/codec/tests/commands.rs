@@ -157,7 +157,7 @@ fn reason() -> impl Strategy<Value = ExitReason> {
         ExitReason::Timeout,
         ExitReason::CheckFailed { message: "GET /: 503".into() },
         ExitReason::Lease,
-        ExitReason::DockerUnavailable,
+        ExitReason::Unknown,
     ];
     prop_oneof![
         any::<i32>().prop_map(ExitReason::Exit),
@@ -339,7 +339,11 @@ fn kind() -> impl Strategy<Value = Kind> {
         (any::<u64>(), option::of(("\\PC{0,9}", any::<u64>()))).prop_map(|(id, revoked)| {
             Kind::RevokeMember {
                 id,
-                revoked: revoked.map(|(name, until)| Revocation { name, until: Timestamp(until) }),
+                revoked: revoked.map(|(name, until)| Revocation {
+                    role: "agent".into(),
+                    name,
+                    until: Timestamp(until),
+                }),
             }
         }),
         (any::<[u8; 32]>(), any::<bool>())

@@ -95,7 +95,7 @@ fn change_members(world: &mut World, id: u64, revoked: bool) {
     let authority = Authority { sealed: vec![id as u8], trust: "ca".into() };
     world.apply(Kind::PutAuthority(authority));
     let until = Timestamp(world.state.now.0 + 50_000);
-    let revoked = revoked.then(|| Revocation { name: format!("agent `n{id}`"), until });
+    let revoked = revoked.then(|| Revocation { role: "agent".into(), name: format!("n{id}"), until });
     world.apply(Kind::RevokeMember { id, revoked });
     world.apply(Kind::PutOperatorToken(OperatorToken { hash: [id as u8; 32], initial: id == 0 }));
 }
