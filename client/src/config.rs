@@ -49,7 +49,7 @@ pub struct Config {
     pub reserve: Resources,
     /// Host paths that tasks may mount. Host volumes are exposed as `volume.<name>` attributes.
     pub volumes: VolumePolicy,
-    /// Status of the Docker daemon, exposed as the attribute `driver.docker` if it is up and `docker.away`
+    /// Status of the Docker daemon, exposed as the attribute `driver.docker` if it is up and `docker.error`
     /// otherwise. `None` if Docker is not configured.
     pub docker_attribute: Option<docker::Status>,
     /// Additional named addresses of the node, exposed as `network.<name>` attributes.
@@ -61,7 +61,7 @@ pub struct Config {
     /// The systemd units to monitor and report to the servers.
     pub watch: Vec<String>,
     /// Status of the registries. The error of the first failing registry is exposed as the attribute
-    /// `<registry>.away`, such as `consul.away`.
+    /// `<registry>.error`, such as `consul.error`.
     pub registry_status: discovery::Status,
     /// Reads the free disk space.
     pub disk_usage: DiskUsage,

@@ -370,13 +370,13 @@ fn node_identity(config: &Config, id: NodeId) -> NodeIdentity {
     let volumes = volumes.map(|volume| (format!("volume.{volume}"), "1".to_owned()));
     let docker_attribute = config.docker_attribute.clone().map(|status| match status {
         docker::Status::Up { version } => ("driver.docker".to_owned(), version),
-        docker::Status::Unavailable { message } => ("docker.away".to_owned(), message),
+        docker::Status::Unavailable { message } => ("docker.error".to_owned(), message),
     });
     let registry = match &config.registry_status {
         discovery::Status::Up => None,
         discovery::Status::Rejected { registry, message }
         | discovery::Status::Unavailable { registry, message } => {
-            Some((format!("{registry}.away"), message.clone()))
+            Some((format!("{registry}.error"), message.clone()))
         }
     };
     NodeIdentity {

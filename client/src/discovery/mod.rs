@@ -111,7 +111,7 @@ impl Config {
             Self::Consul(_) => "consul",
             Self::Kv(kv::Config { layout: Layout::Dns { .. }, .. }) => "skydns",
             Self::Kv(kv::Config { kind: kv::Kind::Consul, .. }) => "consul_kv",
-            Self::Kv(kv::Config { kind: kv::Kind::ZooKeeper, .. }) => "zookeeper",
+            Self::Kv(kv::Config { kind: kv::Kind::Zookeeper, .. }) => "zookeeper",
             Self::Kv(_) => "etcd",
         }
     }

@@ -55,7 +55,7 @@ impl Layout {
     }
 }
 
-/// Builds the JSON value for ZooKeeper. The container and its port are taken from the end of the Registrator
+/// Builds the JSON value for Zookeeper. The container and its port are taken from the end of the Registrator
 /// ID.
 fn json_value(id: &str, info: &ServiceInfo) -> String {
     let mut parts = id.trim_end_matches(":udp").rsplitn(3, ':');

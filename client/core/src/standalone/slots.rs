@@ -5,6 +5,7 @@ use std::fmt;
 
 use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
+use proto::names::alloc_name;
 
 use crate::spec::Spec;
 
@@ -19,7 +20,7 @@ pub struct Slot {
 
 impl fmt::Display for Slot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.job, self.group, self.index)
+        f.write_str(&alloc_name(&self.job.to_string(), &self.group, self.index))
     }
 }
 
@@ -82,8 +83,7 @@ pub fn port_conflicts(slots: &BTreeMap<Slot, Spec>) -> Vec<String> {
 #[must_use]
 pub fn label(spec: &Spec, task: &str) -> String {
     let is_alone = spec.group.count <= 1 && spec.group_name == spec.job;
-    let alloc =
-        if is_alone { spec.job.clone() } else { format!("{}.{}.{}", spec.job, spec.group_name, spec.index) };
+    let alloc = if is_alone { spec.job.clone() } else { alloc_name(&spec.job, &spec.group_name, spec.index) };
     if spec.group.tasks.len() == 1 { alloc } else { format!("{alloc}/{task}") }
 }
 
@@ -105,7 +105,7 @@ pub(crate) mod tests {
     fn every_index_of_every_group_is_a_slot() {
         let slots = slots(&[job("web", 2, "/bin/web"), job("db", 1, "/bin/db")], JobVersion(1));
         let names: Vec<String> = slots.keys().map(ToString::to_string).collect();
-        assert_eq!(names, ["db.db.0", "web.web.0", "web.web.1"]);
+        assert_eq!(names, ["db.0", "web.0", "web.1"]);
     }
 
     #[test]
@@ -113,14 +113,14 @@ pub(crate) mod tests {
         let mut web = job("web", 2, "/bin/web");
         web.groups.get_mut("web").expect("there").ports.insert("http".into(), Port::fixed(8080));
         let conflicts = port_conflicts(&slots(&[web], JobVersion(1)));
-        assert_eq!(conflicts, ["port 8080 is requested by both web.web.0 and web.web.1"]);
+        assert_eq!(conflicts, ["port 8080 is requested by both web.0 and web.1"]);
     }
 
     #[test]
     fn label_omits_redundant_parts() {
         let slots = slots(&[job("web", 2, "/bin/web"), job("db", 1, "/bin/db")], JobVersion(1));
         let labels: Vec<String> = slots.values().map(|spec| label(spec, &spec.job)).collect();
-        assert_eq!(labels, ["db", "web.web.0", "web.web.1"]);
+        assert_eq!(labels, ["db", "web.0", "web.1"]);
         let mut spec = slots.into_values().next().expect("db");
         spec.group.tasks.insert("shipper".into(), Task::new("/bin/ship").into());
         assert_eq!(label(&spec, "shipper"), "db/shipper");

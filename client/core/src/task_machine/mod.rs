@@ -328,7 +328,7 @@ fn handle_exit(
         TaskExit { reason, at: end.at, ran: end.ran, tail: if failed { end.tail } else { String::new() } };
     // If the exit arrived before the start notification, derive the start time from the run time.
     let started_at = match last_exit.reason {
-        ExitReason::StartFailed { .. } | ExitReason::DockerUnavailable => state.started_at,
+        ExitReason::StartFailed { .. } | ExitReason::Unknown => state.started_at,
         _ if state.pid != 0 || end.ran.is_zero() => state.started_at,
         _ => Some(Timestamp(end.at.0.saturating_sub(end.ran.as_millis() as u64))),
     };
@@ -379,7 +379,7 @@ fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskSta
         Phase::Running | Phase::Stopping => {
             let end = AttemptExit {
                 attempt: state.attempt,
-                reason: ExitReason::DockerUnavailable,
+                reason: ExitReason::Unknown,
                 at: now.wall,
                 ran: Duration::ZERO,
                 tail: String::new(),

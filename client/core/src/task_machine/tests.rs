@@ -160,7 +160,7 @@ fn unknown_running_attempt_counts_as_exited() {
     let (state, _) =
         run(JobType::Service, &POLICY, vec![TaskEvent::Start, started(1), TaskEvent::Unknown { attempt: 1 }]);
     assert!(matches!(state.phase, Phase::Backoff(_)));
-    assert_eq!(state.last_exit.map(|end| end.reason), Some(ExitReason::DockerUnavailable));
+    assert_eq!(state.last_exit.map(|end| end.reason), Some(ExitReason::Unknown));
 }
 
 #[test]

@@ -434,7 +434,7 @@ async fn tasks_wait_for_assignments_after_reboot() {
     fixture.assign(vec![(2, DesiredStatus::Stop)], vec![]).await;
     fixture.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
     let first = fixture.until(1, "here", |_| true).await;
-    assert_eq!(reason(&first, "web"), Some(ExitReason::DockerUnavailable));
+    assert_eq!(reason(&first, "web"), Some(ExitReason::Unknown));
     assert_eq!(fixture.until_ended(2).await.state, AllocState::Stopped);
     assert_eq!(fixture.attempts(), [2], "the stopped allocation was never started");
 }
@@ -476,7 +476,7 @@ async fn task_lost_by_driver_is_detected_and_restarted() {
     fixture.until(1, "running", |status| status.state == AllocState::Running).await;
     fixture.lists_nothing.store(true, Ordering::Relaxed);
     let lost = fixture.until(1, "noticed", |status| task(status, "web").last_exit.is_some()).await;
-    assert_eq!(reason(&lost, "web"), Some(ExitReason::DockerUnavailable));
+    assert_eq!(reason(&lost, "web"), Some(ExitReason::Unknown));
     fixture.lists_nothing.store(false, Ordering::Relaxed);
     fixture
         .until(1, "running again", |status| {

@@ -1,4 +1,4 @@
-//! Key-value registries: etcd (also for SkyDNS), Consul KV and ZooKeeper.
+//! Key-value registries: etcd (also for SkyDNS), Consul KV and Zookeeper.
 //!
 //! These have no health model, so a service's key exists only while all of its checks pass. Keys are tied to
 //! a lease or session that the agent renews, and expire when the agent is gone.
@@ -12,7 +12,7 @@ use client_core::registry::ServiceInfo;
 use client_core::registry::diff::{Registered, Step};
 use client_core::registry::key::Layout;
 use store::{Api, HttpStore};
-use zookeeper::ZooKeeper;
+use zookeeper::Zookeeper;
 
 use super::consul::Token;
 use super::http::{Endpoint, HttpClient};
@@ -38,7 +38,7 @@ pub enum Kind {
     /// The etcd v3 API through its HTTP gateway. Requires etcd 3.4 or newer.
     Etcd3,
     Consul,
-    ZooKeeper,
+    Zookeeper,
 }
 
 /// The key-value registry backend.
@@ -55,14 +55,14 @@ pub(super) struct KvRegistry {
 /// The client for the configured store.
 enum Store {
     Http(HttpStore),
-    ZooKeeper(ZooKeeper),
+    Zookeeper(Zookeeper),
 }
 
 impl Store {
     fn set_endpoint(&mut self, endpoint: &Endpoint) {
         match self {
             Self::Http(http) => http.client = HttpClient::new(endpoint.clone()),
-            Self::ZooKeeper(zookeeper) => zookeeper.set_address(endpoint.address.clone()),
+            Self::Zookeeper(zookeeper) => zookeeper.set_address(endpoint.address.clone()),
         }
     }
 
@@ -70,7 +70,7 @@ impl Store {
     async fn ensure_lease(&mut self) -> Result<(), RegistryError> {
         match self {
             Self::Http(http) => http.ensure_lease().await,
-            Self::ZooKeeper(zookeeper) => zookeeper.ensure_session().await,
+            Self::Zookeeper(zookeeper) => zookeeper.ensure_session().await,
         }
     }
 
@@ -78,21 +78,21 @@ impl Store {
     async fn owned_keys(&mut self, root: &str) -> Result<BTreeSet<String>, RegistryError> {
         match self {
             Self::Http(http) => http.owned_keys(root).await,
-            Self::ZooKeeper(zookeeper) => zookeeper.owned_keys(root).await,
+            Self::Zookeeper(zookeeper) => zookeeper.owned_keys(root).await,
         }
     }
 
     async fn put(&mut self, key: &str, value: &str) -> Result<(), RegistryError> {
         match self {
             Self::Http(http) => http.put(key, value).await,
-            Self::ZooKeeper(zookeeper) => zookeeper.put(key, value).await,
+            Self::Zookeeper(zookeeper) => zookeeper.put(key, value).await,
         }
     }
 
     async fn delete(&mut self, key: &str) -> Result<(), RegistryError> {
         match self {
             Self::Http(http) => http.delete(key).await,
-            Self::ZooKeeper(zookeeper) => zookeeper.delete(key).await,
+            Self::Zookeeper(zookeeper) => zookeeper.delete(key).await,
         }
     }
 
@@ -100,13 +100,13 @@ impl Store {
     async fn renew<'a>(&mut self, keys: impl Iterator<Item = &'a str>) -> Result<(), RegistryError> {
         match self {
             Self::Http(http) => http.renew(keys).await,
-            Self::ZooKeeper(zookeeper) => zookeeper.renew().await,
+            Self::Zookeeper(zookeeper) => zookeeper.renew().await,
         }
     }
 }
 
 struct ServiceKey {
-    facts: ServiceInfo,
+    info: ServiceInfo,
     passes: Vec<bool>,
     key: String,
     value: String,
@@ -119,7 +119,7 @@ impl KvRegistry {
         let Config { kind, endpoints, layout, token } = config;
         let first = endpoints.first().cloned().unwrap_or_default();
         let store = match kind {
-            Kind::ZooKeeper => Store::ZooKeeper(ZooKeeper::new(first.address)),
+            Kind::Zookeeper => Store::Zookeeper(Zookeeper::new(first.address)),
             Kind::Etcd2 => Store::Http(HttpStore::new(Api::Etcd2, HttpClient::new(first), token)),
             Kind::Etcd3 => Store::Http(HttpStore::new(Api::Etcd3, HttpClient::new(first), token)),
             Kind::Consul => Store::Http(HttpStore::new(Api::Consul, HttpClient::new(first), token)),
@@ -166,8 +166,8 @@ impl KvRegistry {
                 if let Some(before) = before.filter(|before| before.key != key) {
                     self.store.delete(&before.key).await?;
                 }
-                let facts = entry.service.clone();
-                let service = ServiceKey { facts, passes: passes.clone(), key, value, exists };
+                let info = entry.service.clone();
+                let service = ServiceKey { info, passes: passes.clone(), key, value, exists };
                 self.services.insert(entry.id.clone(), service);
                 self.sync_key(&entry.id).await
             }
@@ -192,7 +192,7 @@ impl KvRegistry {
         }
         let registered = self.services.iter().map(|(id, service)| {
             let passes = service.passes.iter().map(|passes| Some(*passes)).collect();
-            (id.clone(), Registered { service: service.facts.clone(), passes, is_ours: true })
+            (id.clone(), Registered { service: service.info.clone(), passes, is_ours: true })
         });
         Ok(registered.collect())
     }

@@ -4,21 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::assignments::{self, Action, AssignmentUpdate, Decision, ForeignClusterError, Position};
+use client_core::assignments::{self, Action, AssignmentUpdate, Decision, Position};
 use client_core::task_machine::TaskEvent;
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::model::{AllocState, AllocStatus};
 use proto::time::BootTime;
-use proto::wire::v1;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::alloc::{self, Message as ToAlloc, Shared};
 use super::effects::SAVE_RETRY;
+pub use super::handle::{AgentStopping, ApplyOutcome, Handle, HandshakeError, Registration};
+use super::handle::{Message, Sweep};
 use super::shutdown::ShutdownReason;
-use super::view::{self, View};
+use super::view;
 use super::{additions, orphans, reattach};
-use crate::drivers::{AttemptId, AttemptInfo, ExitStream, Exited};
+use crate::drivers::{ExitStream, Exited};
 use crate::node::disk_usage::DiskUsage;
 use crate::runner::tasks::perform::{self, to_attempt_exit};
 use crate::store::data_dir::DataDir;
@@ -31,154 +32,6 @@ const MANAGER_INBOX: usize = 64;
 
 /// How often terminal allocations are garbage collected. A disk can fill within minutes.
 const GC_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The manager has shut down because the agent is stopping.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the agent is shutting down")]
-pub struct AgentStopping;
-
-/// The reason that the agent rejects a server.
-#[derive(Debug, thiserror::Error)]
-pub enum HandshakeError {
-    /// The server belongs to another cluster.
-    #[error(transparent)]
-    Foreign(#[from] ForeignClusterError),
-}
-
-/// The result of applying an assignment message.
-#[derive(Debug)]
-pub enum ApplyOutcome {
-    /// The message was applied. The next incremental update is based on this revision.
-    Applied(Revision),
-    /// The message contains nothing new.
-    Duplicate,
-    /// The agent needs a complete set of assignments.
-    NeedFullSync,
-    /// The message is from another cluster, or arrived before the handshake.
-    Ignored,
-}
-
-enum Message {
-    Handshake(Position, Option<ClusterEpoch>, oneshot::Sender<Result<(), HandshakeError>>),
-    Apply(AssignmentUpdate, Option<Revision>, oneshot::Sender<ApplyOutcome>),
-    Confirmed(BootTime, oneshot::Sender<()>),
-    Registration(oneshot::Sender<Registration>),
-    Views(oneshot::Sender<BTreeMap<AllocId, View>>),
-    Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
-    StopAll(ShutdownReason, oneshot::Sender<()>),
-    Swept(Sweep),
-}
-
-/// A comparison of the expected attempts with the driver's listing.
-struct Sweep {
-    /// The attempts that were running before `listed` was requested. Attempts that start in between are thus
-    /// not reported as lost.
-    expected: Vec<AttemptId>,
-    listed: Vec<AttemptInfo>,
-}
-
-/// The allocation state that the agent sends when it registers.
-#[derive(Clone, Debug)]
-pub struct Registration {
-    /// All unreleased allocations, and orphans.
-    pub allocs: Vec<v1::ReportedAlloc>,
-    /// The newest position seen.
-    pub position: Option<Position>,
-}
-
-/// A handle to the allocation manager.
-#[derive(Clone, Debug)]
-pub struct Handle {
-    inbox: mpsc::Sender<Message>,
-    orphans: watch::Receiver<BTreeSet<AllocId>>,
-    fence: watch::Receiver<Option<Duration>>,
-}
-
-impl Handle {
-    /// Validates the position that a server sent in its registration response, and stores it if it is
-    /// accepted.
-    ///
-    /// # Errors
-    /// The outer error means that the agent is stopping. The inner error means that the server is rejected.
-    pub async fn handshake(
-        &self,
-        server_position: Position,
-        previous: Option<ClusterEpoch>,
-    ) -> Result<Result<(), HandshakeError>, AgentStopping> {
-        self.call(|reply| Message::Handshake(server_position, previous, reply)).await
-    }
-
-    /// Applies assignments from an accepted server. `base` is the revision that the previous message of this
-    /// session resulted in.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn apply(
-        &self,
-        assignments: AssignmentUpdate,
-        base: Option<Revision>,
-    ) -> Result<ApplyOutcome, AgentStopping> {
-        self.call(|reply| Message::Apply(assignments, base, reply)).await
-    }
-
-    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn confirm_heartbeat(&self, sent: BootTime) -> Result<(), AgentStopping> {
-        self.call(|reply| Message::Confirmed(sent, reply)).await
-    }
-
-    /// Subscribes to the shortest fence duration on this node. `None` if no allocation is fenced.
-    pub fn fence(&self) -> watch::Receiver<Option<Duration>> {
-        self.fence.clone()
-    }
-
-    /// Returns the allocation state for a registration request.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn registration(&self) -> Result<Registration, AgentStopping> {
-        self.call(Message::Registration).await
-    }
-
-    /// Returns the latest snapshot of every allocation.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn views(&self) -> Result<BTreeMap<AllocId, View>, AgentStopping> {
-        self.call(Message::Views).await
-    }
-
-    /// Subscribes to the snapshots of one allocation. Returns `None` if it is not on this node.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, AgentStopping> {
-        self.call(|reply| Message::Watch(id, reply)).await
-    }
-
-    /// Stops all tasks without involving the servers, and waits for them to exit. No new task starts
-    /// afterward.
-    ///
-    /// # Errors
-    /// If the agent is stopping.
-    pub async fn stop_all(&self, reason: ShutdownReason) -> Result<(), AgentStopping> {
-        self.call(|reply| Message::StopAll(reason, reply)).await
-    }
-
-    /// Subscribes to the set of orphans: allocations that have running tasks but no record. They are reported
-    /// and left running.
-    pub fn orphans(&self) -> watch::Receiver<BTreeSet<AllocId>> {
-        self.orphans.clone()
-    }
-
-    async fn call<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, AgentStopping> {
-        let (reply, response) = oneshot::channel();
-        self.inbox.send(message(reply)).await.map_err(|_| AgentStopping)?;
-        response.await.map_err(|_| AgentStopping)
-    }
-}
 
 /// The dependencies and initial state of the manager.
 pub struct ManagerConfig {

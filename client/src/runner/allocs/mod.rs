@@ -5,6 +5,7 @@ pub mod alloc;
 mod effects;
 mod fence;
 mod gc;
+mod handle;
 mod health;
 mod log;
 pub mod manager;

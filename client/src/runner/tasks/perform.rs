@@ -196,7 +196,7 @@ pub fn to_attempt_exit(exit: Exited) -> AttemptExit {
         ExitCause::Killed => ExitReason::Stopped,
         ExitCause::Lease => ExitReason::Lease,
         ExitCause::Removed => ExitReason::Removed,
-        ExitCause::Lost => ExitReason::DockerUnavailable,
+        ExitCause::Lost => ExitReason::Unknown,
     };
     AttemptExit {
         attempt: exit.id.attempt,

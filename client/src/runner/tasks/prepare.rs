@@ -11,6 +11,7 @@ use jobspec::template;
 use jobspec::validate::rules;
 use proto::ids::AllocId;
 use proto::model::{ExitReason, Mount, Program, TaskFile};
+use proto::names::alloc_name;
 
 use super::container;
 use super::dirs::TaskDirs;
@@ -289,7 +290,7 @@ fn expand_path(
 
 /// Returns the task's name in the journal, such as `shop.api.0/web`.
 fn identifier(spec: &Spec, task: &str) -> String {
-    format!("{}.{}.{}/{task}", spec.job, spec.group_name, spec.index)
+    format!("{}/{task}", alloc_name(&spec.job, &spec.group_name, spec.index))
 }
 
 #[cfg(test)]
@@ -392,7 +393,10 @@ mod tests {
             task.logs.file = Some("/var/log/${env.WHERE}".into());
         })
         .expect_err("the path contains `..`");
-        assert_eq!(error.to_string(), "logs.file: \"/var/log/../../etc/x\" is not plain: it holds `..`");
+        assert_eq!(
+            error.to_string(),
+            "logs.file: \"/var/log/../../etc/x\" is not normalized: it contains `..`"
+        );
         assert!(error.reason().1);
     }
 

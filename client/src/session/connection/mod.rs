@@ -299,15 +299,9 @@ impl Session {
                 Some(Down::OpenExec(request)) => {
                     // The command is not tied to this session. It has its own connection and survives a
                     // leader change.
-                    let (ops, dialer, cancel) =
-                        (context.ops.clone(), context.dialer.clone(), context.cancel.clone());
-                    context.ops.tasks.tracker.spawn(exec::serve(
-                        ops,
-                        server.to_owned(),
-                        dialer,
-                        cancel,
-                        request,
-                    ));
+                    let (ops, dialer) = (context.ops.clone(), context.dialer.clone());
+                    let serve = exec::serve(ops, server.to_owned(), dialer, context.cancel.clone(), request);
+                    context.ops.tasks.tracker.spawn(serve);
                 }
                 Some(Down::Request(request)) => rpc::serve(&context.ops, &self.uplink, request),
                 Some(Down::Redirect(redirect)) => return Err(Disconnect::Redirect(redirect.leader)),

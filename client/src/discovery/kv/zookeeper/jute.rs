@@ -1,4 +1,4 @@
-//! Jute, the serialization format of ZooKeeper: big-endian numbers and length-prefixed strings.
+//! Jute, the serialization format of Zookeeper: big-endian numbers and length-prefixed strings.
 
 use crate::discovery::RegistryError;
 
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
 }
 
 fn truncated() -> RegistryError {
-    RegistryError::Unavailable("invalid response from ZooKeeper: truncated message".into())
+    RegistryError::Unavailable("invalid response from Zookeeper: truncated message".into())
 }
 
 #[cfg(test)]

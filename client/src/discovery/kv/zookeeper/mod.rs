@@ -1,4 +1,4 @@
-//! Minimal ZooKeeper client: one session with ephemeral nodes.
+//! Minimal Zookeeper client: one session with ephemeral nodes.
 //!
 //! Only five request types are needed. The available client libraries add their own async runtime and about
 //! three dozen crates.
@@ -24,7 +24,7 @@ mod op {
     pub(super) const PING: i32 = 11;
 }
 
-/// Expected error codes, from `KeeperException.Code`.
+/// Expected error codes of the Zookeeper protocol.
 mod code {
     pub(super) const NO_NODE: i32 = -101;
     pub(super) const NODE_EXISTS: i32 = -110;
@@ -36,8 +36,8 @@ const PING_XID: i32 = -2;
 /// Create flag for a node that is deleted when its session ends.
 const EPHEMERAL: i32 = 1;
 
-/// A ZooKeeper client with one session.
-pub(super) struct ZooKeeper {
+/// A Zookeeper client with one session.
+pub(super) struct Zookeeper {
     address: String,
     connection: Option<TcpStream>,
     /// The session to resume on reconnect. Its ID is 0 if there is none or it has expired.
@@ -56,7 +56,7 @@ struct Session {
 /// A response body or an error code.
 type Response = Result<Vec<u8>, i32>;
 
-impl ZooKeeper {
+impl Zookeeper {
     pub(super) fn new(address: String) -> Self {
         Self { address, connection: None, session: Session::default(), xid: 0 }
     }
@@ -79,7 +79,7 @@ impl ZooKeeper {
         }
         match self.connection {
             Some(_) => Ok(()),
-            None => Err(RegistryError::Unavailable("ZooKeeper refused to create a session".into())),
+            None => Err(RegistryError::Unavailable("Zookeeper refused to create a session".into())),
         }
     }
 
@@ -206,7 +206,7 @@ impl ZooKeeper {
 
     async fn request(&mut self, kind: i32, request: &mut Writer) -> Result<Response, RegistryError> {
         let Some(mut stream) = self.connection.take() else {
-            return Err(RegistryError::Unavailable("no ZooKeeper session".into()));
+            return Err(RegistryError::Unavailable("no Zookeeper session".into()));
         };
         self.xid = self.xid.wrapping_add(1).max(1);
         let xid = if kind == op::PING { PING_XID } else { self.xid };
@@ -249,7 +249,7 @@ async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = usize::try_from(stream.read_i32().await?).ok();
     let length = length.filter(|length| *length <= MAX_RESPONSE_BYTES);
     let mut message =
-        vec![0; length.ok_or_else(|| io::Error::other("invalid response from ZooKeeper: bad frame length"))?];
+        vec![0; length.ok_or_else(|| io::Error::other("invalid response from Zookeeper: bad frame length"))?];
     stream.read_exact(&mut message).await?;
     Ok(message)
 }

@@ -1,0 +1,162 @@
+//! The handle of the allocation manager, and the messages that it sends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use client_core::assignments::{AssignmentUpdate, ForeignClusterError, Position};
+use proto::ids::{AllocId, ClusterEpoch, Revision};
+use proto::time::BootTime;
+use proto::wire::v1;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::shutdown::ShutdownReason;
+use super::view::View;
+use crate::drivers::{AttemptId, AttemptInfo};
+
+/// The manager has shut down because the agent is stopping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the agent is shutting down")]
+pub struct AgentStopping;
+
+/// The reason that the agent rejects a server.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The server belongs to another cluster.
+    #[error(transparent)]
+    Foreign(#[from] ForeignClusterError),
+}
+
+/// The result of applying an assignment message.
+#[derive(Debug)]
+pub enum ApplyOutcome {
+    /// The message was applied. The next incremental update is based on this revision.
+    Applied(Revision),
+    /// The message contains nothing new.
+    Duplicate,
+    /// The agent needs a complete set of assignments.
+    NeedFullSync,
+    /// The message is from another cluster, or arrived before the handshake.
+    Ignored,
+}
+
+pub(super) enum Message {
+    Handshake(Position, Option<ClusterEpoch>, oneshot::Sender<Result<(), HandshakeError>>),
+    Apply(AssignmentUpdate, Option<Revision>, oneshot::Sender<ApplyOutcome>),
+    Confirmed(BootTime, oneshot::Sender<()>),
+    Registration(oneshot::Sender<Registration>),
+    Views(oneshot::Sender<BTreeMap<AllocId, View>>),
+    Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
+    StopAll(ShutdownReason, oneshot::Sender<()>),
+    Swept(Sweep),
+}
+
+/// A comparison of the expected attempts with the driver's listing.
+pub(super) struct Sweep {
+    /// The attempts that were running before `listed` was requested. Attempts that start in between are thus
+    /// not reported as lost.
+    pub(super) expected: Vec<AttemptId>,
+    pub(super) listed: Vec<AttemptInfo>,
+}
+
+/// The allocation state that the agent sends when it registers.
+#[derive(Clone, Debug)]
+pub struct Registration {
+    /// All unreleased allocations, and orphans.
+    pub allocs: Vec<v1::ReportedAlloc>,
+    /// The newest position seen.
+    pub position: Option<Position>,
+}
+
+/// A handle to the allocation manager.
+#[derive(Clone, Debug)]
+pub struct Handle {
+    pub(super) inbox: mpsc::Sender<Message>,
+    pub(super) orphans: watch::Receiver<BTreeSet<AllocId>>,
+    pub(super) fence: watch::Receiver<Option<Duration>>,
+}
+
+impl Handle {
+    /// Validates the position that a server sent in its registration response, and stores it if it is
+    /// accepted.
+    ///
+    /// # Errors
+    /// The outer error means that the agent is stopping. The inner error means that the server is rejected.
+    pub async fn handshake(
+        &self,
+        server_position: Position,
+        previous: Option<ClusterEpoch>,
+    ) -> Result<Result<(), HandshakeError>, AgentStopping> {
+        self.call(|reply| Message::Handshake(server_position, previous, reply)).await
+    }
+
+    /// Applies assignments from an accepted server. `base` is the revision that the previous message of this
+    /// session resulted in.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn apply(
+        &self,
+        assignments: AssignmentUpdate,
+        base: Option<Revision>,
+    ) -> Result<ApplyOutcome, AgentStopping> {
+        self.call(|reply| Message::Apply(assignments, base, reply)).await
+    }
+
+    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn confirm_heartbeat(&self, sent: BootTime) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::Confirmed(sent, reply)).await
+    }
+
+    /// Subscribes to the shortest fence duration on this node. `None` if no allocation is fenced.
+    pub fn fence(&self) -> watch::Receiver<Option<Duration>> {
+        self.fence.clone()
+    }
+
+    /// Returns the allocation state for a registration request.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn registration(&self) -> Result<Registration, AgentStopping> {
+        self.call(Message::Registration).await
+    }
+
+    /// Returns the latest snapshot of every allocation.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn views(&self) -> Result<BTreeMap<AllocId, View>, AgentStopping> {
+        self.call(Message::Views).await
+    }
+
+    /// Subscribes to the snapshots of one allocation. Returns `None` if it is not on this node.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, AgentStopping> {
+        self.call(|reply| Message::Watch(id, reply)).await
+    }
+
+    /// Stops all tasks without involving the servers, and waits for them to exit. No new task starts
+    /// afterward.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn stop_all(&self, reason: ShutdownReason) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::StopAll(reason, reply)).await
+    }
+
+    /// Subscribes to the set of orphans: allocations that have running tasks but no record. They are reported
+    /// and left running.
+    pub fn orphans(&self) -> watch::Receiver<BTreeSet<AllocId>> {
+        self.orphans.clone()
+    }
+
+    async fn call<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, AgentStopping> {
+        let (reply, response) = oneshot::channel();
+        self.inbox.send(message(reply)).await.map_err(|_| AgentStopping)?;
+        response.await.map_err(|_| AgentStopping)
+    }
+}
