@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use proto::error::{Error, Kind};
 
@@ -10,7 +11,7 @@ use crate::commands::{Cli, Command};
 use crate::config::{ArgOrigins, Origin};
 use crate::global::Global;
 use crate::output::Stderr;
-use crate::usage;
+use crate::{habits, help, usage};
 
 /// Parses the process's arguments, printing help or a usage error if needed.
 ///
@@ -18,7 +19,16 @@ use crate::usage;
 /// Returns the exit code after printing help, the version or a usage error.
 pub fn parse() -> Result<Cli, ExitCode> {
     let argv: Vec<OsString> = std::env::args_os().collect();
+    let argv = habits::translate(argv);
     parse_from(&argv).map_err(|error| {
+        if matches!(
+            error.kind(),
+            ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        ) {
+            help::print(&argv, error.use_stderr());
+            return ExitCode::from(if error.use_stderr() { Kind::Invalid.exit_code() } else { 0 });
+        }
+        let error = habits::suggest(error, &argv);
         let json = argv.iter().any(|arg| arg == "--json");
         if json && error.use_stderr() {
             let text = error.render().to_string();
@@ -28,7 +38,7 @@ pub fn parse() -> Result<Cli, ExitCode> {
             Stderr::json().error(&usage_error);
             return ExitCode::from(Kind::Invalid.exit_code());
         }
-        // A closed pipe (`minijob --help | head -1`) is not a failure.
+        // A closed pipe is not a failure.
         let _ = error.print();
         ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Kind::Invalid.exit_code()))
     })

@@ -11,6 +11,8 @@ mod exit;
 mod files;
 mod follow;
 mod global;
+mod habits;
+mod help;
 mod host;
 mod install;
 mod output;

@@ -37,7 +37,8 @@ pub fn improve_error(error: Error, args: &[OsString]) -> Error {
     }
 }
 
-fn with_tip(mut error: Error, tip: String) -> Error {
+/// Replaces the tips of an error with one tip.
+pub fn with_tip(mut error: Error, tip: String) -> Error {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
 }
@@ -130,8 +131,13 @@ fn suggest_exec_line(args: &[OsString]) -> Option<String> {
     Some(format!("minijob {} -- {}", shell_quote(&words[1..cut]), shell_quote(command)))
 }
 
+/// Returns the arguments as strings. One that is not UTF-8 becomes an empty string.
+pub fn words(args: &[OsString]) -> Vec<&str> {
+    args.iter().map(|arg| arg.to_str().unwrap_or_default()).collect()
+}
+
 /// Returns the index of the next positional argument, starting at `from`.
-fn next_positional(words: &[&str], from: usize) -> Option<usize> {
+pub fn next_positional(words: &[&str], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(word) = words.get(at) {
         at += match word {

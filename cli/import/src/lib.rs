@@ -125,7 +125,8 @@ pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Im
         (Some(errors), _) => with_jobs(Err(errors)),
         (None, Format::Job) => {
             let read = jobfile::read(file, text, given);
-            Imported { variables: read.variables, ..with_jobs(read.jobs) }
+            let notes = read.warnings.into_iter().map(|(line, text)| Note::new(line, text)).collect();
+            Imported { variables: read.variables, notes: truncate_notes(notes), ..with_jobs(read.jobs) }
         }
         (None, Format::Monexec) => {
             let Converted { jobs, notes } = monexec::convert(file, text, given);
@@ -155,6 +156,16 @@ mod tests {
         assert_eq!(other.notes.len(), 1);
         let compose = read_as("services: {web: {image: nginx}}\n", None);
         assert_eq!((compose.format, compose.jobs.map(|jobs| jobs.len())), (Format::Compose, Ok(1)));
+    }
+
+    #[test]
+    fn many_cores_get_a_hint_about_millicores() {
+        let notes =
+            |cpu| read_as(&format!("name: web\ncommand: /bin/web\nresources: {{cpu: {cpu}}}\n"), None).notes;
+        assert_eq!(notes("100"), [Note::new(3, "`cpu: 100` means 100 cores; for millicores, write `100m`")]);
+        for intended in ["100m", "8", "100000m"] {
+            assert_eq!(notes(intended), [], "{intended}");
+        }
     }
 
     #[test]

@@ -121,19 +121,19 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
 #[test]
 fn every_alert_file_example_is_valid() {
     let example = std::fs::read_to_string(root().join("examples/alerts/alerts.yml")).expect("an example");
-    let manual = std::fs::read_to_string(root().join("docs/alerts.md")).expect("a manual");
+    let manual = std::fs::read_to_string(root().join("docs/reference/alert-file.md")).expect("a manual");
     let mut all = blocks(&manual, "```yml");
-    assert!(!all.is_empty(), "docs/alerts.md has an example");
+    assert!(!all.is_empty(), "docs/reference/alert-file.md has an example");
     all.push((0, example));
     let read = |(line, text): (usize, String)| jobspec::alertfile::read(&format!("alerts:{line}"), &text);
     let errors: Vec<String> =
         all.into_iter().filter_map(|one| read(one).err()).map(|errors| errors.to_string()).collect();
     must_be_empty(&errors, "alert files are valid");
     for kind in proto::model::AlertKind::NAMES {
-        assert!(manual.contains(&format!("`{kind}`")), "docs/alerts.md does not name `{kind}`");
+        assert!(manual.contains(&format!("`{kind}`")), "docs/reference/alert-file.md does not name `{kind}`");
     }
     for (name, _) in jobspec::notification::VARIABLES {
-        assert!(manual.contains(&format!("`{name}`")), "docs/alerts.md does not name `{name}`");
+        assert!(manual.contains(&format!("`{name}`")), "docs/reference/alert-file.md does not name `{name}`");
     }
 }
 

@@ -33,13 +33,12 @@ pub enum AllocCommand {
     /// Show an allocation's node, tasks, exits and last output
     #[command(after_help = EXAMPLES)]
     Status {
-        /// Allocation ID or ID prefix, job.group.index, or a job with one allocation
+        /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
         #[arg(value_name = "ALLOC")]
         alloc: String,
     },
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let Some(AllocCommand::Status { alloc }) = &args.command else { return list(global) };
     let (namespace, name) = global.qualify(alloc);

@@ -66,7 +66,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 out.write_json(&serde_json::json!({"changed": changed, "current": name}))?;
             } else {
                 let words = if changed { "is the current context" } else { "is already the current context" };
-                out.line(&format!("{name} {words}"))?;
+                out.verbatim(&format!("{name} {words}"))?;
             }
         }
     }

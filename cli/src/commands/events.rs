@@ -13,7 +13,7 @@ use crate::api_client::{self, Client, RETRY_DELAY, Servers};
 use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, Stderr, Tone, relative_times, wrap_after};
+use crate::output::{Out, Stderr, Tone, wrap_after};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -165,7 +165,7 @@ fn show(out: &mut Out, event: &Event) -> Result<(), Failure> {
     }
     let (tone, word) = (tone(event.severity), event.severity.as_str());
     let prefix = format!("{}  {word:<8}  {:<SUBJECT_WIDTH$}  ", event.time, subject(event));
-    let text = wrap_after(&prefix, &relative_times(&event.message, event.time), out.width);
+    let text = wrap_after(&prefix, &event.message, out.width);
     out.toned(tone, &text)
 }
 
@@ -193,7 +193,7 @@ pub fn subject(event: &Event) -> String {
         };
     };
     let mut name = job.to_string();
-    if let Some(group) = &subject.group {
+    if let Some(group) = subject.group.as_ref().filter(|group| **group != job.name) {
         name = format!("{name}.{group}");
     }
     if let Some(index) = subject.index {

@@ -48,7 +48,7 @@ pub struct Args {
     /// Run as this user [default: the task's user]
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,
-    /// Allocation (job.group.index or ID prefix), or a job with one allocation
+    /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
     /// Task name [default: the only task]

@@ -29,7 +29,6 @@ pub struct Args {
     pub version: Option<u64>,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
     let request = v1::ExportJobRequest {

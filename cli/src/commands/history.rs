@@ -24,7 +24,6 @@ pub struct Args {
     pub job: String,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
     let request = v1::JobHistoryRequest { namespace: namespace.to_owned(), name: name.to_owned() };

@@ -35,7 +35,7 @@ document per line.";
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job or allocation (job.group.index or ID prefix)
+    /// Job or allocation (web.0, shop.api.0 or ID prefix)
     #[arg(value_name = "JOB or ALLOC")]
     pub target: String,
     /// Only show this task

@@ -1,6 +1,7 @@
 //! The commands. Each has a module with its arguments (`Args`) and its entry point (`main`).
 //!
-//! To add one, write its module, then declare it, add a variant to [`Command`] and add an arm to [`dispatch`], all in this file.
+//! To add one, write its module, then declare it, add a variant to [`Command`], its name to
+//! [`HELP_GROUPS`] and an arm to [`dispatch`], all in this file.
 
 mod agent;
 mod alert;
@@ -83,7 +84,17 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The commands, in the order in which a new user meets them.
+/// The headings of the top-level help, with their commands.
+pub const HELP_GROUPS: &[(&str, &[&str])] = &[
+    ("Jobs", &["run", "status", "stop", "start", "restart", "scale", "history", "revert", "service"]),
+    ("Job files", &["validate", "plan", "convert", "export", "schema"]),
+    ("Debugging", &["logs", "why", "events", "alloc", "exec", "signal", "uptime"]),
+    ("Cluster", &["node", "alert", "volume", "operator", "context"]),
+    ("Setup", &["dev", "up", "down", "server", "agent", "supervise", "registrator"]),
+    ("Other", &["completion", "man", "version"]),
+];
+
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a local server and agent for development

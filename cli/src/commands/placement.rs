@@ -81,7 +81,7 @@ mod tests {
             texts(&placement),
             [
                 "shop.api: 4 placed on n1 (3), n2 (1)",
-                "shop.api: 1 of 5 waiting: 2 of 2 nodes lack memory; ask for less"
+                "shop.api: 1 of 5 not placed: 2 of 2 nodes lack memory; ask for less"
             ]
         );
     }

@@ -26,7 +26,7 @@ To undo an image update, run `minijob revert`.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job or allocation (job.group.index or ID prefix)
+    /// Job or allocation (web.0, shop.api.0 or ID prefix)
     #[arg(value_name = "JOB or ALLOC")]
     pub target: String,
     /// Restart all allocations at once instead of one by one
@@ -37,7 +37,6 @@ pub struct Args {
     pub pull: bool,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let (key, result, summary) = runtime::single_threaded(async {

@@ -26,7 +26,6 @@ pub struct Args {
     pub version: u64,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
     let request = v1::RevertJobRequest {

@@ -30,7 +30,6 @@ pub struct Args {
     pub count: u32,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, job, group) = split_target(&args.target, global);
     let request = v1::ScaleJobRequest {

@@ -17,9 +17,9 @@ use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob service set db.db.1 --tag primary
-  minijob service set db.db.1 postgres --tag primary --meta since=09:30
-  minijob service set db.db.1  Clear the extra tags and metadata
+  minijob service set db.1 --tag primary
+  minijob service set db.1 postgres --tag primary --meta zone=a
+  minijob service set db.1    Clear the extra tags and metadata
 
 The values are added to those in the job file and reach Consul within a second.
 They survive task restarts and are removed with the allocation.
@@ -38,7 +38,7 @@ pub enum ServiceCommand {
     /// Replace the extra tags and metadata of a service
     #[command(after_help = EXAMPLES)]
     Set {
-        /// Allocation (job.group.index or ID prefix), or a job with one allocation
+        /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
         #[arg(value_name = "ALLOC")]
         alloc: String,
         /// Registered service name [default: the only service]
@@ -57,7 +57,6 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), text.to_owned()))
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let ServiceCommand::Set { alloc, service, tags, meta } = &args.command;
     let (namespace, alloc) = global.qualify(alloc);

@@ -20,7 +20,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Allocation (job.group.index or ID prefix), or a job with one allocation
+    /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
     /// Task name [default: the only task]
@@ -36,7 +36,6 @@ fn parse_signal(text: &str) -> Result<i32, String> {
         .ok_or_else(|| "expected a signal name such as SIGHUP, or a number from 1 to 64".to_owned())
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, alloc) = global.qualify(&args.alloc);
     let mut out = Out::new(global);

@@ -22,7 +22,6 @@ pub struct Args {
     pub job: String,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
     let request = v1::StartJobRequest {

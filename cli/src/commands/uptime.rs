@@ -11,7 +11,7 @@ use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, format_duration, health, relative_times};
+use crate::output::{Cell, Out, Table, Tone, format_duration, health};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -33,7 +33,6 @@ pub struct Args {
     pub job: Option<String>,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = match &args.job {
         Some(job) => global.qualify(job),
@@ -71,13 +70,7 @@ fn table(out: &Out, list: &UptimeList, now: Timestamp) -> Table {
             format_duration(now.since(uptime.since)).into(),
         ];
         cells.extend(WINDOWS.map(|span| Cell::from(percent(uptime, span))));
-        cells.push(
-            uptime
-                .intervals
-                .first()
-                .map_or_else(String::new, |current| describe_interval(current, now))
-                .into(),
-        );
+        cells.push(uptime.intervals.first().map_or_else(String::new, describe_interval).into());
         table.row(cells);
     }
     table
@@ -93,14 +86,12 @@ fn history(out: &mut Out, uptime: &UptimeView, now: Timestamp) -> Result<(), Fai
     }
     let mut table = Table::new(out, &["SINCE", "FOR", "HEALTH", "REASON"]);
     let mut end = now;
-    for (at, interval) in uptime.intervals.iter().enumerate() {
-        // In past intervals, show times relative to the start of the interval.
-        let moment = if at == 0 { now } else { interval.since };
+    for interval in &uptime.intervals {
         table.row(vec![
             interval.since.to_string().into(),
             format_duration(end.since(interval.since)).into(),
             health(interval.health),
-            describe_interval(interval, moment).into(),
+            describe_interval(interval).into(),
         ]);
         end = interval.since;
     }
@@ -108,10 +99,10 @@ fn history(out: &mut Out, uptime: &UptimeView, now: Timestamp) -> Result<(), Fai
 }
 
 /// Describes an interval. If it merges repeated failures, their count comes first.
-fn describe_interval(interval: &HealthInterval, moment: Timestamp) -> String {
-    let reason = relative_times(&interval.message, moment);
+fn describe_interval(interval: &HealthInterval) -> String {
+    let why = interval.message.clone();
     if interval.times < 2 {
-        return reason;
+        return why;
     }
     let text = match interval.breaks_ms {
         0 => format!("{} times", interval.times),
@@ -120,7 +111,7 @@ fn describe_interval(interval: &HealthInterval, moment: Timestamp) -> String {
             format!("{} times, healthy in between for a total of {healthy_time}", interval.times)
         }
     };
-    if reason.is_empty() { text } else { format!("{text}; most recently: {reason}") }
+    if why.is_empty() { text } else { format!("{text}; most recently: {why}") }
 }
 
 fn percent(uptime: &UptimeView, span: &str) -> String {

@@ -9,7 +9,6 @@ use crate::output::Out;
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-/// Runs the command.
 pub fn main(_: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let version = server::status::version();

@@ -16,7 +16,7 @@ const EXAMPLES: &str = "\
 Examples:
   minijob volume list             List local volumes and their allocations
   minijob volume release db       Let job db start elsewhere without its data
-  minijob volume release db.db.0  Release the volumes of one allocation
+  minijob volume release db.0     Release the volumes of one allocation
   minijob volume move db n2       Start db on n2 after copying its data there
 
 These commands never copy or delete data, and do not affect running allocations.";
@@ -34,13 +34,13 @@ pub enum VolumeCommand {
     List,
     /// Let waiting allocations start elsewhere without their data
     Release {
-        /// Job or allocation (job.group.index)
+        /// Job or allocation (web.0 or shop.api.0)
         #[arg(value_name = "JOB or ALLOC")]
         target: String,
     },
     /// Bind waiting allocations to the node that now has the data
     Move {
-        /// Job or allocation (job.group.index)
+        /// Job or allocation (web.0 or shop.api.0)
         #[arg(value_name = "JOB or ALLOC")]
         target: String,
         /// Node that the data was copied to
@@ -48,7 +48,6 @@ pub enum VolumeCommand {
     },
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (target, node) = match &args.command {
         VolumeCommand::List => return list(global),

@@ -8,7 +8,7 @@ use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, relative_times, until};
+use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, until, wrap_after};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -20,12 +20,11 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job, allocation (job.group.index or ID prefix) or node
+    /// Job, allocation (web.0, shop.api.0 or ID prefix) or node
     #[arg(value_name = "JOB, ALLOC or NODE")]
     pub target: String,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, target) = global.qualify(&args.target);
     let request = v1::WhyRequest { namespace: namespace.to_owned(), target: target.to_owned() };
@@ -41,7 +40,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn show(out: &mut Out, explanation: &Explanation, now: Timestamp) -> Result<(), Failure> {
-    out.toned(Tone::Strong, &relative_times(&explanation.headline, now))?;
+    out.toned(Tone::Strong, &explanation.headline)?;
     let parts = [
         ("history", &explanation.past),
         ("current state", &explanation.present),
@@ -63,9 +62,7 @@ fn print_entry(out: &mut Out, sentence: &ExplanationLine, now: Timestamp) -> Res
         Some(at) if at > now => until(now, at),
         Some(at) => ago(now, at),
     };
-    // Times in a past entry, such as the next attempt, are shown relative to that entry.
-    let moment = sentence.at.map_or(now, |at| at.min(now));
-    out.line(&format!("  {when:>10}  {}", relative_times(&sentence.text, moment)))?;
+    out.line(&wrap_after(&format!("  {when:>10}  "), &sentence.text, out.width))?;
     for line in last_lines(&sentence.tail, ATTEMPT_TAIL_LINES) {
         out.line(&format!("              | {line}"))?;
     }

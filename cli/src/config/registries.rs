@@ -49,7 +49,7 @@ const TLS_KEYS: [&str; 4] = ["ca_file", "cert_file", "key_file", "server_name"];
 /// Builds a registry's key list from the given keys and the TLS keys.
 macro_rules! with_tls {
     ($($own:literal),*) => {
-        &[$(supported($client_cert),)* supported(TLS_KEYS[0]), supported(TLS_KEYS[1]), supported(TLS_KEYS[2]), supported(TLS_KEYS[3])]
+        &[$(supported($own),)* supported(TLS_KEYS[0]), supported(TLS_KEYS[1]), supported(TLS_KEYS[2]), supported(TLS_KEYS[3])]
     };
 }
 
@@ -125,7 +125,7 @@ fn parse_etcd_address(text: &str) -> Result<String, String> {
 }
 
 fn parse_zookeeper_address(text: &str) -> Result<String, String> {
-    let invalid = || format!("`{text}`: expected a ZooKeeper address, such as `127.0.0.1:2181`");
+    let invalid = || format!("`{text}`: expected a Zookeeper address, such as `127.0.0.1:2181`");
     host_and_port(text, 2181, 2181).filter(|_| !text.contains("://")).ok_or_else(invalid)
 }
 
@@ -150,7 +150,7 @@ pub struct Registries {
     pub kv_stores: BTreeMap<&'static str, KvStore>,
 }
 
-/// Settings of a key-value registry: Consul KV, etcd, SkyDNS or ZooKeeper.
+/// Settings of a key-value registry: Consul KV, etcd, SkyDNS or Zookeeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KvStore {
     /// Addresses in the format of [`Consul::address`], tried in order.
@@ -271,15 +271,15 @@ fn decode_kv_store(reader: &mut Reader<'_>, node: &Node, name: &'static str) -> 
         return Some(KvStore { endpoints, kind: Kind::Consul, layout, token_file, tls });
     }
     let words = [("v2", Kind::Etcd2), ("v3", Kind::Etcd3)];
-    let default = if name == "zookeeper" { Kind::ZooKeeper } else { Kind::Etcd3 };
+    let default = if name == "zookeeper" { Kind::Zookeeper } else { Kind::Etcd3 };
     let kind = table.node("api").and_then(|node| reader.keyword(node, "api", &words)).unwrap_or(default);
     let endpoints = table.node("endpoints").and_then(|node| {
         let all = list_items(reader, node, "endpoints")?.into_iter();
-        let endpoint = if kind == Kind::ZooKeeper { parse_zookeeper_address } else { parse_etcd_address };
+        let endpoint = if kind == Kind::Zookeeper { parse_zookeeper_address } else { parse_etcd_address };
         all.map(|node| parse_with(reader, node, "endpoints", endpoint)).collect::<Option<Vec<_>>>()
     });
     let endpoints = endpoints.filter(|all| !all.is_empty()).unwrap_or_else(|| {
-        let port = if kind == Kind::ZooKeeper { 2181 } else { 2379 };
+        let port = if kind == Kind::Zookeeper { 2181 } else { 2379 };
         vec![format!("127.0.0.1:{port}")]
     });
     Some(KvStore { endpoints, kind, layout, token_file: None, tls: decode_tls(reader, &table) })
@@ -326,7 +326,7 @@ pub(super) fn to_yaml(registries: &Registries) -> Option<String> {
                     tls: store.tls.clone(),
                 })
             }
-            Kind::ZooKeeper => {
+            Kind::Zookeeper => {
                 vec![("endpoints", entry::list(store.endpoints.iter().map(String::as_str)))]
             }
             Kind::Etcd2 | Kind::Etcd3 => {

@@ -1,4 +1,4 @@
-//! Test helpers that load a configuration from a file's text and flags, and tests that `docs/config.md` is correct.
+//! Test helpers that load a configuration from a file's text and flags, and tests that `docs/reference/configuration.md` is correct.
 
 use clap::Args;
 use proto::error::Error;
@@ -44,7 +44,7 @@ pub fn check(daemon: &str, text: &str) {
     result.unwrap_or_else(|error| panic!("{daemon}: {error:?}\n{text}"));
 }
 
-const DOCUMENT: &str = include_str!("../../../docs/config.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/configuration.md");
 
 #[test]
 fn every_file_in_the_document_is_valid() {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::AllocId;
 use proto::model::{AllocState, CheckResult, TaskExit};
+use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocView, JobStatus, TaskView, Waiting};
 
-use super::{alloc_failure, failed_exit, format_next_attempt, format_waiting, group_label};
+use super::{alloc_failure, failed_exit, format_next_attempt, format_waiting};
 use crate::output::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, Tone, format_duration};
 
 /// More lines than this about the same change in one group are summarized in one line.
@@ -142,7 +143,7 @@ pub(super) fn waiting_changes(known: &BTreeMap<String, Waiting>, after: &JobStat
     let mut lines = Vec::new();
     for (name, group) in &after.groups {
         let old = known.get(name);
-        let subject = group_label(&after.summary.name, name);
+        let subject = group_name(&after.summary.name, name);
         match (&group.waiting, old) {
             (Some(waiting), old) if !old.is_some_and(|old| old.eq_ignoring_advice(waiting)) => {
                 let text = format_waiting(waiting, &format!("{} of {}", waiting.count, group.desired));
@@ -171,7 +172,7 @@ fn collapse(job: &str, changes: Vec<Change>) -> Vec<Line> {
             many if many > MAX_SIMILAR_LINES => {
                 *count = 0;
                 lines.push(Line {
-                    text: format!("{}: {many} {kind}, such as {}", group_label(job, &group), line.text),
+                    text: format!("{}: {many} {kind}, such as {}", group_name(job, &group), line.text),
                     ..line
                 });
             }

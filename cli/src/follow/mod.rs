@@ -2,16 +2,17 @@
 //! I/O.
 
 mod changes;
-mod verdict;
+mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::TaskExit;
+use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocView, GroupStatus, ImagePull, JobStatus, Placement, TaskView, Waiting};
 
-pub use verdict::{AllocFailure, FollowState, Outcome, alloc_failure};
+pub use outcome::{AllocFailure, FollowState, Outcome, alloc_failure};
 
 use crate::output::{Line, Tone, until};
 
@@ -47,7 +48,7 @@ pub struct FollowUpdate {
     /// The progress lines to print.
     pub lines: Vec<Line>,
     /// Whether the job has reached an outcome.
-    pub verdict: FollowState,
+    pub outcome: FollowState,
 }
 
 impl Follower {
@@ -74,7 +75,7 @@ impl Follower {
     /// Processes the next status. A status older than the submission, from a lagging server, is ignored.
     pub fn observe(&mut self, status: JobStatus, now: Timestamp) -> FollowUpdate {
         if status.revision < self.goal.revision || status.summary.version < self.goal.version {
-            return FollowUpdate { lines: Vec::new(), verdict: FollowState::InProgress };
+            return FollowUpdate { lines: Vec::new(), outcome: FollowState::InProgress };
         }
         if self.last.is_none() {
             let is_preexisting = |alloc: &&AllocView| {
@@ -83,14 +84,14 @@ impl Follower {
             };
             self.preexisting = status.allocs.iter().filter(is_preexisting).map(|alloc| alloc.id).collect();
         }
-        let evaluated = verdict::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status);
-        let verdict = match evaluated {
+        let evaluated = outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status);
+        let outcome = match evaluated {
             FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
             other => other,
         };
-        self.failure_unconfirmed = matches!(verdict, FollowState::Unconfirmed(_));
+        self.failure_unconfirmed = matches!(outcome, FollowState::Unconfirmed(_));
         // The caller reports the final failure in full, so it is omitted here.
-        let final_failure = match &verdict {
+        let final_failure = match &outcome {
             FollowState::Finished(Outcome::Failed(failure)) => Some(failure.alloc.as_str()),
             _ => None,
         };
@@ -104,7 +105,7 @@ impl Follower {
             status.groups.iter().filter_map(|(name, group)| Some((name.clone(), group.waiting.clone()?)));
         self.waiting = waits.collect();
         self.last = Some(status);
-        FollowUpdate { lines, verdict }
+        FollowUpdate { lines, outcome }
     }
 
     /// Returns the allocations whose changes are not reported: preexisting terminal ones and, for the first
@@ -149,7 +150,7 @@ pub fn live_lines(status: &JobStatus, now: Timestamp) -> Vec<Line> {
             (None, false) => Tone::Plain,
         };
         let detail = detail.map_or_else(String::new, |(_, text)| format!(" - {text}"));
-        Line::new(tone, format!("{}  {counts}{done}{detail}", group_label(&status.summary.name, name)))
+        Line::new(tone, format!("{}  {counts}{done}{detail}", group_name(&status.summary.name, name)))
     };
     status.groups.iter().map(line).collect()
 }
@@ -196,12 +197,12 @@ pub fn is_starting(status: &JobStatus) -> bool {
     live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == "starting")
 }
 
-/// Formats the attempt number as `attempt 2 of 4`, or `attempt 2` if attempts are unlimited.
+/// Formats the attempt number as `2 of 4`, or as `2` if attempts are unlimited.
 #[must_use]
 pub fn format_attempt(task: &TaskView) -> String {
     match task.max_attempts {
-        Some(max) => format!("attempt {} of {max}", task.restart_attempt),
-        None => format!("attempt {}", task.attempt.max(task.restart_attempt)),
+        Some(max) => format!("{} of {max}", task.restart_attempt),
+        None => task.attempt.max(task.restart_attempt).to_string(),
     }
 }
 
@@ -213,20 +214,10 @@ fn format_next_attempt(task: &TaskView, now: Timestamp) -> String {
     format!("; next attempt{of} {}", until(now, at))
 }
 
-/// Formats a waiting reason as `2 of 3 waiting: no node is up`, or as `2 of 3 waiting for ...` for a
-/// dependency.
+/// Formats a waiting reason as `2 of 3 not placed: no node is up`.
 #[must_use]
 pub fn format_waiting(waiting: &Waiting, counted: &str) -> String {
-    let reason = waiting.message();
-    match reason.strip_prefix("waiting for ") {
-        Some(dependency) => format!("{counted} waiting for {dependency}"),
-        None => format!("{counted} waiting: {reason}"),
-    }
-}
-
-/// Returns a group's display name: `shop.api`, or just `web` if the group has the same name as its job.
-fn group_label(job: &str, group: &str) -> String {
-    if job == group { job.to_owned() } else { format!("{job}.{group}") }
+    format!("{counted} not placed: {}", waiting.message())
 }
 
 /// Returns the task's last exit if it was a failure.

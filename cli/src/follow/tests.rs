@@ -20,6 +20,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
     let group = GroupStatus { desired, running, healthy, complete: 0, waiting: None, next_at: None };
     JobStatus {
         summary: JobSummary {
+            next_at: None,
             namespace: "default".into(),
             name: "web".into(),
             kind: JobType::Service,
@@ -43,8 +44,9 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
 
 fn alloc(index: u32, state: AllocState) -> AllocView {
     AllocView {
+        next_at: None,
         id: AllocId(u64::from(index) + 1),
-        name: format!("web.web.{index}"),
+        name: format!("web.{index}"),
         namespace: "default".into(),
         job: "web".into(),
         version: JobVersion(2),
@@ -123,7 +125,7 @@ fn texts(update: &FollowUpdate) -> Vec<&str> {
 }
 
 fn outcome(update: &FollowUpdate) -> &Outcome {
-    match &update.verdict {
+    match &update.outcome {
         FollowState::Finished(outcome) => outcome,
         other => panic!("not finished: {other:?}"),
     }
@@ -133,16 +135,16 @@ fn outcome(update: &FollowUpdate) -> &Outcome {
 fn service_is_followed_until_healthy() {
     let mut follower = Follower::new(goal());
     let update = follower.observe(job(Health::Pending, 2, vec![alloc(0, AllocState::Pending)]), NOW);
-    assert_eq!((texts(&update), &update.verdict), (vec![], &FollowState::InProgress));
+    assert_eq!((texts(&update), &update.outcome), (vec![], &FollowState::InProgress));
 
     let both = vec![alloc(0, AllocState::Running), alloc(1, AllocState::Running)];
     let update = follower.observe(job(Health::Pending, 2, both.clone()), NOW);
-    assert_eq!(texts(&update), ["web.web.0: running on n1", "web.web.1: running on n1"]);
-    assert_eq!(update.verdict, FollowState::InProgress);
+    assert_eq!(texts(&update), ["web.0: running on n1", "web.1: running on n1"]);
+    assert_eq!(update.outcome, FollowState::InProgress);
 
     let healthy = both.into_iter().map(|alloc| AllocView { healthy: true, ..alloc }).collect();
     let update = follower.observe(job(Health::Healthy, 2, healthy), NOW);
-    assert_eq!(texts(&update), ["web.web.0: healthy on n1", "web.web.1: healthy on n1"]);
+    assert_eq!(texts(&update), ["web.0: healthy on n1", "web.1: healthy on n1"]);
     assert_eq!(outcome(&update), &Outcome::Healthy);
 }
 
@@ -161,10 +163,10 @@ fn status_older_than_submission_is_ignored() {
     let mut follower = Follower::new(goal());
     let mut lagging = job(Health::Healthy, 1, vec![]);
     lagging.revision = Revision(9);
-    assert_eq!(follower.observe(lagging, NOW).verdict, FollowState::InProgress);
+    assert_eq!(follower.observe(lagging, NOW).outcome, FollowState::InProgress);
     let mut older = job(Health::Healthy, 1, vec![]);
     older.summary.version = JobVersion(1);
-    assert_eq!(follower.observe(older, NOW).verdict, FollowState::InProgress);
+    assert_eq!(follower.observe(older, NOW).outcome, FollowState::InProgress);
     assert!(follower.last().is_none());
 }
 
@@ -174,23 +176,23 @@ fn failed_attempt_is_reported_once_with_reason_and_output() {
     let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(2, Some(4))]), NOW);
     assert_eq!(
         texts(&update),
-        ["web.web.0: exit code 7 after 2s; next attempt (2 of 4) in 4s", "web.web.0: running on n1"]
+        ["web.0: exit code 7 after 2s; next attempt (2 of 4) in 4s", "web.0: running on n1"]
     );
     assert_eq!(update.lines[0].tail, ["one", "two"]);
-    assert_eq!(update.verdict, FollowState::InProgress, "attempts remain");
+    assert_eq!(update.outcome, FollowState::InProgress, "attempts remain");
     let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(3, Some(4))]), NOW);
-    assert_eq!(texts(&update), ["web.web.0: exit code 7 after 2s; next attempt (3 of 4) in 4s"]);
+    assert_eq!(texts(&update), ["web.0: exit code 7 after 2s; next attempt (3 of 4) in 4s"]);
 }
 
 #[test]
 fn failed_allocation_reports_reason_and_reschedule_time() {
     let mut follower = Follower::new(goal());
-    let next = "rescheduled at 2023-11-14T22:13:26.000Z";
+    let next = "rescheduling";
     let status = job(Health::Failing, 1, vec![AllocView { next: next.into(), ..failed(0) }]);
     let update = follower.observe(status, NOW);
     assert_eq!(texts(&update), [""; 0], "the failure is reported with the outcome");
     let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
-    assert_eq!(failure.alloc, "web.web.0");
+    assert_eq!(failure.alloc, "web.0");
     assert_eq!(failure.message, "exit code 7 (attempt 4 of 4)");
     assert_eq!(failure.tail, "one\ntwo\n");
     assert_eq!((failure.next.as_str(), failure.next_at), (next, None));
@@ -256,7 +258,7 @@ fn waiting_reason_from_submission_is_not_repeated() {
 fn crash_loop_with_unlimited_attempts_is_a_failure() {
     let mut follower = Follower::new(goal());
     let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(3, None)]), NOW);
-    assert_eq!(update.verdict, FollowState::InProgress);
+    assert_eq!(update.outcome, FollowState::InProgress);
     let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(4, None)]), NOW);
     let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
     assert_eq!((failure.message.as_str(), failure.failed_attempts), ("exit code 7", Some(4)));
@@ -267,7 +269,7 @@ fn failures_of_older_versions_are_ignored() {
     let mut follower = Follower::new(goal());
     let old = AllocView { version: JobVersion(1), ..failed(0) };
     let update = follower.observe(job(Health::Pending, 1, vec![old]), NOW);
-    assert_eq!((texts(&update), &update.verdict), (vec![], &FollowState::InProgress));
+    assert_eq!((texts(&update), &update.outcome), (vec![], &FollowState::InProgress));
 }
 
 #[test]
@@ -281,7 +283,7 @@ fn existing_allocations_are_reported_only_when_they_change() {
     let new = AllocView { id: AllocId(9), ..alloc(0, AllocState::Running) };
     let stopped = AllocView { state: AllocState::Stopped, stop_reason: "replaced".into(), ..old };
     let update = follower.observe(job(Health::Pending, 1, vec![new, stopped]), NOW);
-    assert_eq!(texts(&update), ["web.web.0: running on n1", "web.web.0: stopped (replaced)"]);
+    assert_eq!(texts(&update), ["web.0: running on n1", "web.0: stopped (replaced)"]);
 }
 
 #[test]
@@ -289,7 +291,7 @@ fn failure_before_stop_is_ignored_after_start() {
     let mut follower = Follower::new(goal());
     let restarted = AllocView { id: AllocId(9), ..alloc(0, AllocState::Starting) };
     let update = follower.observe(job(Health::Pending, 1, vec![restarted, failed(0)]), NOW);
-    assert_eq!((texts(&update), &update.verdict), (vec![], &FollowState::InProgress));
+    assert_eq!((texts(&update), &update.outcome), (vec![], &FollowState::InProgress));
 
     let replacement =
         AllocView { id: AllocId(9), replaces: Some(AllocId(1)), ..alloc(0, AllocState::Starting) };
@@ -307,11 +309,11 @@ fn unchanged_submission_fails_only_if_job_is_failing() {
     assert!(matches!(outcome(&update), Outcome::Failed(_)));
     let mut follower = Follower::new(unchanged);
     assert_eq!(
-        follower.observe(job(Health::Pending, 1, vec![failed(0)]), NOW).verdict,
+        follower.observe(job(Health::Pending, 1, vec![failed(0)]), NOW).outcome,
         FollowState::InProgress
     );
     let update = follower.observe(job(Health::Failing, 1, vec![failed(0), failed(1)]), NOW);
-    assert!(matches!(outcome(&update), Outcome::Failed(failure) if failure.alloc == "web.web.1"));
+    assert!(matches!(outcome(&update), Outcome::Failed(failure) if failure.alloc == "web.1"));
 }
 
 #[test]
@@ -319,9 +321,9 @@ fn batch_job_finishes_when_running_unless_waiting_for_completion() {
     let running = || batch(job(Health::Healthy, 1, vec![alloc(0, AllocState::Running)]));
     assert_eq!(outcome(&Follower::new(goal()).observe(running(), NOW)), &Outcome::Healthy);
     let mut follower = Follower::new(Goal { wait_for_completion: true, ..goal() });
-    assert_eq!(follower.observe(running(), NOW).verdict, FollowState::InProgress);
+    assert_eq!(follower.observe(running(), NOW).outcome, FollowState::InProgress);
     let update = follower.observe(batch(job(Health::Complete, 1, vec![alloc(0, AllocState::Complete)])), NOW);
-    assert_eq!(texts(&update), ["web.web.0: complete"]);
+    assert_eq!(texts(&update), ["web.0: complete"]);
     assert_eq!(outcome(&update), &Outcome::Complete);
 }
 
@@ -330,21 +332,21 @@ fn batch_job_fails_only_without_replacement() {
     let mut follower = Follower::new(Goal { wait_for_completion: true, ..goal() });
     let update = follower.observe(batch(job(Health::Failing, 1, vec![failed(0)])), NOW);
     assert!(
-        matches!(update.verdict, FollowState::Unconfirmed(_)),
+        matches!(update.outcome, FollowState::Unconfirmed(_)),
         "the servers may not have decided yet: {update:?}"
     );
 
     let again = AllocView { id: AllocId(9), replaces: Some(AllocId(1)), ..alloc(0, AllocState::Starting) };
     let update = follower.observe(batch(job(Health::Pending, 1, vec![again.clone(), failed(0)])), NOW);
     assert_eq!(
-        (texts(&update), &update.verdict),
-        (vec!["web.web.0: rescheduled on n1"], &FollowState::InProgress)
+        (texts(&update), &update.outcome),
+        (vec!["web.0: rescheduled on n1"], &FollowState::InProgress)
     );
 
     let last = AllocView { id: AllocId(9), ended_at: Some(Timestamp(9)), ..failed(0) };
     let end = batch(job(Health::Failing, 1, vec![last, failed(0)]));
-    assert!(matches!(follower.observe(end.clone(), NOW).verdict, FollowState::Unconfirmed(_)));
-    assert!(matches!(follower.observe(end, NOW).verdict, FollowState::Finished(Outcome::Failed(_))));
+    assert!(matches!(follower.observe(end.clone(), NOW).outcome, FollowState::Unconfirmed(_)));
+    assert!(matches!(follower.observe(end, NOW).outcome, FollowState::Finished(Outcome::Failed(_))));
 }
 
 #[test]
@@ -358,11 +360,11 @@ fn waiting_reason_is_reported_when_it_changes() {
     };
     let mut follower = Follower::new(goal());
     let update = follower.observe(waiting(Some("2 of 2 nodes lack memory")), NOW);
-    assert_eq!(texts(&update), ["web: 2 of 3 waiting: 2 of 2 nodes lack memory"]);
-    assert_eq!(update.verdict, FollowState::InProgress);
+    assert_eq!(texts(&update), ["web: 2 of 3 not placed: 2 of 2 nodes lack memory"]);
+    assert_eq!(update.outcome, FollowState::InProgress);
     assert_eq!(
         texts(&follower.observe(waiting(Some("no node is up")), NOW)),
-        ["web: 2 of 3 waiting: no node is up"]
+        ["web: 2 of 3 not placed: no node is up"]
     );
     assert_eq!(texts(&follower.observe(waiting(None), NOW)), ["web: no longer waiting"]);
 }
@@ -380,7 +382,7 @@ fn stopped_or_superseded_job_ends_following() {
 fn many_similar_changes_collapse_into_one_line() {
     let many = (0..1000).map(|index| alloc(index, AllocState::Running)).collect();
     let update = Follower::new(goal()).observe(job(Health::Pending, 1000, many), NOW);
-    assert_eq!(texts(&update), ["web: 1000 running, such as web.web.0: running on n1"]);
+    assert_eq!(texts(&update), ["web: 1000 running, such as web.0: running on n1"]);
 }
 
 #[test]
@@ -396,7 +398,7 @@ fn lost_node_and_replacement_are_reported() {
         ..alloc(0, AllocState::Pending)
     };
     let update = follower.observe(job(Health::Pending, 1, vec![again, lost]), NOW);
-    assert_eq!(texts(&update), ["web.web.0: rescheduled on n2", "web.web.0: node n1 is lost"]);
+    assert_eq!(texts(&update), ["web.0: rescheduled on n2", "web.0: node n1 is lost"]);
 }
 
 #[test]

@@ -23,35 +23,19 @@ pub fn until(now: Timestamp, at: Timestamp) -> String {
     if duration.is_zero() { "now".to_owned() } else { format!("in {}", format_duration(duration)) }
 }
 
-/// Makes the timestamps in a server message relative: `at 2026-11-21T09:30:00.000Z` becomes `in 5s`. A time
-/// more than two seconds in the past becomes `(due 3m ago)`.
-///
-/// `now` is the reference time. For a past event, pass the event's timestamp.
+/// Appends the time at which a step is due: `rescheduling in 5s`, or `rescheduling (due 3m ago)` if it is
+/// overdue.
 #[must_use]
-pub fn relative_times(text: &str, now: Timestamp) -> String {
-    let mut parts = text.split(" at ");
-    let mut result = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        match split_timestamp(part) {
-            Some((at, rest)) if now.since(at) > OVERDUE_GRACE => {
-                result += &format!(" (due {}){rest}", ago(now, at))
-            }
-            Some((at, rest)) => result += &format!(" {}{rest}", until(now, at)),
-            None => result += &format!(" at {part}"),
-        }
+pub fn with_due_time(step: &str, at: Option<Timestamp>, now: Timestamp) -> String {
+    match at {
+        None => step.to_owned(),
+        Some(at) if now.since(at) > OVERDUE_AFTER => format!("{step} (due {})", ago(now, at)),
+        Some(at) => format!("{step} {}", until(now, at)),
     }
-    result
 }
 
-/// How long after a deadline it is still shown as `now` instead of overdue.
-const OVERDUE_GRACE: Duration = Duration::from_secs(2);
-
-/// Parses a leading timestamp in the exact format that servers write. Returns it with the remaining text.
-fn split_timestamp(text: &str) -> Option<(Timestamp, &str)> {
-    let (time, rest) = text.split_at_checked("2026-11-21T09:30:00.000Z".len())?;
-    let at: Timestamp = time.parse().ok()?;
-    (at.to_string() == time).then_some((at, rest))
-}
+/// A step that was due more recently than this is probably being carried out.
+const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 /// Formats a duration, rounded to its one or two largest units: `25ms`, `0.3s`, `1.8s`, `42s`, `3m`, `1h20m`,
 /// `2d3h`.
@@ -102,15 +86,12 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_in_messages_become_relative() {
-        let at = Timestamp(1_700_000_005_000);
-        let render =
-            |ms: u64| relative_times(&format!("exit code 7; attempt 2 of 4 at {at}; more"), Timestamp(ms));
-        assert_eq!(render(1_700_000_000_000), "exit code 7; attempt 2 of 4 in 5s; more");
-        assert_eq!(render(1_700_000_006_000), "exit code 7; attempt 2 of 4 now; more");
-        assert_eq!(render(1_700_000_245_000), "exit code 7; attempt 2 of 4 (due 4m ago); more");
-        let foreign = "listens at 10.0.0.1 at 2023-11-14T22:13:20Z at é";
-        assert_eq!(relative_times(foreign, at), foreign, "other text is unchanged");
+    fn due_time_is_relative_to_now() {
+        let at = Some(Timestamp(5_000));
+        assert_eq!(with_due_time("attempt 2", at, Timestamp(0)), "attempt 2 in 5s");
+        assert_eq!(with_due_time("attempt 2", at, Timestamp(6_000)), "attempt 2 now");
+        assert_eq!(with_due_time("attempt 2", at, Timestamp(245_000)), "attempt 2 (due 4m ago)");
+        assert_eq!(with_due_time("attempt 2", None, Timestamp(0)), "attempt 2");
     }
 
     #[test]

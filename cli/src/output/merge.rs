@@ -1,6 +1,7 @@
 //! Merges the output of several tasks into one stream. Does no I/O.
 
 use super::{Paint, Tone};
+use proto::names::alloc_name;
 
 /// The task that produced a chunk of output. An allocation and its replacement in the same slot are the same
 /// source.
@@ -30,10 +31,10 @@ impl Merger {
         Self { job: job.to_owned(), prefixes, paint, first: None, unterminated: None }
     }
 
-    /// Returns `job.group.index`.
+    /// Returns the name of the source's allocation.
     #[must_use]
     pub fn name(&self, source: &Source) -> String {
-        format!("{}.{}.{}", self.job, source.group, source.index)
+        alloc_name(&self.job, &source.group, source.index)
     }
 
     /// Returns the bytes to print for a chunk, with each line prefixed by its source and optional `time`. The

@@ -15,7 +15,7 @@ mod stderr;
 mod table;
 pub mod terminal;
 
-pub use age::{ago, format_duration, relative_times, until};
+pub use age::{ago, format_duration, until, with_due_time};
 pub use health::health;
 pub use line::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, last_lines};
 pub use out::Out;

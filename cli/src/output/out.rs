@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use serde::Serialize;
 
+use super::paragraph::wrap_lines;
 use super::{Paint, Tone};
 use crate::exit::Failure;
 use crate::global::Global;
@@ -50,12 +51,31 @@ impl Out {
         }
     }
 
-    /// Writes `text` followed by a newline.
+    /// Writes human-readable text and a newline. Lines wider than [`Out::width`] are wrapped between words.
     ///
     /// # Errors
     /// [`Failure::Output`] if the write fails.
     pub fn line(&mut self, text: &str) -> Result<(), Failure> {
+        match self.width {
+            Some(width) => self.verbatim(&wrap_lines(text, width)),
+            None => self.verbatim(text),
+        }
+    }
+
+    /// Writes text and a newline without wrapping. Use it for files, secrets and commands.
+    ///
+    /// # Errors
+    /// See [`Out::line`].
+    pub fn verbatim(&mut self, text: &str) -> Result<(), Failure> {
         self.bytes(format!("{text}\n").as_bytes())
+    }
+
+    /// Writes `warning: TEXT`.
+    ///
+    /// # Errors
+    /// See [`Out::line`].
+    pub fn warning(&mut self, text: &str) -> Result<(), Failure> {
+        self.line(&format!("{} {text}", self.paint.text(Tone::Warn, "warning:")))
     }
 
     /// Writes a line in the color of `tone`.

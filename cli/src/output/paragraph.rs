@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use comfy_table::ContentArrangement;
 
+use super::sanitize;
+
 /// A no-break space. Temporarily replaces the spaces in a command during wrapping.
 const NBSP: char = '\u{a0}';
 
@@ -22,6 +24,42 @@ pub fn paragraph(text: &str, width: u16, indent: u16) -> String {
         column.set_padding((indent, 0));
     }
     restore_spaces(&grid.trim_fmt())
+}
+
+/// Wraps each line that is wider than `width`. Color codes take no space, and words are never split.
+///
+/// Continuation lines align with the value of a `label  value` line, and are otherwise indented by two more
+/// spaces than the first.
+#[must_use]
+pub fn wrap_lines(text: &str, width: u16) -> String {
+    text.split('\n').map(|line| wrap_line(line, width)).collect::<Vec<_>>().join("\n")
+}
+
+fn wrap_line(line: &str, width: u16) -> String {
+    let columns = |text: &str| sanitize(text).chars().count();
+    let limit = usize::from(width);
+    if columns(line) <= limit {
+        return line.to_owned();
+    }
+    let plain = sanitize(line);
+    let value = plain.trim_start().split_once("  ").map(|(_, value)| value.trim_start());
+    let value_column = value.map(|value| columns(&plain) - columns(value)).filter(|at| *at <= limit / 3);
+    let indent = value_column.unwrap_or(plain.len() - plain.trim_start().len() + 2);
+
+    let (mut wrapped, mut column) = (String::new(), 0);
+    let available = width.saturating_sub(u16::try_from(indent).unwrap_or(u16::MAX));
+    for word in protect_commands(line, available).split_inclusive(' ') {
+        let visible = columns(word.trim_end_matches(' '));
+        if visible > 0 && column > indent && column + visible > limit {
+            wrapped.truncate(wrapped.trim_end_matches(' ').len());
+            wrapped.push('\n');
+            wrapped.push_str(&" ".repeat(indent));
+            column = indent;
+        }
+        wrapped.push_str(word);
+        column += columns(word);
+    }
+    restore_spaces(&wrapped)
 }
 
 /// Wraps text after a prefix, with a hanging indent. If the prefix leaves too little space, the text starts
@@ -76,17 +114,31 @@ pub fn longest_command(text: &str) -> u16 {
 mod tests {
     use super::*;
 
-    const MESSAGE: &str = "it failed; once the cause is gone, `minijob restart web.web.0` tries again";
+    #[test]
+    fn long_lines_wrap_between_words_with_a_hanging_indent() {
+        assert_eq!(wrap_lines("short\none two three four five", 14), "short\none two three\n  four five");
+        assert_eq!(wrap_lines("next  one two three four five", 20), "next  one two three\n      four five");
+        assert_eq!(wrap_lines("see /a/path/that/is/too/long", 10), "see\n  /a/path/that/is/too/long");
+        assert_eq!(wrap_lines("then run `minijob why web`", 22), "then run\n  `minijob why web`");
+    }
+
+    #[test]
+    fn color_codes_take_no_space() {
+        let line = "\u{1b}[31mone two\u{1b}[0m three";
+        assert_eq!(wrap_lines(line, 13), line);
+    }
+
+    const MESSAGE: &str = "it failed; once the cause is gone, `minijob restart web.api.0` tries again";
 
     #[test]
     fn a_command_stays_on_one_line() {
         assert_eq!(
             paragraph(MESSAGE, 40, 4),
-            "    it failed; once the cause is gone,\n    `minijob restart web.web.0` tries\n    again"
+            "    it failed; once the cause is gone,\n    `minijob restart web.api.0` tries\n    again"
         );
         for width in 31..90 {
             let shown = paragraph(MESSAGE, width, 0);
-            assert!(shown.contains("`minijob restart web.web.0`"), "{width}:\n{shown}");
+            assert!(shown.contains("`minijob restart web.api.0`"), "{width}:\n{shown}");
             assert!(shown.lines().all(|line| line.len() <= usize::from(width)), "{width}:\n{shown}");
         }
     }

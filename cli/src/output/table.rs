@@ -170,8 +170,8 @@ mod tests {
         let mut table = Table::new(&out, &["JOB", "HEALTH", "DOWN SINCE", "WHY"]);
         (table.width, table.colored) = (width, false);
         table.row(vec!["web".into(), Cell::toned(Tone::Good, "healthy"), "".into(), "".into()]);
-        let reason = "web.api.0: exit code 1, and\nthat for the third time";
-        table.row(vec!["a-long-name".into(), "failing".into(), "3m ago".into(), reason.into()]);
+        let why = "web.api.0: exit code 1, and\nthat for the third time";
+        table.row(vec!["a-long-name".into(), "failing".into(), "3m ago".into(), why.into()]);
         table
     }
 
@@ -227,10 +227,10 @@ mod tests {
     fn a_command_in_the_last_column_is_never_broken() {
         for width in 40..120 {
             let mut table = table(Some(width));
-            let reason = "it failed; once the cause is gone, `minijob restart web.web.0`";
-            table.row(vec!["c".into(), "failing".into(), "".into(), reason.into()]);
+            let why = "it failed; once the cause is gone, `minijob restart web.0`";
+            table.row(vec!["c".into(), "failing".into(), "".into(), why.into()]);
             let shown = table.render();
-            assert!(shown.contains("`minijob restart web.web.0`"), "{width}:\n{shown}");
+            assert!(shown.contains("`minijob restart web.0`"), "{width}:\n{shown}");
             assert!(shown.lines().all(|line| line.len() <= usize::from(width)), "{width}:\n{shown}");
         }
     }

@@ -190,7 +190,7 @@ fn restart_targets_a_job_or_an_allocation() {
             "web".into(),
             VecDeque::from([job("web", Health::Healthy, 10, vec![healthy("web", 0)])]),
         )]),
-        allocs: BTreeMap::from([("web.web.0".into(), healthy("web", 0))]),
+        allocs: BTreeMap::from([("web.0".into(), healthy("web", 0))]),
         ..Script::default()
     };
     let server = Server::start(script());
@@ -201,7 +201,7 @@ fn restart_targets_a_job_or_an_allocation() {
     assert_output(&server, &["restart", "web", "--at-once"], expected);
     assert_requested(&server, "at_once: true");
     let server = Server::start(script());
-    assert_output(&server, &["restart", "web.web.0"], "web.web.0: restarting on n1\n");
+    assert_output(&server, &["restart", "web.0"], "web.0: restarting on n1\n");
     assert_requested(&server, &format!("alloc: \"{}\"", healthy("web", 0).id));
 }
 
@@ -215,10 +215,10 @@ fn volume_list_shows_nodes_and_states() {
         volumes: vec!["/srv/pg".into()],
         state: state.into(),
     };
-    let items = json!([volume("db.db.0", 1, "used"), volume("db.db.1", 2, "pending")]);
+    let items = json!([volume("db.0", 1, "used"), volume("db.1", 2, "pending")]);
     let server = server_with_document("list_volumes", &list(items));
     let expected =
-        "ALLOC    NODE  STATE    VOLUMES\ndb.db.0  n1    used     /srv/pg\ndb.db.1  n2    pending  /srv/pg\n";
+        "ALLOC  NODE  STATE    VOLUMES\ndb.0   n1    used     /srv/pg\ndb.1   n2    pending  /srv/pg\n";
     assert_output(&server, &["volume", "list"], expected);
     let server = server_with_document("list_volumes", &list(json!([])));
     assert_output(&server, &["volume", "list"], "no node-local volumes\n");
@@ -237,10 +237,10 @@ fn volumes_can_be_released_or_moved() {
     let server = Server::start(Script::default());
     assert_output(
         &server,
-        &["volume", "move", "shop/db.db.0", "n2"],
-        "shop/db.db.0: volumes are now bound to n2; it will start there\n",
+        &["volume", "move", "shop/db.0", "n2"],
+        "shop/db.0: volumes are now bound to n2; it will start there\n",
     );
-    assert_requested(&server, "target: \"db.db.0\", namespace: \"shop\", node: \"n2\"");
+    assert_requested(&server, "target: \"db.0\", namespace: \"shop\", node: \"n2\"");
     let expected = "db: nothing changed, no allocation is waiting for a volume on another node\n";
     assert_output(&server_without_changes(), &["volume", "release", "db"], expected);
 }
@@ -267,7 +267,7 @@ fn plan(changed: bool) -> Plan {
     };
     let preferred = Candidate { affinity: 50, in_domain: 1, ..candidate("n1", 0, "") };
     let candidates = vec![preferred, candidate("n2", 1, "more allocations of the group on the node")];
-    let choice = Choice { name: "web.web.0".into(), feasible: 2, candidates };
+    let choice = Choice { name: "web.0".into(), feasible: 2, candidates };
     let group = GroupPlan {
         desired: 4,
         replaced: 2,
@@ -307,7 +307,7 @@ fn plan_shows_changes_and_placements() {
         GROUP  DESIRED  UNCHANGED  IN PLACE  REPLACED  STOPPED  PLACEMENTS\n\
         web    4        0          0         2         0        n1 (2), n2 (1)\n\
         web: 1 of 4 would wait: 2 of 2 nodes lack memory (8GiB requested); add a node\n\
-        web.web.0: feasible on 2 nodes\n\
+        web.0: feasible on 2 nodes\n\
         \x20 n1: affinity +50, 1 of this group in the failure domain, 0 of this group on the node, \
         25% cpu and 12% memory used after placement\n\
         \x20 n2: 1 of this group on the node, 25% cpu and 12% memory used after placement; \
@@ -370,38 +370,34 @@ fn plan_simulates_the_loss_of_a_node() {
 fn why_shows_history_with_times_and_last_output() {
     let line = |at: Option<Timestamp>, text: &str| ExplanationLine::new(at, text);
     let soon = Timestamp(proto::time::now().0 + 3_600_000 * 2 + 30_000);
-    const RESTART_DELAY: std::time::Duration = std::time::Duration::from_secs(4);
     let exited_at = three_minutes_ago();
     let explanation = Explanation {
         name: "web".into(),
-        headline: format!("web is failing: web.web.0 on n1: task web: exit code 7; attempt 2 of 4 at {soon}"),
-        past: vec![line(
-            Some(exited_at),
-            &format!("task web ended: exit code 7; attempt 2 of 4 at {}", exited_at.plus(RESTART_DELAY)),
-        )],
+        headline: "web is failing: web.0 on n1: exit code 7; attempt 2 of 4".into(),
+        past: vec![line(Some(exited_at), "task web ended: exit code 7; restarting in 4s (attempt 2 of 4)")],
         present: vec![
             line(None, "version 1 was submitted by ann"),
             ExplanationLine {
                 tail: "boom\n".into(),
-                ..line(Some(three_minutes_ago()), "task web of web.web.0 is waiting to start attempt 2 of 4")
+                ..line(Some(three_minutes_ago()), "task web of web.0 is waiting to start attempt 2 of 4")
             },
         ],
-        next: vec![line(Some(soon), "attempt 2 of 4 of task web of web.web.0")],
+        next: vec![line(Some(soon), "attempt 2 of 4 of task web of web.0")],
         revision: Revision(10),
     };
     let server = server_with_document("why", &explanation);
     assert_output(
         &server,
         &["why", "web"],
-        "web is failing: web.web.0 on n1: task web: exit code 7; attempt 2 of 4 in 2h\n\
+        "web is failing: web.0 on n1: exit code 7; attempt 2 of 4\n\
          history\n\
-         \x20     3m ago  task web ended: exit code 7; attempt 2 of 4 in 4s\n\
+         \x20     3m ago  task web ended: exit code 7; restarting in 4s (attempt 2 of 4)\n\
          current state\n\
          \x20             version 1 was submitted by ann\n\
-         \x20     3m ago  task web of web.web.0 is waiting to start attempt 2 of 4\n\
+         \x20     3m ago  task web of web.0 is waiting to start attempt 2 of 4\n\
          \x20             | boom\n\
          next\n\
-         \x20      in 2h  attempt 2 of 4 of task web of web.web.0\n",
+         \x20      in 2h  attempt 2 of 4 of task web of web.0\n",
     );
     let json = Sandbox::new().run_against(&server.url(), &["why", "web", "--json"]).json();
     assert_eq!(json["present"][1]["tail"], "boom\n");
@@ -467,15 +463,15 @@ fn node_status_lists_nodes_or_shows_one() {
              os       linux\n\
              \n\
              ALLOCATION  ID        VERSION  STATE    SINCE\n\
-             web.web.0   {}  1        healthy  3m ago\n\
-             web.web.1   {}  1        running  3m ago\n\
+             web.0       {}  1        healthy  3m ago\n\
+             web.1       {}  1        running  3m ago\n\
              \n\
              \x20   3m ago  node n1 registered\n",
             ids[0], ids[1]
         ),
     );
     let json = Sandbox::new().run_against(&server.url(), &["node", "status", "n1", "--json"]).json();
-    assert_eq!((&json["name"], &json["running"][0]["name"]), (&json!("n1"), &json!("web.web.0")));
+    assert_eq!((&json["name"], &json["running"][0]["name"]), (&json!("n1"), &json!("web.0")));
 }
 
 #[test]
@@ -556,10 +552,10 @@ fn server_members_and_alloc_status_show_current_state() {
     });
     let sandbox = Sandbox::new();
     let output = sandbox.run_against(&server.url(), &["alloc", "status", "web"]);
-    assert!(output.code == Some(0) && output.stdout.starts_with("web.web.0  healthy\n"), "{output:?}");
+    assert!(output.code == Some(0) && output.stdout.starts_with("web.0  healthy\n"), "{output:?}");
     assert_eq!(
         sandbox.run_against(&server.url(), &["alloc", "status", "web", "--json"]).json()["name"],
-        "web.web.0"
+        "web.0"
     );
 }
 

@@ -60,8 +60,8 @@ fn run_shows_placement_and_waits_until_healthy() {
         0,
         "web: submitted, version 1\n\
          web: 1 placed on n1\n\
-         web.web.0: running on n1\n\
-         web.web.0: healthy on n1\n\
+         web.0: running on n1\n\
+         web.0: healthy on n1\n\
          web: healthy\n\
          next:\n\
          \x20 minijob status web\n\
@@ -98,10 +98,10 @@ fn failed_run_exits_with_1_and_shows_last_output() {
     sandbox.run_against(&server.url(), &["run", "web.yml"]).expect(
         1,
         "web: submitted, version 1\n",
-        "error: web.web.0 failed on n1: exit code 7 (attempt 4 of 4)\n\
+        "error: web.0 failed on n1: exit code 7 (attempt 4 of 4)\n\
          \x20 | starting\n\
          \x20 | no database\n\
-         hint: run `minijob logs web.web.0` for the full output\n",
+         hint: run `minijob logs web.0` for the full output\n",
     );
     let json = sandbox.run_against(&Server::with_job(documents()).url(), &["run", "--json", "web.yml"]);
     assert_eq!(json.code, Some(1));
@@ -141,7 +141,7 @@ fn run_explains_a_waiting_job_and_times_out() {
     let start = Instant::now();
     let output = setup().run_against(&server.url(), &["run", "web.yml", "--timeout", "2s"]);
     assert!(start.elapsed() >= Duration::from_secs(2), "run waits for the timeout");
-    let line = "web: 1 of 1 waiting: 1 of 1 nodes lack memory (64GiB requested, at most 8GiB free)\n";
+    let line = "web: 1 of 1 not placed: 1 of 1 nodes lack memory (64GiB requested, at most 8GiB free)\n";
     assert_eq!(output.stdout, format!("web: submitted, version 1\n{line}"), "the reason is printed once");
     assert!(
         output.stderr.starts_with(
@@ -184,7 +184,7 @@ fn run_follows_all_jobs_and_fails_if_one_fails() {
         "{output:?}"
     );
     assert!(output.stdout.ends_with("web: healthy\n"), "{output:?}");
-    assert!(output.stderr.starts_with("error: api.api.0 failed on n1: exit code 7"), "{output:?}");
+    assert!(output.stderr.starts_with("error: api.0 failed on n1: exit code 7"), "{output:?}");
     let json = sandbox.run_against(&server.url(), &["run", "--json", "."]).stdout;
     let outcomes: Vec<bool> = json.lines().map(|line| line.contains(r#""outcome":"healthy""#)).collect();
     assert_eq!(outcomes, [false, true], "one document per job, in the order of submission: {json}");
@@ -232,10 +232,7 @@ fn run_wait_follows_a_batch_job_to_its_exit() {
     let sandbox = setup();
     sandbox.file("web.yml", "name: web\ntype: batch\ncommand: /bin/web\n");
     let output = sandbox.run_against(&server.url(), &["run", "--wait", "web.yml"]);
-    assert!(
-        output.stdout.contains("web.web.0: running on n1\nweb.web.0: complete\nweb: complete\n"),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("web.0: running on n1\nweb.0: complete\nweb: complete\n"), "{output:?}");
     assert_eq!(output.code, Some(0));
 
     let fails = || Server::with_job(vec![batch(Health::Failing, 11, vec![failed("web", 0)])]);
@@ -258,7 +255,7 @@ fn run_wait_continues_when_a_batch_job_is_rescheduled() {
     sandbox.file("web.yml", &format!("{WEB}type: batch\n"));
     let output = sandbox.run_against(&server.url(), &["run", "--wait", "web.yml"]);
     assert!(
-        output.stdout.contains("web.web.0: failed on n1: exit code 7 (attempt 4 of 4)\n  | starting\n"),
+        output.stdout.contains("web.0: failed on n1: exit code 7 (attempt 4 of 4)\n  | starting\n"),
         "{output:?}"
     );
     assert!(

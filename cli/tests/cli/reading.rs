@@ -16,7 +16,7 @@ use crate::views::{alloc, event, failed, healthy, job, summary, task, three_minu
 fn status_lists_jobs_in_server_order_with_downtime() {
     let failing = JobSummary {
         down_since: Some(three_minutes_ago()),
-        message: "web.web.0: exit code 7".into(),
+        message: "web.0: exit code 7".into(),
         version: JobVersion(12),
         ..summary("web", Health::Failing)
     };
@@ -26,7 +26,7 @@ fn status_lists_jobs_in_server_order_with_downtime() {
     sandbox.run_against(&server.url(), &["status"]).expect(
         0,
         "JOB       TYPE     VERSION  HEALTH   DESIRED  RUNNING  HEALTHY  DOWN FOR  REASON\n\
-         web       service  12       failing  1        1        0        3m        web.web.0: exit code 7\n\
+         web       service  12       failing  1        1        0        3m        web.0: exit code 7\n\
          database  service  1        healthy  1        1        1\n",
         "",
     );
@@ -77,14 +77,14 @@ fn alloc_lists_non_terminal_allocations_of_all_jobs() {
         0,
         &format!(
             "ALLOCATION  ID        NODE  VERSION  STATE    SINCE\n\
-             web.web.0   {}  n1    1        healthy  3m ago\n\
-             api.api.0   {}  n1    1        healthy  3m ago\n",
+             web.0       {}  n1    1        healthy  3m ago\n\
+             api.0       {}  n1    1        healthy  3m ago\n",
             ids[0], ids[1]
         ),
         "",
     );
     let json = sandbox.run_against(&server.url(), &["alloc", "--json"]).json();
-    assert_eq!(json["items"][1]["name"], "api.api.0");
+    assert_eq!(json["items"][1]["name"], "api.0");
     assert_eq!(json["items"].as_array().map(Vec::len), Some(2), "{json}");
     let none = Server::start(Script::default());
     let empty = "no allocations; run `minijob status` to list jobs\n";
@@ -102,8 +102,8 @@ fn allocation_status_shows_resource_usage() {
     let task = TaskView { usage: Some(usage), ..task("web", "running") };
     let found = AllocView { tasks: vec![task], ..healthy("web", 0) };
     let server =
-        Server::start(Script { allocs: BTreeMap::from([("web.web.0".into(), found)]), ..Script::default() });
-    let output = Sandbox::new().run_against(&server.url(), &["status", "web.web.0"]);
+        Server::start(Script { allocs: BTreeMap::from([("web.0".into(), found)]), ..Script::default() });
+    let output = Sandbox::new().run_against(&server.url(), &["status", "web.0"]);
     let expected = "\nTASK  MEMORY  PEAK   CPU TIME  PROCESSES\nweb   12MiB   15MiB  4.2s      3\n";
     assert!(output.stdout.ends_with(expected), "{output:?}");
 }
@@ -112,7 +112,7 @@ fn allocation_status_shows_resource_usage() {
 fn narrow_terminal_does_not_split_words_in_tables() {
     let failing = JobSummary {
         down_since: Some(three_minutes_ago()),
-        message: "web.web.0: health check failed".into(),
+        message: "web.0: health check failed".into(),
         ..summary("web", Health::Failing)
     };
     let server = Server::start(Script { jobs: vec![failing], ..Script::default() });
@@ -121,7 +121,7 @@ fn narrow_terminal_does_not_split_words_in_tables() {
         sandbox.run_in_terminal(&server.url(), 80, &["status"]),
         "JOB  TYPE     VERSION  HEALTH   DESIRED  RUNNING  HEALTHY  DOWN FOR\n\
          web  service  1        failing  1        1        0        3m\n\
-         \x20   reason: web.web.0: health check failed\n"
+         \x20   reason: web.0: health check failed\n"
     );
     let mut piped = sandbox.command(&["status"]);
     piped.env("MINIJOB_ADDR", server.url()).env("MINIJOB_TOKEN", crate::server::TOKEN).env("COLUMNS", "80");
@@ -135,10 +135,10 @@ fn narrow_terminal_does_not_split_words_in_tables() {
         sandbox.run_in_terminal(&server.url(), 60, &["status"]),
         "JOB  TYPE     VERSION  HEALTH   DESIRED  RUNNING  HEALTHY\n\
          web  service  1        failing  1        1        0\n\
-         \x20   down for: 3m; reason: web.web.0: health check failed\n"
+         \x20   down for: 3m; reason: web.0: health check failed\n"
     );
     let wide = sandbox.run_in_terminal(&server.url(), 120, &["status"]);
-    assert!(wide.contains("3m        web.web.0: health check failed\n"), "{wide}");
+    assert!(wide.contains("3m        web.0: health check failed\n"), "{wide}");
 }
 
 #[test]
@@ -200,11 +200,11 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
          web: 1 of 4 not placed: 2 of 2 nodes lack memory\n\
          \n\
          ALLOCATION  ID        NODE  VERSION  STATE    ATTEMPT  SINCE   LAST EXIT\n\
-         web.web.0   {}  n1    1        healthy  1 of 4   3m ago\n\
-         web.web.1   {}  n1    1        backoff  2 of 4   3m ago  killed by the kernel: out of memory, 3m ago; restarting in 2h\n\
-         web.web.2   {}  n1    1        failed   4 of 4   3m ago  exit code 7, 3m ago\n\
+         web.0       {}  n1    1        healthy  1 of 4   3m ago\n\
+         web.1       {}  n1    1        backoff  2 of 4   3m ago  killed by the kernel: out of memory, 3m ago; restarting in 2h\n\
+         web.2       {}  n1    1        failed   4 of 4   3m ago  exit code 7, 3m ago\n\
          \n\
-         last output of web.web.2 (exit code 7, 3m ago):\n\
+         last output of web.2 (exit code 7, 3m ago):\n\
          \x20 | starting\n\
          \x20 | no database\n",
         ids[0], ids[1], ids[2]
@@ -217,31 +217,32 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
 }
 
 #[test]
-fn message_times_are_relative_except_in_json() {
+fn next_step_is_shown_with_a_relative_time() {
     let soon = Timestamp(now().0 + 3_600_000 * 2 + 30_000);
     let mut status = job("web", Health::Failing, 10, vec![]);
-    status.summary.message = format!("web.web.0 failed on n1; rescheduling at {soon} on another node");
+    status.summary.message = "web.0 failed on n1; rescheduling".into();
+    status.summary.next_at = Some(soon);
     let list = Script { jobs: vec![status.summary.clone()], ..Script::default() };
     let (server, sandbox) = (Server::with_job(vec![status]), Sandbox::new());
-    let expected = "web.web.0 failed on n1; rescheduling in 2h on another node";
+    let expected = "web.0 failed on n1; rescheduling in 2h";
     let output = sandbox.run_against(&server.url(), &["status", "web"]).stdout;
     assert!(output.starts_with(&format!("web  failing: {expected}\n")), "{output}");
     let output = sandbox.run_against(&Server::start(list).url(), &["status"]).stdout;
     assert!(output.contains(expected), "{output}");
     let json = sandbox.run_against(&server.url(), &["status", "web", "--json"]).json();
-    assert!(json["message"].as_str().is_some_and(|message| message.contains(&soon.to_string())), "{json}");
+    assert_eq!(json["next_at"], soon.to_string());
 }
 
 #[test]
-fn times_in_events_are_relative_to_the_event() {
-    let message = "task web ended: exit code 7; attempt 2 of 4 at 2023-11-14T22:13:24.125Z";
+fn event_messages_are_printed_unchanged() {
+    let message = "the certificate expires at 2023-11-14T22:13:24.125Z";
     let list = events(vec![event(10, 0, Severity::Warning, message)]);
     let server = Server::start(Script {
         events: VecDeque::from([(vec![list], StreamEnd::Done)]),
         ..Script::default()
     });
     let output = Sandbox::new().run_against(&server.url(), &["events"]).stdout;
-    assert!(output.ends_with("task web ended: exit code 7; attempt 2 of 4 in 4s\n"), "{output}");
+    assert!(output.ends_with(&format!("{message}\n")), "{output}");
 }
 
 #[test]
@@ -275,7 +276,7 @@ fn status_shows_only_the_latest_failure_per_slot() {
     let allocs = std::iter::once(live).chain((1..5).map(ended)).collect();
     let server = Server::with_job(vec![job("web", Health::Healthy, 10, allocs)]);
     let output = Sandbox::new().run_against(&server.url(), &["status", "web"]).stdout;
-    assert_eq!(output.matches("web.web.0 ").count(), 2, "{output}");
+    assert_eq!(output.matches("web.0 ").count(), 2, "{output}");
     let last: String = AllocId(4).to_string().chars().take(8).collect();
     assert!(
         output.contains(&last) && output.contains("and 3 more that ended; use --all to show them\n"),
@@ -303,22 +304,22 @@ fn older_terminal_allocations_are_hidden_without_all() {
     let server = Server::with_job(vec![job("web", Health::Failing, 10, (0..9).map(ended).collect())]);
     let sandbox = Sandbox::new();
     let few = sandbox.run_against(&server.url(), &["status", "web"]).stdout;
-    assert_eq!(few.matches("web.web.").count(), 6, "five rows and one output heading: {few}");
-    assert!(few.contains("web.web.8 ") && !few.contains("web.web.3 "), "{few}");
+    assert_eq!(few.matches("web.").count(), 6, "five rows and one output heading: {few}");
+    assert!(few.contains("web.8 ") && !few.contains("web.3 "), "{few}");
     assert!(few.contains("and 4 more that ended; use --all to show them\n"), "{few}");
     let all = sandbox.run_against(&server.url(), &["status", "web", "--all"]).stdout;
-    assert!(all.contains("web.web.0 "), "{all}");
+    assert!(all.contains("web.0 "), "{all}");
 }
 
 #[test]
 fn allocation_is_found_by_name_or_id_prefix() {
     let view = AllocView { ports: BTreeMap::from([("http".into(), 20_001)]), ..healthy("web", 0) };
     let id = view.id.to_string();
-    let allocs = BTreeMap::from([("web.web.0".to_owned(), view.clone()), (id[..6].to_owned(), view)]);
+    let allocs = BTreeMap::from([("web.0".to_owned(), view.clone()), (id[..6].to_owned(), view)]);
     let server = Server::start(Script { allocs, ..Script::default() });
     let sandbox = Sandbox::new();
     let expected = format!(
-        "web.web.0  healthy\n\
+        "web.0  healthy\n\
          id        {id}\n\
          job       web, version 1\n\
          node      n1 ({})\n\
@@ -329,7 +330,7 @@ fn allocation_is_found_by_name_or_id_prefix() {
          web   running  1 of 4   1       4711  3m ago\n",
         proto::ids::NodeId(1)
     );
-    sandbox.run_against(&server.url(), &["status", "web.web.0"]).expect(0, &expected, "");
+    sandbox.run_against(&server.url(), &["status", "web.0"]).expect(0, &expected, "");
     sandbox.run_against(&server.url(), &["status", &id[..6]]).expect(0, &expected, "");
 }
 
@@ -391,12 +392,12 @@ fn logs_of_one_task_are_printed_unmodified() {
 #[test]
 fn logs_of_several_allocations_are_merged_with_prefixes() {
     let chunks = [chunk(0, "a\nb\n"), chunk(1, "c\n")];
-    let notice = LogChunk { notice: "web.web.2: its node is unreachable".into(), ..chunk(2, "") };
+    let notice = LogChunk { notice: "web.2: its node is unreachable".into(), ..chunk(2, "") };
     let server = log_server(2, vec![(vec![chunks[0].clone(), notice, chunks[1].clone()], StreamEnd::Done)]);
     Sandbox::new().run_against(&server.url(), &["logs", "web"]).expect(
         0,
-        "web.web.0/web | a\nweb.web.0/web | b\nweb.web.1/web | c\n",
-        "minijob: web.web.2: its node is unreachable\n",
+        "web.0/web | a\nweb.0/web | b\nweb.1/web | c\n",
+        "minijob: web.2: its node is unreachable\n",
     );
 }
 
@@ -408,7 +409,7 @@ fn logs_as_json_are_one_document_per_line() {
         output.lines().map(|line| serde_json::from_str(line).expect("a document")).collect();
     assert_eq!(lines.len(), 2, "{output}");
     assert_eq!(lines[1]["line"], "b");
-    assert_eq!((&lines[1]["name"], &lines[1]["stream"]), (&"web.web.0".into(), &"stdout".into()));
+    assert_eq!((&lines[1]["name"], &lines[1]["stream"]), (&"web.0".into(), &"stdout".into()));
     assert_eq!(lines[1]["time"], serde_json::Value::Null, "the chunk has no timestamp");
     let timestamped =
         LogChunk { at_ms: Some(1_790_000_000_250), node: "n1".into(), stderr: true, ..chunk(0, "a\n") };
@@ -495,8 +496,8 @@ fn events_are_lines_with_time_severity_subject_and_message() {
     let first_server = server();
     sandbox.run_against(&first_server.url(), &["events", "web", "--limit", "2"]).expect(
         0,
-        "2023-11-14T22:13:20.125Z  info      web.web.0                 started\n\
-         2023-11-14T22:13:20.125Z  critical  web.web.0                 exit code 7\n",
+        "2023-11-14T22:13:20.125Z  info      web.0                     started\n\
+         2023-11-14T22:13:20.125Z  critical  web.0                     exit code 7\n",
         "",
     );
     let request = first_server.script().event_requests[0].clone();
@@ -510,7 +511,7 @@ fn events_are_lines_with_time_severity_subject_and_message() {
 
 #[test]
 fn events_wrap_and_omit_redundant_task_names() {
-    let message = "task web of web.web.0 ended: exit code 7; restart attempts exhausted; rescheduling";
+    let message = "task web of web.0 ended: exit code 7; restart attempts exhausted; rescheduling";
     let mut web_event = event(5, 0, Severity::Warning, message);
     web_event.subject.task = Some("web".into());
     let mut shipper_event = event(6, 0, Severity::Info, "started");
@@ -520,10 +521,10 @@ fn events_wrap_and_omit_redundant_task_names() {
     let server = Server::start(Script { events, ..Script::default() });
     assert_eq!(
         Sandbox::new().run_in_terminal(&server.url(), 80, &["events"]),
-        "2023-11-14T22:13:20.125Z  warning   web.web.0\n\
-         \x20   task web of web.web.0 ended: exit code 7; restart attempts exhausted;\n\
+        "2023-11-14T22:13:20.125Z  warning   web.0\n\
+         \x20   task web of web.0 ended: exit code 7; restart attempts exhausted;\n\
          \x20   rescheduling\n\
-         2023-11-14T22:13:20.125Z  info      web.web.0/shipper         started\n"
+         2023-11-14T22:13:20.125Z  info      web.0/shipper             started\n"
     );
 }
 
@@ -615,6 +616,6 @@ fn a_service_that_exits_with_0_shows_its_last_output() {
     exit.reason = ExitReason::Exit(0);
     let server = Server::with_job(vec![status]);
     let output = Sandbox::new().run_against(&server.url(), &["status", "web"]).stdout;
-    assert!(output.contains("last output of web.web.0 (exit code 0, "), "{output}");
+    assert!(output.contains("last output of web.0 (exit code 0, "), "{output}");
     assert!(output.ends_with("  | starting\n  | no database\n"), "{output}");
 }

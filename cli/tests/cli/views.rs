@@ -15,6 +15,7 @@ pub fn three_minutes_ago() -> Timestamp {
 
 pub fn summary(name: &str, health: Health) -> JobSummary {
     JobSummary {
+        next_at: None,
         namespace: "default".into(),
         name: name.into(),
         kind: JobType::Service,
@@ -53,8 +54,9 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
 
 pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
     AllocView {
+        next_at: None,
         id: AllocId(u64::from(index) + 1),
-        name: format!("{job}.{job}.{index}"),
+        name: format!("{job}.{index}"),
         namespace: "default".into(),
         job: job.into(),
         version: JobVersion(1),

@@ -48,6 +48,9 @@ pub enum ChannelArgs {
         proxy: Option<String>,
     },
     /// Notify by email
+    #[command(
+        override_usage = "minijob alert add email [OPTIONS] --smtp <HOST:PORT>\n       --from <FROM> --to <TO>"
+    )]
     Email {
         /// SMTP server; port 465 uses implicit TLS, other ports use STARTTLS
         #[arg(long, value_name = "HOST:PORT")]

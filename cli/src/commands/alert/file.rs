@@ -140,11 +140,11 @@ pub(super) fn export(global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.write_json(&serde_json::json!({"file": list.view.file, "version": list.view.version}))?;
     } else if list.view.file.trim().is_empty() {
-        out.line(
-            "# Alerting is not configured. Add a channel with `minijob alert add`, or see docs/alerts.md.",
+        out.verbatim(
+            "# Alerting is not configured. Add a channel with `minijob alert add`, or see docs/reference/alert-file.md.",
         )?;
     } else {
-        out.line(list.view.file.trim_end())?;
+        out.verbatim(list.view.file.trim_end())?;
     }
     Ok(Exit::SUCCESS)
 }

@@ -28,15 +28,15 @@ pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
             "alerts are not recorded without a channel; run `minijob status` to see failing jobs"
         })?;
     } else {
-        let mut table = Table::new(&out, &["ID", "FOR", "ALERT", "NOTIFIED"]);
+        let mut table = Table::new(&out, &["ID", "FOR", "NOTIFIED", "ALERT"]);
         for alert in active {
             let notified = notification_status(&list.view, alert, now);
             let age = format_duration(now.since(alert.since));
             table.row(vec![
                 id(alert),
                 age.into(),
-                Cell::toned(tone(alert.severity), &alert.summary),
                 notified.into(),
+                Cell::toned(tone(alert.severity), &alert.summary),
             ]);
         }
         out.line(&table.render())?;
@@ -49,7 +49,7 @@ pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
             mute.by
         ))?;
     }
-    list.view.warnings.iter().try_for_each(|warning| out.toned(Tone::Bad, warning))?;
+    list.view.warnings.iter().try_for_each(|warning| out.warning(warning))?;
     Ok(Exit::SUCCESS)
 }
 
@@ -96,15 +96,15 @@ pub(super) fn history(global: &Global) -> Result<Exit, Failure> {
     if out.json {
         return write_filtered_json(&mut out, list.view, |alert| alert.ended.is_some());
     }
-    let mut table = Table::new(&out, &["ID", "STARTED", "DURATION", "ALERT", "NOTIFIED"]);
+    let mut table = Table::new(&out, &["ID", "STARTED", "DURATION", "NOTIFIED", "ALERT"]);
     for alert in &list.view.items {
         let Some(ended) = alert.ended else { continue };
         table.row(vec![
             id(alert),
             alert.since.to_string().into(),
             format_duration(ended.since(alert.since)).into(),
-            Cell::toned(tone(alert.severity), &alert.summary),
             alert.channels.keys().cloned().collect::<Vec<_>>().join(", ").into(),
+            Cell::toned(tone(alert.severity), &alert.summary),
         ]);
     }
     out.line(&table.render())?;
@@ -132,7 +132,7 @@ pub(super) fn channels(global: &Global) -> Result<Exit, Failure> {
         }
         out.line(&table.render())?;
     }
-    list.view.warnings.iter().try_for_each(|warning| out.toned(Tone::Bad, warning))?;
+    list.view.warnings.iter().try_for_each(|warning| out.warning(warning))?;
     Ok(Exit::SUCCESS)
 }
 

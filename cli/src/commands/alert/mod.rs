@@ -46,7 +46,7 @@ pub enum AlertCommand {
     Add(add::Args),
     /// Replace the alert configuration with a file
     Apply {
-        /// Alert configuration file (see docs/alerts.md); its secrets are read now and stored encrypted on
+        /// Alert configuration file (see docs/reference/alert-file.md); its secrets are read now and stored encrypted on
         /// the servers
         file: PathBuf,
         /// Only validate the file, without reading its secrets
@@ -111,7 +111,6 @@ fn parse_mute_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         None | Some(AlertCommand::List) => list::firing(global),

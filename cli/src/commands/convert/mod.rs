@@ -172,7 +172,7 @@ fn split_format(args: &[PathBuf]) -> Result<(Option<Tool>, &[PathBuf]), Error> {
 fn unsupported_format(tool: &str, when: &str) -> Error {
     let message = format!("{tool} files cannot be converted yet: {when}");
     Error::new(Kind::Invalid, message).hint(
-        "the supported formats are `compose` and `monexec`; see docs/job-file.md to write a job file by hand",
+        "the supported formats are `compose` and `monexec`; see docs/reference/job-file.md to write a job file by hand",
     )
 }
 

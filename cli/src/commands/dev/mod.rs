@@ -220,13 +220,13 @@ impl Cluster {
             let server = self.server.stop().await;
             agent.and(server)
         };
-        tokio::pin!(orderly);
+        tokio::pin!(graceful);
         let notice = tokio::time::sleep(STOP_NOTICE_DELAY);
         tokio::pin!(notice);
         let mut notified = false;
         loop {
             tokio::select! {
-                result = &mut orderly => return result.map(|()| false),
+                result = &mut graceful => return result.map(|()| false),
                 () = &mut notice, if !notified => {
                     stderr.notice("waiting for tasks to exit; press Ctrl-C again to kill them");
                     notified = true;

@@ -13,7 +13,7 @@ use crate::commands::{events, logs, run};
 use crate::exit::Failure;
 use crate::global::Global;
 use crate::output::merge::Merger;
-use crate::output::{Line, Out, Progress, Stderr, Tone, relative_times};
+use crate::output::{Line, Out, Progress, Stderr, Tone};
 
 /// How long `dev` waits for its node to register before it submits its jobs anyway.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -155,8 +155,7 @@ async fn show_events(
             return Ok(());
         }
         let (tone, word) = (events::tone(event.severity), event.severity.as_str());
-        let message = relative_times(&event.message, event.time);
-        out.toned(tone, &format!("{word}: {}: {message}", events::subject(event)))
+        out.toned(tone, &format!("{word}: {}: {}", events::subject(event), event.message))
     })
     .await
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::error::{Error, Kind};
 use proto::ids::{NodeId, Revision};
 use proto::model::Liveness;
-use proto::time::{millis, now};
+use proto::time::millis;
 use proto::units::parse_duration;
 use proto::view::{DrainView, NodeStatus, NodeView};
 use proto::wire::v1;
@@ -15,7 +15,7 @@ use crate::api_client::{Client, Servers, read};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, relative_times};
+use crate::output::Out;
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -132,7 +132,7 @@ async fn follow(servers: &Servers, node: &str, out: &mut Out) -> Result<Exit, Fa
         }
         let summary = describe_remaining(servers, id, &view, drain).await?;
         if summary != last_printed && !out.json {
-            out.line(&format!("{node}: {}", relative_times(&summary, now())))?;
+            out.line(&format!("{node}: {summary}"))?;
         }
         last_printed = summary;
     }

@@ -55,7 +55,6 @@ pub struct NodeArg {
     pub node: String,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         None | Some(NodeCommand::Status { node: None }) => list(global),

@@ -9,7 +9,7 @@ use crate::commands::events;
 use crate::commands::status::job::state;
 use crate::commands::status::monitored;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago, relative_times, wrap_after};
+use crate::output::{Cell, Out, Table, Tone, ago, with_due_time, wrap_after};
 
 /// Maximum number of allocation names on one line. The rest are shown as a count.
 pub(super) const MAX_NAMES: usize = 5;
@@ -88,11 +88,7 @@ pub(super) fn details(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Res
     }
     for event in &status.events {
         let tone = events::tone(event.severity);
-        let text = wrap_after(
-            &format!("{:>10}  ", ago(now, event.time)),
-            &relative_times(&event.message, event.time),
-            out.width,
-        );
+        let text = wrap_after(&format!("{:>10}  ", ago(now, event.time)), &event.message, out.width);
         out.toned(tone, &text)?;
     }
     Ok(())
@@ -156,7 +152,7 @@ fn drain_summary(drain: &DrainView, now: Timestamp) -> String {
         (None, _) if drain.overdue => {
             format!("{} remaining, stopping because the deadline has passed", drain.remaining)
         }
-        (None, Some(at)) => relative_times(&format!("{} remaining, deadline at {at}", drain.remaining), now),
+        (None, at @ Some(_)) => with_due_time(&format!("{} remaining, deadline", drain.remaining), at, now),
         (None, None) => format!("{} remaining, no deadline", drain.remaining),
     };
     format!("{progress}; started by {}, {}{note}", drain.by, ago(now, drain.started_at))

@@ -79,7 +79,7 @@ fn generate(file: &str, global: &Global) -> Result<Exit, Failure> {
     let key = ClusterKey::generate().map_err(refused)?;
     let mut out = Out::new(global);
     if file == "-" {
-        out.line(&key.reveal())?;
+        out.verbatim(&key.reveal())?;
         return Ok(Exit::SUCCESS);
     }
     key.write_new(Path::new(file)).map_err(refused)?;

@@ -49,7 +49,6 @@ pub struct MemberArg {
     pub member: String,
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         MemberCommand::List => list(global),

@@ -47,7 +47,6 @@ pub enum OperatorCommand {
     Snapshot(snapshot::Args),
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         OperatorCommand::Settings(args) => settings::main(args, global),

@@ -33,7 +33,6 @@ pub enum RaftCommand {
     },
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let RaftCommand::Remove { server } = &args.command;
     let call = |mut client: Client| {

@@ -32,7 +32,6 @@ pub enum RescheduleCommand {
     Resume,
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let RescheduleCommand::Resume = &args.command;
     let request = v1::ResumeReschedulingRequest { request_id: write_result::request_id() };

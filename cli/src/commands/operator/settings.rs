@@ -55,7 +55,6 @@ fn parse_assignment(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         None => list(global),

@@ -103,7 +103,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     };
     let result = write_result::parse_reply(&reply)?;
     if to_stdout {
-        out.line(&secret)?;
+        out.verbatim(&secret)?;
         return Ok(Exit::SUCCESS);
     }
     std::fs::rename(&staged, &path).map_err(|cause| {

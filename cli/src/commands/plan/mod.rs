@@ -50,7 +50,6 @@ pub struct Args {
 /// The exit code of `--exit-code` when something would change.
 const EXIT_CHANGED: Exit = Exit(10);
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
         Vec::new()
@@ -84,7 +83,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Requests the plan for submitting a job.
 ///
 /// # Errors
-/// See [`Servers::ask`].
+/// See [`Servers::call`].
 pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Failure> {
     let request = v1::PlanJobRequest { job: Some(proto::wire::job::to_wire(job)) };
     let call = |mut client: Client| {

@@ -77,7 +77,7 @@ fn find_local_node(
         ([only], _) => Ok(only.name.clone()),
         ([], None) => refused("the local agent is down".into(), "run `minijob node status` for details"),
         ([], Some(node)) => {
-            let reason = node.attributes.get("docker.away").map_or("unknown reason", String::as_str);
+            let reason = node.attributes.get("docker.error").map_or("unknown reason", String::as_str);
             refused(format!("Docker is unavailable on node {}: {reason}", node.name), "")
         }
         (several, _) => {

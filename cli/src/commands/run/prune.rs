@@ -63,6 +63,7 @@ mod tests {
 
     fn summary(name: &str, origin: Option<&str>, health: proto::view::Health) -> JobSummary {
         JobSummary {
+            next_at: None,
             namespace: "default".into(),
             name: name.into(),
             kind: proto::model::JobType::Service,

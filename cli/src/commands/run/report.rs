@@ -11,7 +11,7 @@ use super::submit::Submitted;
 use crate::exit::{Exit, Failure};
 use crate::follow::{AllocFailure, Outcome};
 use crate::output::{
-    FAILURE_TAIL_LINES, Line, Progress, Stderr, Tone, count, last_lines, relative_times, until,
+    FAILURE_TAIL_LINES, Line, Progress, Stderr, Tone, count, last_lines, until, with_due_time,
 };
 
 /// The result of following one job.
@@ -107,8 +107,8 @@ impl Report {
     }
 
     fn status_suffix(&self) -> String {
-        let reason = self.last.as_ref().map_or("", |status| status.summary.message.as_str());
-        if reason.is_empty() { String::new() } else { format!(": {}", relative_times(reason, now())) }
+        let job = self.last.as_ref().map(|status| &status.summary).filter(|job| !job.message.is_empty());
+        job.map_or_else(String::new, |job| format!(": {}", with_due_time(&job.message, job.next_at, now())))
     }
 
     fn to_json(&self) -> JsonOutput<'_> {
@@ -224,7 +224,7 @@ fn next_steps(report: &Report) -> Vec<String> {
     vec!["next:".to_owned(), format!("  minijob status {key}"), format!("  minijob logs {follow}{key}")]
 }
 
-/// Summarizes a failure, such as `web.web.0 failed on n1: exit code 7`.
+/// Summarizes a failure, such as `web.0 failed on n1: exit code 7`.
 fn failure_message(AllocFailure { alloc, node, message, failed_attempts, .. }: &AllocFailure) -> String {
     match failed_attempts {
         Some(1) => format!("{alloc} not healthy on {node} after 1 attempt: {message}"),
@@ -239,7 +239,7 @@ fn failure_hint(failure: &AllocFailure, now: Timestamp) -> String {
     match failure.next_at {
         Some(at) => steps.push(format!("restarting {}", until(now, at))),
         None if failure.next.is_empty() => {}
-        None => steps.push(relative_times(&failure.next, now)),
+        None => steps.push(with_due_time(&failure.next, failure.reschedule_at, now)),
     }
     match failure.reason {
         // A task that never started has no logs to point to.
@@ -280,7 +280,8 @@ mod tests {
 
     fn failure_with(reason: ExitReason, next: &str) -> AllocFailure {
         AllocFailure {
-            alloc: "web.web.0".into(),
+            reschedule_at: None,
+            alloc: "web.0".into(),
             node: "n1".into(),
             message: reason.to_string(),
             failed_attempts: None,
@@ -297,8 +298,11 @@ mod tests {
         let missing = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "/no/such".into() };
         let not_retried = "not retried: n1 is excluded; fix the cause, then run `minijob restart web`";
         assert_eq!(failure_hint(&failure_with(missing, not_retried), now), not_retried);
-        let crashed = failure_with(ExitReason::Exit(7), "rescheduling at 2023-11-14T22:13:26.000Z");
-        let next = "rescheduling in 6s; run `minijob logs web.web.0` for the full output";
+        let crashed = AllocFailure {
+            reschedule_at: Some(now.plus(std::time::Duration::from_secs(6))),
+            ..failure_with(ExitReason::Exit(7), "rescheduling")
+        };
+        let next = "rescheduling in 6s; run `minijob logs web.0` for the full output";
         assert_eq!(failure_hint(&crashed, now), next);
         let clean_exit = failure_hint(&failure_with(ExitReason::Exit(0), ""), now);
         assert!(
@@ -313,9 +317,9 @@ mod tests {
             let failure = AllocFailure { failed_attempts, ..failure_with(ExitReason::Exit(7), "") };
             failure_message(&failure)
         };
-        assert_eq!(render(Some(3)), "web.web.0 not healthy on n1 after 3 attempts: exit code 7");
-        assert_eq!(render(Some(1)), "web.web.0 not healthy on n1 after 1 attempt: exit code 7");
-        assert_eq!(render(None), "web.web.0 failed on n1: exit code 7");
+        assert_eq!(render(Some(3)), "web.0 not healthy on n1 after 3 attempts: exit code 7");
+        assert_eq!(render(Some(1)), "web.0 not healthy on n1 after 1 attempt: exit code 7");
+        assert_eq!(render(None), "web.0 failed on n1: exit code 7");
     }
 
     #[test]

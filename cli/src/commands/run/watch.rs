@@ -130,7 +130,7 @@ impl Watch<'_, '_> {
     async fn wait(&self, after: Option<Revision>) -> Result<WaitResult, Error> {
         let request =
             read::job_status(self.servers, &self.submission.key.namespace, &self.submission.key.name, after);
-        tokio::pin!(checks);
+        tokio::pin!(request);
         let poll_at = self.follower.last().filter(|status| after.is_some() && is_starting(status));
         let poll_at = poll_at.map(|_| boottime().plus(PULL_POLL_INTERVAL));
         loop {
@@ -143,7 +143,7 @@ impl Watch<'_, '_> {
             }
             let pause = REDRAW_INTERVAL.min(remaining.unwrap_or(REDRAW_INTERVAL));
             tokio::select! {
-                response = &mut checks => return self.classify(response),
+                response = &mut request => return self.classify(response),
                 () = tokio::time::sleep(pause) => self.redraw(),
             }
         }
@@ -173,7 +173,7 @@ impl Watch<'_, '_> {
         for line in &update.lines {
             progress.line(line);
         }
-        update.verdict
+        update.outcome
     }
 
     fn is_recovering(&self) -> bool {

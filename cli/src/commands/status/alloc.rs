@@ -10,7 +10,7 @@ use super::job::{attempt_text, last_exit_text, phase_tone, ports, show_tail, sta
 use crate::exit::Failure;
 use crate::follow::failed_exit;
 use crate::output::{
-    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, relative_times, size,
+    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, size, with_due_time,
 };
 
 /// Prints an allocation's status.
@@ -57,7 +57,7 @@ fn fields(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
         rows.push(("replaces", before.to_string()));
     }
     if !alloc.next.is_empty() {
-        rows.push(("next", relative_times(&alloc.next, now)));
+        rows.push(("next", with_due_time(&alloc.next, alloc.next_at, now)));
     }
     rows
 }

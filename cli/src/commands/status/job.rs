@@ -11,7 +11,7 @@ use super::list;
 use crate::exit::Failure;
 use crate::follow::format_attempt;
 use crate::output::{
-    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, relative_times, until,
+    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, until, with_due_time,
 };
 
 /// Number of terminal allocations that `status JOB` shows without `--all`.
@@ -53,7 +53,7 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
     let reason = if summary.message.is_empty() {
         String::new()
     } else {
-        format!(": {}", relative_times(&summary.message, now))
+        format!(": {}", with_due_time(&summary.message, summary.next_at, now))
     };
     out.line(&format!("{}  {health}{since}{reason}", out.paint.text(Tone::Strong, &name)))?;
     // Scaling, restarting and reverting also create versions, so later ones are "created", not "submitted".
@@ -249,11 +249,7 @@ fn phase(task: &TaskView, now: Timestamp) -> String {
 
 /// Formats the attempt as `2 of 4`. Empty if the task has never started.
 pub(super) fn attempt_text(task: &TaskView) -> String {
-    if task.attempt == 0 {
-        String::new()
-    } else {
-        format_attempt(task).trim_start_matches("attempt ").to_owned()
-    }
+    if task.attempt == 0 { String::new() } else { format_attempt(task) }
 }
 
 /// Describes the last exit, such as `exit code 1, 3m ago; restarting in 5s`, or the progress of an image

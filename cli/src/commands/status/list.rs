@@ -12,7 +12,7 @@ use crate::api_client::Servers;
 use crate::api_client::read::{self, Document};
 use crate::commands::members;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, format_duration, relative_times};
+use crate::output::{Cell, Out, Table, Tone, format_duration, with_due_time};
 
 /// Time between checks for a quorum while the job list is pending. An election takes about as long.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub(super) async fn print_warnings(
     servers: &Servers,
 ) -> Result<(), Failure> {
     for warning in warnings {
-        out.toned(Tone::Bad, warning)?;
+        out.warning(warning)?;
     }
     match fetch_quorum_warning(servers).await {
         Some((tone, text)) => out.toned(tone, &text),
@@ -122,7 +122,7 @@ fn row(job: &JobSummary, now: Timestamp) -> Vec<Cell> {
         job.running.to_string().into(),
         job.healthy.to_string().into(),
         job.down_since.map_or_else(String::new, |since| format_duration(now.since(since))).into(),
-        relative_times(&job.message, now).into(),
+        with_due_time(&job.message, job.next_at, now).into(),
     ]
 }
 

@@ -27,7 +27,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job or allocation (job.group.index or ID prefix) [default: all jobs, filtered by --namespace if given]
+    /// Job or allocation (web.0, shop.api.0 or ID prefix) [default: all jobs, filtered by --namespace if given]
     #[arg(value_name = "JOB or ALLOC")]
     pub target: Option<String>,
     /// Include all terminal allocations
@@ -38,7 +38,6 @@ pub struct Args {
     pub failing: bool,
 }
 
-/// Runs the command.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     runtime::single_threaded(async {

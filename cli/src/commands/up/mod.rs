@@ -212,7 +212,7 @@ fn dry_run(files: &[File], out: &mut Out) -> Result<Exit, Failure> {
             install::Kind::Config => " (only if missing)",
             install::Kind::Unit => "",
         };
-        out.line(&format!("{gap}## {}{note}\n{}", file.path.display(), file.text.trim_end()))?;
+        out.verbatim(&format!("{gap}## {}{note}\n{}", file.path.display(), file.text.trim_end()))?;
     }
     Ok(Exit::SUCCESS)
 }

@@ -16,7 +16,6 @@ pub struct Args {
     pub file: PathBuf,
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let backup = read(&args.file)?;
     let view = SnapshotSummary::new(&args.file, &backup.meta);

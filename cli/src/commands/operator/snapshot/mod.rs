@@ -36,7 +36,6 @@ pub enum SnapshotCommand {
     Restore(restore::Args),
 }
 
-/// Runs the command.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         SnapshotCommand::Save(args) => save::main(args, global),

@@ -31,7 +31,7 @@ pub enum Outcome {
     /// A batch job completed successfully.
     Complete,
     /// An allocation failed or is in a crash loop.
-    Failed(AllocFailure),
+    Failed(Box<AllocFailure>),
     /// The job was stopped while it was being followed.
     Stopped,
     /// This newer version was submitted while the job was being followed.
@@ -53,8 +53,10 @@ pub struct AllocFailure {
     pub tail: String,
     /// The time of the next restart on the same node, if one is scheduled.
     pub next_at: Option<Timestamp>,
-    /// The server's description of its next action, with absolute timestamps. May be empty.
+    /// The server's description of its next action. May be empty.
     pub next: String,
+    /// When that action is due.
+    pub reschedule_at: Option<Timestamp>,
     /// The exit reason of the task that caused the failure.
     pub reason: Option<ExitReason>,
 }
@@ -87,15 +89,15 @@ pub(super) fn evaluate(
         return evaluate_batch(status, newest.or(known));
     }
     if let Some(alloc) = newest {
-        return FollowState::Finished(Outcome::Failed(alloc_failure(alloc)));
+        return FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc))));
     }
     if let Some((alloc, task)) = find_crash_loop(status) {
-        return FollowState::Finished(Outcome::Failed(crash_loop_failure(alloc, task)));
+        return FollowState::Finished(Outcome::Failed(Box::new(crash_loop_failure(alloc, task))));
     }
     // If an unchanged job is already failing, report that now instead of waiting for it to recover.
     let known = failed.max_by_key(|alloc| alloc.ended_at);
     match known.filter(|_| first && !goal.changed && summary.health == Health::Failing) {
-        Some(alloc) => FollowState::Finished(Outcome::Failed(alloc_failure(alloc))),
+        Some(alloc) => FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc)))),
         None => FollowState::InProgress,
     }
 }
@@ -114,7 +116,7 @@ fn evaluate_batch(status: &JobStatus, newest: Option<&AllocView>) -> FollowState
     if replaced || pending || live {
         return FollowState::InProgress;
     }
-    FollowState::Unconfirmed(Outcome::Failed(alloc_failure(alloc)))
+    FollowState::Unconfirmed(Outcome::Failed(Box::new(alloc_failure(alloc))))
 }
 
 /// Finds a task in backoff that has reached its attempt limit, or `CRASH_LOOP_STARTS` if attempts are
@@ -158,7 +160,7 @@ fn task_failure(alloc: &AllocView, task: Option<&TaskView>) -> AllocFailure {
             match task.attempt {
                 _ if task.phase == "backoff" => format!("{named}{}", describe_exit(end)),
                 0 | 1 => format!("{named}{}", describe_exit(end)),
-                _ => format!("{named}{} ({})", describe_exit(end), format_attempt(task)),
+                _ => format!("{named}{} (attempt {})", describe_exit(end), format_attempt(task)),
             }
         }
         _ => "unknown reason".to_owned(),
@@ -171,6 +173,7 @@ fn task_failure(alloc: &AllocView, task: Option<&TaskView>) -> AllocFailure {
         tail: end.map_or_else(String::new, |end| end.tail.clone()),
         next_at: None,
         next: alloc.next.clone(),
+        reschedule_at: alloc.next_at,
         reason: end.map(|end| end.reason.clone()),
     }
 }
