@@ -147,11 +147,8 @@ fn history() -> History {
         ..Settings::default()
     }));
     for number in 0..3 {
-        history.apply_internal(Kind::RegisterNode {
-            identity: node_identity(number),
-            reported: vec![],
-            seen: None,
-        });
+        let identity = node_identity(number);
+        history.apply_internal(Kind::RegisterNode { identity, reported: vec![], seen: None });
     }
     let put = |job, expected| Kind::PutJob { job: Box::new(job), expected, message: "for anna".into() };
     let mut web = job("web", 2);
@@ -258,9 +255,11 @@ fn members(history: &mut History) {
         sealed: b"sealed".to_vec(),
         trust: "a certificate\n".into(),
     }));
-    let denied = |name: &str, until| Some(Revocation { name: name.into(), until: Timestamp(until) });
-    history.apply(19, Kind::RevokeMember { id: 102, revoked: denied("agent `n2`", u64::MAX) });
-    history.apply(20, Kind::RevokeMember { id: 103, revoked: denied("agent `n3`", u64::MAX) });
+    let denied = |name: &str, until| {
+        Some(Revocation { role: "agent".into(), name: name.into(), until: Timestamp(until) })
+    };
+    history.apply(19, Kind::RevokeMember { id: 102, revoked: denied("n2", u64::MAX) });
+    history.apply(20, Kind::RevokeMember { id: 103, revoked: denied("n3", u64::MAX) });
     history.apply(21, Kind::RevokeMember { id: 103, revoked: None });
     history.apply_internal(Kind::PutOperatorToken(OperatorToken { hash: [1; 32], initial: true }));
     history.apply_internal(Kind::PutOperatorToken(OperatorToken { hash: [2; 32], initial: false }));

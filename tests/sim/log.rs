@@ -15,7 +15,7 @@ use crate::sim::{Sim, trace_line};
 
 /// Milliseconds that a proposer waits for the outcome.
 const PROPOSAL_TIMEOUT: u64 = 3000;
-/// The number of commands between two checkpoints, against which the servers are compared.
+/// The number of commands between two checkpoints. Each server's state must match the state at a checkpoint.
 const CHECKPOINT_INTERVAL: u64 = 40;
 
 /// The committed log and the pending proposals.

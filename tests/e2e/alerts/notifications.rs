@@ -161,7 +161,7 @@ fn lost_node_raises_one_alert_for_all_its_jobs() {
         "{alerts}"
     );
     let details = alerts[0]["details"].to_string();
-    assert!(details.contains("still down: stays.stays.0"), "{alerts}");
+    assert!(details.contains("still down: stays.0"), "{alerts}");
     std::thread::sleep(Duration::from_secs(3));
     let jobs = hook
         .requests()

@@ -13,7 +13,7 @@ fn tasks_survive_agent_crashes() {
         cluster.kill_agent(0);
         cluster.start_agent(0);
         // The lease has not expired, so the node is never reported as down.
-        let logs = cluster.run(&["logs", "steady.steady.0", "-n", "1"]);
+        let logs = cluster.run(&["logs", "steady.0", "-n", "1"]);
         assert!(logs.code == 0 && logs.stdout.contains("line"), "{logs:?}");
     }
     let status = cluster.wait_job("steady", "all allocations are healthy", |status| {
@@ -23,7 +23,7 @@ fn tasks_survive_agent_crashes() {
     for alloc in status["allocs"].as_array().expect("allocations") {
         assert_eq!(alloc["tasks"][0]["attempt"], 1, "no restart: {alloc}");
     }
-    let logs = cluster.run(&["logs", "steady.steady.0"]);
+    let logs = cluster.run(&["logs", "steady.0"]);
     let numbers: Vec<u64> =
         logs.stdout.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
     assert!(numbers.len() > 20, "{logs:?}");

@@ -56,7 +56,7 @@ fn drain_empties_the_node_without_downtime() {
         (&"draining".into(), &"new kernel".into())
     );
     assert_eq!(view["drain"]["remaining"], 2, "the batch job may finish, and system jobs stop last: {view}");
-    let reason = cluster.run(&["why", "sum.sum.0"]).stdout;
+    let reason = cluster.run(&["why", "sum.0"]).stdout;
     assert!(reason.contains("it is allowed to finish before the drain deadline"), "{reason}");
     assert!(reason.contains("it is migrating because n0 is being drained by"), "{reason}");
 
@@ -88,7 +88,7 @@ fn unmovable_allocation_runs_until_the_drain_deadline() {
     let before = cluster.wait_job("pinned", "the job is healthy", |status| status["healthy"] == 1);
     assert_eq!(cluster.run(&["node", "drain", "n0", "--no-deadline", "--detach"]).code, 0);
     let reason = until(DEFAULT_TIMEOUT, "`why` explains the blocked migration", || {
-        let reason = cluster.run(&["why", "pinned.pinned.0"]).stdout;
+        let reason = cluster.run(&["why", "pinned.0"]).stdout;
         if reason.contains("it will keep running until a replacement can be placed") {
             Ok(reason)
         } else {

@@ -241,7 +241,7 @@ fn consul_is_resynced_after_outage() {
     cluster.wait_job("comes", "the job is healthy", |status| status["health"] == "healthy");
     let outage_reason = |cluster: &Cluster| {
         let nodes = cluster.http("/v1/nodes")?;
-        Ok::<_, String>(nodes["items"][0]["attributes"]["consul.away"].clone())
+        Ok::<_, String>(nodes["items"][0]["attributes"]["consul.error"].clone())
     };
     let reason =
         until(DEFAULT_TIMEOUT * 2, "the node reports Consul as unreachable", || {
@@ -288,7 +288,7 @@ fn tags_and_metadata_can_be_added_at_run_time() {
     assert!(result.stdout.contains(": added replica, lag=3s"), "{result:?}");
     let found = wait_for_tags("Consul shows the operator's tags", json!(["sql", "replica"]));
     assert_eq!((&found["Meta"]["lag"], &found["Meta"]["since"]), (&"3s".into(), &Value::Null));
-    assert_eq!(cluster.run(&["service", "set", "db.db.0", "db"]).code, 0);
+    assert_eq!(cluster.run(&["service", "set", "db.0", "db"]).code, 0);
     wait_for_tags("the extra tags are cleared", json!(["sql"]));
 
     let wrong = cluster.run(&["service", "set", "db", "dbb", "--tag", "x"]);

@@ -4,7 +4,7 @@ use support::cluster::Cluster;
 use support::consul::Consul;
 use support::wait::{DEFAULT_TIMEOUT, until};
 
-/// The ACL rules from docs/discovery.md, plus read access to the keys that the template uses.
+/// The ACL rules from docs/guides/consul.md, plus read access to the keys that the template uses.
 const RULES: &str = r#"
 service "minijob-agent" { policy = "write" }
 service "web" { policy = "write" }
@@ -36,7 +36,7 @@ fn registration_works_with_tls_and_minimal_token() {
     cluster.wait_for_nodes(1);
     until(DEFAULT_TIMEOUT, "the node reports a TLS error", || {
         let node = cluster.run(&["node", "status", "n0"]).stdout;
-        if node.contains("consul.away") && node.contains("TLS") { Ok(()) } else { Err(node) }
+        if node.contains("consul.error") && node.contains("TLS") { Ok(()) } else { Err(node) }
     });
     cluster.kill_agent(0);
     write(&consul.certificate().display().to_string());

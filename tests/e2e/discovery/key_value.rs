@@ -7,7 +7,7 @@ use support::cluster::Cluster;
 use support::consul::Consul;
 use support::etcd::Etcd;
 use support::wait::{DEFAULT_TIMEOUT, until};
-use support::zookeeper::ZooKeeper;
+use support::zookeeper::Zookeeper;
 
 /// Time allowed for keys to expire. A lease lasts 12s, and Consul keeps a session for twice its TTL.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(40);
@@ -121,12 +121,12 @@ services: [{{checks: [{{script: [test, -e, {}], interval: 1s, failures: 1}}]}}]
     stores.wait_count(EXPIRY_TIMEOUT, "the dead node's keys expire", "next", [0, 1, 0]);
 }
 
-/// ZooKeeper has a znode in Registrator's format for each healthy service. The znode survives an agent
+/// Zookeeper has a znode in Registrator's format for each healthy service. The znode survives an agent
 /// restart and expires when the node dies.
 #[test]
-#[ignore = "needs ZooKeeper: tests/run --long peers"]
+#[ignore = "needs Zookeeper: tests/run --long peers"]
 fn zookeeper_lists_healthy_services_of_live_nodes() {
-    let zoo = ZooKeeper::start();
+    let zoo = Zookeeper::start();
     let mut cluster = Cluster::start(0);
     let config = cluster.dir().join("agent.yml");
     let text = format!(

@@ -1,4 +1,4 @@
-//! Service registration and templates, with real Consul, etcd, ZooKeeper, Prometheus and nginx.
+//! Service registration and templates, with real Consul, etcd, Zookeeper, Prometheus and nginx.
 
 mod consul;
 mod consul_tls;

@@ -47,7 +47,7 @@ fn prometheus_scrapes_only_services_with_metrics_path() {
     )));
 }
 
-/// Uses the relabeling rules from `docs/discovery.md`.
+/// Uses the relabeling rules from `docs/guides/consul.md`.
 #[test]
 fn prometheus_discovers_services_through_consul() {
     let consul = Consul::start();
@@ -55,7 +55,7 @@ fn prometheus_discovers_services_through_consul() {
     cluster.add_agent_with(&["--consul", &consul.addr()]);
     cluster.wait_for_nodes(1);
     submit_both(&cluster);
-    let page = include_str!("../../../docs/discovery.md");
+    let page = include_str!("../../../docs/guides/consul.md");
     let (_, rest) = page.split_once("  - job_name: consul\n").expect("the documentation has the example");
     let (rules, _) = rest.split_once("```").expect("the code block is closed");
     let rules = rules.replace("127.0.0.1:8500\"", &format!("{}\", refresh_interval: 1s", consul.addr()));

@@ -116,10 +116,8 @@ fn container_exit_reasons_are_reported() {
 
     cluster.submit(&container("taken", "service", "exec sleep 1000", "restart: {delay: 60s}"));
     cluster.wait_job("taken", "the job is running", |status| status["healthy"] == 1);
-    let names = docker.call(
-        "GET /containers/json?filters={\"label\":[\"minijob.name=taken.taken.0/taken\"]}",
-        &Value::Null,
-    );
+    let names = docker
+        .call("GET /containers/json?filters={\"label\":[\"minijob.name=taken.0/taken\"]}", &Value::Null);
     let id = names.expect("Docker responds")[0]["Id"].as_str().expect("the container exists").to_owned();
     docker
         .call(&format!("DELETE /containers/{id}?force=1"), &Value::Null)

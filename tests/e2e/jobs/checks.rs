@@ -57,7 +57,7 @@ fn failing_http_check_marks_task_unhealthy_with_reason() {
 
     std::fs::remove_file(&health).expect("remove the file");
     let status = cluster.wait_job("web", "the job is failing", |status| status["health"] == "failing");
-    let prefix = "web.web.0 on ";
+    let prefix = "web.0 on ";
     let message = status["message"].as_str().unwrap_or_default();
     assert!(
         message.starts_with(prefix) && message.contains("is unhealthy: GET /health: 404 Not Found"),
@@ -69,7 +69,7 @@ fn failing_http_check_marks_task_unhealthy_with_reason() {
         "the task must keep running: {status}"
     );
     assert!(cluster.run(&["status", "web"]).stdout.contains("unhealthy"));
-    assert!(cluster.run(&["why", "web.web.0"]).stdout.contains("404 Not Found"));
+    assert!(cluster.run(&["why", "web.0"]).stdout.contains("404 Not Found"));
     assert!(cluster.run(&["events", "web"]).stdout.contains("is unhealthy: GET /health: 404"));
 
     std::fs::write(&health, "fine\n").expect("write the file");

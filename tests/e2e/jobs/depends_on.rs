@@ -62,10 +62,10 @@ groups:
     let planned = cluster.dir().join("shop.yml");
     std::fs::write(&planned, &text).expect("write the file");
     let plan = cluster.run(&["plan", &planned.to_string_lossy()]);
-    assert!(plan.stdout.contains("waiting for group `db` to be healthy: 0 of 1 is"), "{plan:?}");
+    assert!(plan.stdout.contains("waiting for group `db` to be healthy: 0 of 1 ready"), "{plan:?}");
 
     cluster.submit(&text);
-    let wait_text = "waiting for group `db` to be healthy: 0 of 1 is";
+    let wait_text = "waiting for group `db` to be healthy: 0 of 1 ready";
     let status =
         cluster.wait_job("shop", "web waits for db", |status| wait_message(status, "web") == wait_text);
     assert_eq!(status["groups"]["web"]["waiting"]["count"], 2, "{status}");
@@ -120,7 +120,7 @@ fn job_waits_for_dependency_to_complete() {
     let script =
         format!("while ! test -e {}; do sleep 0.05; done; {}", gate.display(), record_time(&dir, "migrate"));
     cluster.submit(&job::batch("migrate", &script));
-    let wait_text = "waiting for job `migrate` to be completed: 0 of 1 is";
+    let wait_text = "waiting for job `migrate` to be completed: 0 of 1 ready";
     cluster.wait_job("web", "web waits for the migration", |status| wait_message(status, "web") == wait_text);
     std::fs::write(&gate, "").expect("write the file");
     let status = cluster.wait_job("web", "the job is running", |status| status["healthy"] == 1);

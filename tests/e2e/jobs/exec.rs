@@ -22,7 +22,7 @@ fn signal_reaches_task_or_reports_why_not() {
     let sent = cluster.run(&["signal", "web", "--signal", "SIGHUP"]);
     assert_eq!(sent.code, 0, "{sent:?}");
     wait_for_log(&cluster, "web", "got hup");
-    let posted = post(&cluster, "/v1/allocs/web.web.0/signal", r#"{"signal": "hup"}"#);
+    let posted = post(&cluster, "/v1/allocs/web.0/signal", r#"{"signal": "hup"}"#);
     assert_eq!(
         (posted["signal"].as_str(), posted["task"].as_str()),
         (Some("SIGHUP"), Some("web")),
@@ -35,7 +35,7 @@ fn signal_reaches_task_or_reports_why_not() {
     };
     assert_rejected(&["signal", "wbe", "-s", "HUP"], 3, "did you mean `web`?");
     assert_rejected(&["signal", "web", "shipper", "-s", "HUP"], 3, "available tasks: web");
-    assert_rejected(&["signal", "web", "-s", "SIGHPU"], 2, "is not a valid signal");
+    assert_rejected(&["signal", "web", "-s", "SIGHPU"], 2, "expected a signal name such as SIGHUP");
     cluster.submit(&support::job::batch("once", "true"));
     cluster.wait_job("once", "the job is complete", |status| status["allocs"][0]["state"] == "complete");
     assert_rejected(&["signal", "once", "-s", "HUP"], 1, "job `once` has no running allocations");

@@ -47,9 +47,7 @@ fn assert_no_retry_announced(job: &str, command: &str, output: &str) {
         "will not be retried: n0 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart {job}`"
     );
     assert!(output.contains(&next), "{command} {job}: {output}");
-    for phrase in
-        ["restarting in", "rescheduling", "rescheduled", "as soon as", "ago  missing.missing.0: will"]
-    {
+    for phrase in ["restarting in", "rescheduling", "rescheduled", "as soon as", "ago  missing.0: will"] {
         assert!(!output.contains(phrase), "{command} {job} must not print `{phrase}`: {output}");
     }
 }

@@ -14,21 +14,21 @@ fn restart_handles_jobs_allocations_and_failed_allocations() {
     let status = cluster.wait_job("app", "all allocations are replaced", |status| is_new(status, &before));
     let before = pids(&status);
 
-    let result = cluster.run(&["restart", "app.app.1", "--json"]);
+    let result = cluster.run(&["restart", "app.1", "--json"]);
     assert_eq!((result.code, &result.json()["changed"]), (0, &true.into()), "{result:?}");
     let status = cluster.wait_job("app", "one allocation is replaced", |status| {
         status["healthy"] == 2 && pids(status).iter().filter(|pid| before.contains(pid)).count() == 1
     });
     assert_eq!(status["version"], 2, "restarting an allocation must not create a version");
-    let reason = cluster.run(&["why", "app.app.1"]).stdout;
+    let reason = cluster.run(&["why", "app.1"]).stdout;
     assert!(reason.contains("it was restarted on its previous node"), "{reason}");
 
     let fail = "restart: {attempts: 0, on_exhausted: fail}";
     cluster.submit(&job::with("bad", "service", 1, "test -e /nonexistent", fail));
     cluster.wait_job("bad", "the job has failed permanently", |status| status["health"] == "failing");
-    let output = cluster.run(&["why", "bad.bad.0"]).stdout;
-    assert!(output.contains("fix the cause, then run `minijob restart bad.bad.0`"), "{output}");
-    assert_eq!(cluster.run(&["restart", "bad.bad.0"]).code, 0);
+    let output = cluster.run(&["why", "bad.0"]).stdout;
+    assert!(output.contains("fix the cause, then run `minijob restart bad.0`"), "{output}");
+    assert_eq!(cluster.run(&["restart", "bad.0"]).code, 0);
     cluster.wait_job("bad", "the allocation is replaced", |status| {
         status["allocs"].as_array().is_some_and(|allocs| allocs.len() == 2)
     });

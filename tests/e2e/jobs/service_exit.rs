@@ -7,7 +7,7 @@ fn clean_service_exit_suggests_batch_job() {
     let result = cluster.run(&["run", "--restart-delay", "100ms", "--", "echo", "hi"]);
     assert_eq!(result.code, 1, "{result:?}");
     let reason = ": exit code 0, but a service is expected to keep running";
-    assert!(result.stderr.contains("echo.echo.0 ") && result.stderr.contains(reason), "{result:?}");
+    assert!(result.stderr.contains("echo.0 ") && result.stderr.contains(reason), "{result:?}");
     let advice = "`type: batch` or `minijob run --batch -- CMD`";
     assert!(result.stderr.contains(advice), "{result:?}");
     let explanation = cluster.run(&["why", "echo"]).stdout;

@@ -1,12 +1,12 @@
-"""Runs a program at a terminal of its own: `terminal.py PROGRAM ARGS`, steps on standard input, one per line.
+"""Runs a program in a pseudo-terminal: `terminal.py PROGRAM ARGS`. Reads one step per line from standard input.
 
-wait TEXT      until the program has printed that since the last step
-send TEXT      types it (\\x03 is Ctrl-C)
-size R C       changes the size of the terminal
-kill SIGNAL    sends it to the program
+wait TEXT      wait until the program prints TEXT, ignoring output up to the previous wait
+send TEXT      type TEXT (\\x03 is Ctrl-C)
+size R C       resize the terminal to R rows and C columns
+kill SIGNAL    send a signal to the program
 
-Prints what the program printed; exits as it does (128 + the number of a signal). The last line of standard error says
-whether the settings of the terminal are what they were before.
+Prints the program's output and exits with its exit code, or with 128 plus the signal number. The last line of standard
+error says whether the program restored the terminal settings.
 """
 
 import fcntl, os, pty, select, signal, struct, sys, termios, time
@@ -64,7 +64,7 @@ while True:
         break
     if time.monotonic() > DEADLINE:
         os.kill(pid, signal.SIGKILL)
-        sys.exit(f"it does not end; printed: {printed!r}")
+        sys.exit(f"the program did not exit; printed: {printed!r}")
     read(0.05)
 while read(0.1):
     pass

@@ -43,7 +43,7 @@ fn agent_crash_with_thousand_tasks_starts_none_twice() {
     cluster.kill_agent(0);
     assert!(before.iter().all(|pid| process::is_alive(*pid)), "tasks must outlive the agent");
     cluster.start_agent(0);
-    for last in ["many.many.0", "many.many.999"] {
+    for last in ["many.0", "many.999"] {
         until(TIMEOUT, "the new agent can signal recovered tasks", || {
             let result = cluster.run(&["signal", last, "-s", "CONT"]);
             if result.code == 0 { Ok(()) } else { Err(format!("{result:?}")) }

@@ -16,7 +16,7 @@ fn logs_are_merged_with_prefixes_and_outlive_the_task() {
         if both { Ok(result.stdout) } else { Err(format!("{result:?}")) }
     });
     let line = shown.lines().find(|line| line.contains("hello from 1")).expect("the line exists");
-    assert!(line.contains("talk.talk.1"), "the line must have a prefix: {line}");
+    assert!(line.contains("talk.1"), "the line must have a prefix: {line}");
 
     let done = cluster.submit_with(&job::batch("once", "echo the last words"), &["--wait"]);
     assert_eq!(done.code, 0, "{done:?}");
@@ -55,7 +55,7 @@ fn logs_since_skips_older_lines() {
     // Timestamp marks in the log are at least one second apart, so wait until the next one is due.
     std::thread::sleep(Duration::from_millis(1100));
     let since = format!("{:.3}", jiff::Timestamp::now());
-    let go = cluster.run(&["exec", "news.news.0", "--", "touch", "go"]);
+    let go = cluster.run(&["exec", "news.0", "--", "touch", "go"]);
     assert_eq!(go.code, 0, "{go:?}");
     support::wait::until(support::wait::DEFAULT_TIMEOUT, "only the new line is shown", || {
         let result = printed(&["--since", &since]);

@@ -12,15 +12,15 @@ fn logs_are_ordered_by_time_and_tailed_per_task() {
     let cluster = Cluster::start(2);
     cluster.serve("turns", 2, ALTERNATING_SCRIPT);
     let expected = "out 1\nerr 1\nout 2\nerr 2\nout 3\nerr 3\n";
-    for slot in ["turns.turns.0", "turns.turns.1"] {
+    for slot in ["turns.0", "turns.1"] {
         until(DEFAULT_TIMEOUT, "all lines are logged in order", || {
             let result = cluster.run(&["logs", slot]);
             if result.stdout == expected { Ok(()) } else { Err(format!("{result:?}")) }
         });
     }
-    let tail = cluster.run(&["logs", "turns.turns.0", "--tail", "3"]);
+    let tail = cluster.run(&["logs", "turns.0", "--tail", "3"]);
     assert_eq!((tail.code, tail.stdout.as_str()), (0, "err 2\nout 3\nerr 3\n"), "{tail:?}");
-    let stderr = cluster.run(&["logs", "turns.turns.0", "--tail", "2", "--stderr"]);
+    let stderr = cluster.run(&["logs", "turns.0", "--tail", "2", "--stderr"]);
     assert_eq!(stderr.stdout, "err 2\nerr 3\n", "{stderr:?}");
     assert_eq!(
         cluster.run(&["logs", "turns", "--tail", "2"]).stdout.lines().count(),
@@ -34,7 +34,7 @@ fn logs_are_ordered_by_time_and_tailed_per_task() {
     let times: Vec<&str> = lines.iter().filter_map(|line| line["time"].as_str()).collect();
     assert_eq!(times.len(), 12, "every line must have a timestamp: {result:?}");
     assert!(times.is_sorted(), "{times:?}");
-    let line = cluster.run(&["logs", "-t", "turns.turns.1", "--tail", "1"]).stdout;
+    let line = cluster.run(&["logs", "-t", "turns.1", "--tail", "1"]).stdout;
     let (time, rest) = line.split_once(' ').expect("a time");
     assert!(time.parse::<jiff::Timestamp>().is_ok() && rest == "err 3\n", "{line}");
 }
@@ -62,7 +62,7 @@ fn logs_report_allocations_on_down_node() {
         if result.stderr.contains("has been down for") { Ok(result) } else { Err(format!("{result:?}")) }
     });
     assert_eq!(result.code, 1, "{result:?}");
-    let slot = format!("both.both.{}", lost["index"]);
+    let slot = format!("both.{}", lost["index"]);
     let sentence = format!("the output of {slot} cannot be read until the node is available again");
     assert!(result.stderr.starts_with(&format!("minijob: node {node} has been down for")), "{result:?}");
     assert_eq!(result.stderr.matches(&sentence).count(), 1, "{result:?}");
@@ -104,5 +104,5 @@ fn logs_omit_allocations_removed_by_scale_down() {
     assert_eq!(result.stderr.matches("omitted: use `--all`").count(), 1, "{result:?}");
     let all = cluster.run(&["logs", "less", "--all"]);
     assert!(all.stdout.contains("from 1") && all.stderr.is_empty(), "{all:?}");
-    assert_eq!(cluster.run(&["logs", "less.less.1"]).stdout, "hello from 1\n");
+    assert_eq!(cluster.run(&["logs", "less.1"]).stdout, "hello from 1\n");
 }

@@ -25,7 +25,7 @@ fn output_also_goes_to_the_journal_and_to_a_file() {
             String::from_utf8_lossy(&bytes[..length]).into_owned()
         };
         let expected = |priority: u8, text: &str| {
-            format!("SYSLOG_IDENTIFIER=talk.talk.0/talk\nPRIORITY={priority}\nMESSAGE={text}\n")
+            format!("SYSLOG_IDENTIFIER=talk.0/talk\nPRIORITY={priority}\nMESSAGE={text}\n")
         };
 
         let cluster = Cluster::start_with_long_timeout(1);

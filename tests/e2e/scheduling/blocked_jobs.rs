@@ -52,7 +52,7 @@ fn job_waits_for_static_port_to_be_released() {
     cluster.submit(&job("second"));
     let status = cluster.wait_job("second", "the job is waiting", |status| status["health"] == "waiting");
     let reason = status["groups"]["second"]["waiting"]["message"].as_str().unwrap_or_default();
-    assert!(reason.contains("port 18080") && reason.contains("first.first.0"), "{reason}");
+    assert!(reason.contains("port 18080") && reason.contains("first.0"), "{reason}");
     assert_eq!(cluster.run(&["stop", "first"]).code, 0);
     cluster.wait_job("second", "the job is running", |status| status["running"] == 1);
     let first = cluster.status("first").expect("job status");

@@ -52,7 +52,7 @@ fn system_job_runs_on_every_eligible_node() {
         "the node must get its previous slot"
     );
 
-    let reason = cluster.run(&["why", "exporter.exporter.2"]).stdout;
+    let reason = cluster.run(&["why", "exporter.2"]).stdout;
     assert!(reason.contains("was placed on n3; it runs on every eligible node"), "{reason}");
     let refused = cluster.run(&["scale", "exporter", "5"]);
     assert_eq!(refused.code, 1, "{refused:?}");

@@ -20,8 +20,8 @@ fn quick_start_works_as_documented_and_cleans_up() {
         "press Ctrl-C to stop the cluster and its tasks",
         "hello: healthy",
         "next, in another terminal:",
-        "hello.hello.0/hello | hello number 3 from instance 0",
-        "hello.hello.1/hello | hello number 3 from instance 1",
+        "hello.0/hello | hello number 3 from instance 0",
+        "hello.1/hello | hello number 3 from instance 1",
     ]);
     let shown = |command: &str| {
         let line = screen.lines().map(str::trim).find(|line| line.starts_with(command));
@@ -56,13 +56,13 @@ fn quick_start_works_as_documented_and_cleans_up() {
 fn check_status_and_logs(window: &Window<'_>, status: &str, logs: &str) {
     window.type_line(status);
     let screen = window.prompt(0);
-    for word in ["hello.hello.0", "hello.hello.1", "healthy", "1 of 4"] {
+    for word in ["hello.0", "hello.1", "healthy", "1 of 4"] {
         assert!(screen.contains(word), "{screen}");
     }
     window.type_line(logs);
     let screen = window.wait_for_text(&[
-        "hello.hello.0/hello | hello number 1 from instance 0",
-        "hello.hello.1/hello | hello number 1 from instance 1",
+        "hello.0/hello | hello number 1 from instance 0",
+        "hello.1/hello | hello number 1 from instance 1",
     ]);
     let seen = screen.matches("from instance 0").count();
     window.wait_for_text(&[&format!("hello number {} from instance 0", seen + 2)]);
@@ -79,7 +79,7 @@ fn check_resubmit_and_detach(window: &Window<'_>, addr: &str, long: &Path) {
         "{screen}"
     );
     window.type_line(&format!("minijob run --wait {}{addr}", long.display()));
-    window.wait_for_text(&["long.long.0: running on dev", "long  1 desired, 1 running"]);
+    window.wait_for_text(&["long.0: running on dev", "long  1 desired, 1 running"]);
     window.press("C-c");
     let screen = window.prompt(130);
     let detached = "long: detached; the job keeps running. Check it with `minijob status long`";

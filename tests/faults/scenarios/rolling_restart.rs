@@ -90,7 +90,7 @@ fn binary_replacement_and_rolling_restart_disturb_no_task_or_write() {
         });
         assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"]["exit"], 7, "{status}");
         let logs = until(LONG_TIMEOUT, "the agent has reconnected", || {
-            let logs = cluster.run(&["logs", &format!("counter.counter.{number}")]);
+            let logs = cluster.run(&["logs", &format!("counter.{number}")]);
             if logs.code == 0 { Ok(logs) } else { Err(format!("{logs:?}")) }
         });
         let lines = logs.stdout.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok());

@@ -1,4 +1,4 @@
-//! A reference model of placement, written from `docs/job-file.md` and `ARCHITECTURE.md`. It places one
+//! A reference model of placement, written from `docs/reference/job-file.md` and `ARCHITECTURE.md`. It places one
 //! allocation at a time, evaluates every node, recomputes everything from the records, and picks the node
 //! with the smallest score tuple.
 //!

@@ -25,8 +25,8 @@ pub struct GroupDiff {
     pub stops: BTreeSet<AllocId>,
     /// The number of allocations blocked by dependencies, including replacements of outdated ones.
     pub blocked: u32,
-    /// Some nodes lack this system group. Its rolling update continues once the number of full nodes is
-    /// known.
+    /// Some nodes lack this system group. Its rolling update waits for the placement step, which counts
+    /// the nodes that have no capacity for the group.
     pub update_deferred: bool,
 }
 

@@ -1,11 +1,11 @@
-/* Records what a process does to the files below one directory, so that a test can rebuild what a power cut would have
- * left of them. Preloaded; RECORDER_ROOT is the directory (an absolute path that exists), RECORDER_TRACE the file that
- * takes the events, RECORDER_MARKS a file whose writes are noted as marks of the workload.
+/* An LD_PRELOAD library that records file operations, so that a test can reconstruct the disk after a power failure.
+ * RECORDER_ROOT is the directory to watch (an existing absolute path), and RECORDER_TRACE is the output file. Writes to
+ * the file RECORDER_MARKS are recorded as progress markers of the workload.
  *
- * An event is: u8 kind, u64 inode, u64 number, u32 path length, u32 data length, path, data; little-endian. The calls
- * are made under one lock, so that the order of events is the order of effects. Files are known by inode, because a
- * descriptor outlives the name of its file. sync_file_range is noted but makes nothing durable: it does not empty the
- * disk's cache, nor does it write meta data. */
+ * Event format, little-endian: u8 kind, u64 inode, u64 number, u32 path length, u32 data length, path, data. All calls
+ * hold one lock, so events are recorded in the order of their effects. Files are identified by inode, because a
+ * descriptor stays valid after a rename or unlink. sync_file_range is recorded but is not durable: it neither flushes
+ * the disk's cache nor writes metadata. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -74,7 +74,7 @@ static int below(const char *path) {
     return trace >= 0 && path && !strncmp(path, root, len) && (path[len] == '/' || !path[len]);
 }
 
-/* 1 for a file below the root, 2 for the marks, 0 for everything else. */
+/* Returns 1 for a file under the root, 2 for the marker file, and 0 otherwise. */
 static int watched(int fd, struct stat *st) {
     char link[64], path[PATH_MAX];
     ssize_t len;
@@ -146,7 +146,7 @@ static ssize_t positioned(ssize_t (*call)(int, const void *, size_t, off_t), int
 ssize_t pwrite(int fd, const void *b, size_t n, off_t at) { REAL(pwrite); return positioned(real, fd, b, n, at); }
 ssize_t pwrite64(int fd, const void *b, size_t n, off_t at) { REAL(pwrite64); return positioned(real, fd, b, n, at); }
 
-/* One buffer at a time: a short write is allowed, and callers go on with the rest. */
+/* Writes only the first nonempty buffer. Short writes are allowed, so the caller retries with the rest. */
 ssize_t writev(int fd, const struct iovec *buffers, int count) {
     struct stat st = {0};
     REAL(writev);

@@ -1,8 +1,7 @@
-/* Kills the process around a sync, so that a test hits the moments between "written", "durable" and "acknowledged", which a kill
- * from outside hardly ever does. Preloaded; KILL_SYNC_AT is the number of the sync (1 is the first), KILL_SYNC_WHEN is `before`
- * (written, nobody was told, and the system may still have it) or `after` (durable, and nobody was told). A kill leaves what the
- * system's cache holds; what a power cut takes from it is the recorder's part. With KILL_SYNC_ARMED, a path, syncs count from
- * when that file exists. A sync that fails does not count. */
+/* An LD_PRELOAD library that kills the process just before or after a sync, which an external kill rarely achieves.
+ * KILL_SYNC_AT selects the sync, counting from 1. KILL_SYNC_WHEN is `before` (data written but not durable) or `after` (durable
+ * but not acknowledged; failed syncs are not counted). If KILL_SYNC_ARMED is set, counting starts once that file exists.
+ * The page cache survives a kill; tests/power_loss simulates its loss. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <signal.h>

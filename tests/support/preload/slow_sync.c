@@ -1,5 +1,5 @@
-/* A slower disk: every sync takes longer by what the first four bytes of the file SLOW_SYNC_FILE say, in microseconds. They may
-   change at any time, so that rounds with and without it take turns on the same running programs. */
+/* An LD_PRELOAD library that simulates a slow disk. The first four bytes of the file SLOW_SYNC_FILE hold the delay that is
+   added to every sync, in microseconds. A test can change the delay while the program runs. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

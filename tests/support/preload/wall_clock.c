@@ -1,5 +1,5 @@
-/* Another time of day: it is ahead by what the first eight bytes of the file WALL_CLOCK_FILE say, in milliseconds, which may be negative
-   and may change at any time. The other clocks stay what they are, as when a person or an NTP client sets the time of a machine. */
+/* An LD_PRELOAD library that shifts the wall clock, as an NTP step would. The first eight bytes of the file WALL_CLOCK_FILE hold
+   the signed offset in milliseconds, which a test can change while the program runs. Other clocks are not affected. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>

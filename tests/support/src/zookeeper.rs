@@ -1,4 +1,4 @@
-//! A single ZooKeeper server on a free port, from the Debian package that `tests/run` installs. It exits with
+//! A single Zookeeper server on a free port, from the Debian package that `tests/run` installs. It exits with
 //! its test.
 
 use std::io::{Read, Write};
@@ -10,19 +10,20 @@ use crate::daemon::Daemon;
 use crate::wait::{DEFAULT_TIMEOUT, until};
 
 const LIBRARY: &str = "/usr/share/java/zookeeper.jar";
+const CLIENT: &str = "/usr/share/zookeeper/bin/zkCli.sh";
 
-/// A running ZooKeeper server.
-pub struct ZooKeeper {
+/// A running Zookeeper server.
+pub struct Zookeeper {
     _dir: tempfile::TempDir,
     addr: String,
     _daemon: Daemon,
 }
 
-impl ZooKeeper {
-    /// Starts ZooKeeper and waits until it responds.
+impl Zookeeper {
+    /// Starts Zookeeper and waits until it responds.
     ///
     /// # Panics
-    /// If ZooKeeper is not installed or does not respond.
+    /// If Zookeeper is not installed or does not respond.
     #[must_use]
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-zookeeper-").tempdir().expect("a directory");
@@ -40,7 +41,7 @@ impl ZooKeeper {
         command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(file);
         let daemon = Daemon::spawn(command);
         let zoo = Self { _dir: dir, addr: format!("127.0.0.1:{port}"), _daemon: daemon };
-        until(DEFAULT_TIMEOUT * 3, "ZooKeeper answers", || match zoo.admin_command("ruok")?.as_str() {
+        until(DEFAULT_TIMEOUT * 3, "Zookeeper answers", || match zoo.admin_command("ruok")?.as_str() {
             "imok" => Ok(()),
             other => Err(format!("{other:?}; {}", zoo._daemon.logs())),
         });
@@ -56,7 +57,7 @@ impl ZooKeeper {
     /// Returns the sorted paths of all ephemeral znodes.
     ///
     /// # Errors
-    /// If ZooKeeper does not respond.
+    /// If Zookeeper does not respond.
     pub fn ephemeral(&self) -> Result<Vec<String>, String> {
         let dump = self.admin_command("dump")?;
         let mut paths: Vec<String> =
@@ -65,23 +66,14 @@ impl ZooKeeper {
         Ok(paths)
     }
 
-    /// Reads the JSON data of a znode with the official ZooKeeper client.
+    /// Reads the JSON data of a znode with the official Zookeeper client.
     ///
     /// # Panics
     /// If the client cannot be run or prints no JSON.
     #[must_use]
     pub fn read(&self, path: &str) -> String {
-        let mut client = Command::new("java");
-        client.args([
-            "-cp",
-            LIBRARY,
-            "org.apache.zookeeper.ZooKeeperMain",
-            "-server",
-            &self.addr,
-            "get",
-            path,
-        ]);
-        let output = client.output().expect("java is installed");
+        let output = Command::new(CLIENT).args(["-server", &self.addr, "get", path]).output();
+        let output = output.expect("Zookeeper is installed");
         let output = String::from_utf8_lossy(&output.stdout).into_owned();
         output.lines().find(|line| line.starts_with('{')).map_or_else(|| panic!("{output}"), str::to_owned)
     }
@@ -89,7 +81,7 @@ impl ZooKeeper {
     /// Sends a four-letter command and returns the response.
     fn admin_command(&self, word: &str) -> Result<String, String> {
         let mut stream = TcpStream::connect(&self.addr).map_err(|error| error.to_string())?;
-        // During startup, ZooKeeper accepts connections but does not respond.
+        // During startup, Zookeeper accepts connections but does not respond.
         stream.set_read_timeout(Some(Duration::from_secs(2))).expect("the timeout is not zero");
         let mut response = String::new();
         let result = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut response));

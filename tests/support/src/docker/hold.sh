@@ -1,9 +1,9 @@
-# Run by `hold.rs` in a network and with mounts that are new: `hold DIR GROUP`, the directory of an engine and the control group above its
-# containers. Holds both until whoever started it is gone, however that ended, and then leaves nothing of the engine.
+# Usage: `hold DIR GROUP`, where DIR is a test Docker daemon's directory and GROUP is the parent cgroup of its containers.
+# Runs in new network and mount namespaces and keeps them open. When the test process exits, removes everything the daemon left.
 trap '' INT TERM HUP
 dir=$1 group=$2
 ip link set lo up || exit 1
-# Engines put sockets and locks there, whatever they are told: nobody else sees them.
+# Docker always creates sockets and locks in /run, so it gets a private one.
 mount -t tmpfs tmpfs /run || exit 1
 echo ready
 read -r _
@@ -11,7 +11,7 @@ read -r _
 shopt -s nullglob
 groups=(/sys/fs/cgroup/"$group" /sys/fs/cgroup/*/"$group")
 
-# Kills what is there, and fails while there was something.
+# Kills the remaining processes. Succeeds only if there were none.
 is_empty() {
   local process root members left=0
   for process in /proc/[0-9]*; do
@@ -20,7 +20,7 @@ is_empty() {
   done
   for root in "${groups[@]}"; do
     for members in "$root"/cgroup.procs "$root"/*/cgroup.procs; do
-      # What is paused dies when it goes on.
+      # A frozen process cannot exit until it is thawed.
       [ ! -e "${members%/*}/freezer.state" ] || echo THAWED >"${members%/*}/freezer.state"
       [ ! -e "${members%/*}/cgroup.freeze" ] || echo 0 >"${members%/*}/cgroup.freeze"
       while read -r process; do kill -9 "$process" && left=1; done <"$members"
@@ -33,7 +33,7 @@ for _ in {1..500}; do
   sleep 0.02
 done
 
-# Read as a whole first: the list moves on with each that goes.
+# Read the whole list first, because each unmount changes it.
 mapfile -t mounts </proc/self/mounts
 for mount in "${mounts[@]}"; do
   read -r _ at _ <<<"$mount"
