@@ -1,4 +1,4 @@
-# A batch job: it runs until it exits with 0, and is then complete.
+# A batch job, which is complete when its task exits with code 0.
 #
 #   minijob run examples/batch.yml
 name: count-files

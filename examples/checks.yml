@@ -1,10 +1,10 @@
-# Servers that are asked whether they are well, and are started again when they are not for half a minute.
+# Two web servers with an HTTP health check. A server is restarted after its check has failed for 30 seconds.
 #
 #   minijob run examples/checks.yml
-#   minijob exec checks.checks.0 -- rm health      # now it answers with 404
+#   minijob exec checks.0 -- rm health      # makes the health check fail with status 404
 #   minijob status checks
 #
-# Needs python3 on the nodes.
+# Requires python3 on the nodes.
 name: checks
 count: 2
 command: /bin/sh

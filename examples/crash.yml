@@ -1,10 +1,10 @@
-# A service that dies after three seconds, each time: see what minijob does about it.
+# A service that always crashes after three seconds, to demonstrate restarts and rescheduling.
 #
 #   minijob run --detach examples/crash.yml
 #   minijob status crash
 #
-# It is restarted twice on its node, 1 s and 2 s after it died. Then the node gives up, and the servers start a new one,
-# on another node if there is one.
+# The agent restarts the task twice, with delays of 1 and 2 seconds. After the third crash, the servers
+# reschedule the allocation, on another node if one is available.
 name: crash
 command: /bin/sh
 args: [-c, 'echo "I have three seconds to live"; sleep 3; echo "giving up" >&2; exit 7']

@@ -1,12 +1,14 @@
-# One on every node, also on those that come later: `minijob run examples/everywhere.yml`.
+# A system job runs one allocation on every node, including nodes that join later.
+#
+#   minijob run examples/everywhere.yml
 name: uptime
 type: system
 command: /bin/sh
 args: [-c, "while :; do uptime; sleep 60; done"]
-# Nodes that are not to have it are left out by a rule.
+# This constraint excludes the database nodes.
 constraints: [meta.role != "db"]
 ---
-# The same once: a node that comes next week does it then.
+# A sysbatch job runs to completion once on every node, including nodes that join later.
 name: greet
 type: sysbatch
 command: /bin/echo

@@ -1,4 +1,4 @@
-# A configuration that travels with the job: written here, read from a file beside this one, and filled in from variables.
+# A job with embedded configuration: an inline file that uses a variable, a local file and an environment file.
 #
 #   minijob run --var greeting=Hi examples/files.yml
 #   minijob logs files

@@ -1,19 +1,19 @@
-# Every key that this version acts on, in the full form. It shows how they are written; to run it, an agent must run as root
-# and allow the path /tmp.
+# A syntax reference that shows every supported key. To run these jobs, the agent must run as root and allow
+# the path /tmp.
 name: full
 namespace: default
 type: service
 priority: 60
 variables:
   level: {default: info}
-  # One that has no default must be given: `minijob run --var replicas=3 full.yml`.
+  # Override the default with `minijob run --var replicas=3 full.yml`.
   replicas: {default: 1, required: false}
 meta:
   owner: team-a
   purpose: shows every key
 alerts:
   channels: [oncall]
-  on: [crash_loop, tries_used_up, unplaceable]
+  on: [crash_loop, retries_exhausted, unplaceable]
   mute: false
 groups:
   api:
@@ -22,18 +22,20 @@ groups:
       http: {}
       admin: {static: 8099}
     volumes:
-      # What is in it need not be missed: without `shared` the allocation would begin again on this node only.
+      # This data is disposable. Without `shared`, the allocation would be bound to its first node.
       scratch: {path: /tmp, read_only: false, shared: true}
-      # What the agent declares under a name:
+      # To use a host volume from the agent's configuration:
       # data: {host: pgdata}
     constraints:
       - node.os == "linux" && version(attr.kernel) >= version("3.10")
     affinities:
       - {if: 'meta.disks.contains("ssd")', weight: 20}
+    # Racks that are not listed in `targets` share the remaining percentage.
     spread:
       - {over: meta.rack, weight: 50, targets: {r1: 50%}}
     distinct: node
-    # node: n1 would be the only one; with `targets`, other racks share what these leave.
+    # To pin the group to one node:
+    # node: n1
     restart:
       attempts: 3
       interval: 5m
@@ -52,7 +54,7 @@ groups:
       max_parallel: 1
       min_healthy_time: 5s
       healthy_deadline: 5m
-    # Ten seconds after its node has reached the servers last it is stopped there, and only then replaced.
+    # Stop the allocation if its node is disconnected for 10 seconds. Its replacement starts only after that.
     disconnect: {stop_after: 10s}
     singleton: false
     tasks:
@@ -72,15 +74,15 @@ groups:
             mode: 0640
             content: |
               level ${var.level}
-              # `from: app.conf` would take it from a file beside this one, `base64: ...` is for what is no text.
+              # Instead of `content`, use `from: app.conf` for a local file or `base64: ...` for binary data.
         templates:
           - to: local/node.conf
             mode: 0600
-            # Or `{reload: [PROGRAM, ARGS..]}`, `restart` or `none`.
+            # `on_change` also accepts `{reload: [PROGRAM, ARGS...]}`, `restart` and `none`.
             on_change: {signal: SIGHUP}
-            quiet: 2s
+            debounce: 2s
             splay: 1s
-            # `service("NAME")` and `key("PATH")` ask Consul.
+            # Templates can query Consul with `service("NAME")` and `key("PATH")`.
             content: |
               node {{ node.name }}, port {{ port.http }}
         workdir: /tmp
@@ -115,7 +117,8 @@ groups:
         lifecycle: {hook: prestart, sidecar: true}
   worker:
     count: 1
-    # `depends_on: [api]` says it briefly: `started`. Another job of the namespace is `{job: shop, group: db, condition: completed}`.
+    # The short form `depends_on: [api]` waits until the group `api` has started.
+    # To wait for another job, write `{job: shop, group: db, condition: completed}`.
     depends_on:
       - group: api
         condition: healthy
@@ -127,12 +130,12 @@ groups:
       worker:
         command: /bin/sh
         args: [-c, 'while true; do date; sleep 10; done']
-        # As which user, and group; only an agent that runs as root can change it.
+        # To run the task as another user and group, the agent must run as root:
         # user: nobody:nogroup
       helper:
         command: sleep
         args: [infinity]
-        # `after: [worker]` says it briefly.
+        # The short form is `after: [worker]`.
         after:
           - {task: worker, condition: started}
 ---
@@ -144,7 +147,7 @@ command: sleep
 args: ["1"]
 max_run: 10m
 ---
-# A container, with all that its engine can be told. What needs an agent that allows root, or hardware, is off.
+# A container with every Docker option. Options that need root privileges or special hardware are disabled.
 name: full-container
 ports:
   web: {static: 8098, to: 80, protocol: tcp, address: 127.0.0.1}
@@ -158,7 +161,7 @@ services:
     tags: [v1, traefik.enable=true]
     meta: {team: a}
     address: private
-    announce_in: [consul]
+    register_in: [consul]
     on_down: critical
     checks:
       - http: /
@@ -172,10 +175,10 @@ services:
         failures: 3
         initial: critical
       - {tcp: true, interval: 30s}
-      - {grpc: "", interval: 30s}                    # what the server's health service says; or of one service: shop.Orders
+      - {grpc: "", interval: 30s}   # checks the whole server; name a service to check only that one
       - {script: [nginx, -t], interval: 1m, timeout: 10s}
       - {docker: true}
-      - {ttl: 1m}                                    # the task touches `alive` in its directory at least that often
+      - {ttl: 1m}                   # the task must touch the file `alive` in its directory every minute
     check_restart: {limit: 6, grace: 30s}
 shutdown_delay: 0s
 entrypoint: [/docker-entrypoint.sh]

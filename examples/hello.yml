@@ -1,4 +1,4 @@
-# The first job: two instances of a service, each prints a line every second.
+# A minimal service with two allocations. Each allocation prints a line every second.
 #
 #   minijob run examples/hello.yml
 #   minijob status hello

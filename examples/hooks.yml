@@ -1,4 +1,4 @@
-# Tasks around a task: one prepares, one lives alongside, one cleans up.
+# A main task with a prestart hook, a sidecar and a poststop hook.
 #
 #   minijob run examples/hooks.yml
 #   minijob logs hooks

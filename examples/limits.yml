@@ -1,9 +1,9 @@
-# What the kernel enforces: memory, CPU, processes, open files. The program is stopped by its memory limit after a moment.
+# A task with limits on memory, CPU, processes and open files. It soon exceeds its memory limit and is killed.
 #
 #   minijob run --detach examples/limits.yml
 #   minijob status limits
 #
-# Needs an agent that may make cgroups: one that runs as root, or under a systemd that delegates them.
+# The agent must be able to create cgroups, so run it as root or in a systemd unit with cgroup delegation.
 name: limits
 type: batch
 command: /bin/sh
@@ -14,9 +14,9 @@ args:
     text=x
     while true; do text="$text$text"; done
 resources:
-  memory: 32MiB        # reserved, and the limit
-  cpu: 100m            # reserved
-  cpu_limit: 0.5       # the most it gets
+  memory: 32MiB        # memory reservation and limit
+  cpu: 100m            # CPU reservation
+  cpu_limit: 0.5       # CPU limit
   pids: 20
 rlimits: {nofile: 256, core: 0}
 nice: 10

@@ -1,16 +1,16 @@
-# An nginx that always knows where what is behind it runs, without a program beside it that tells it.
+# An nginx reverse proxy whose upstream list is generated from Consul by a template.
 #
 #   minijob run examples/nginx.yml
-#   minijob scale hello 5              # nginx knows in a second
-#   minijob restart hello              # and loses no request
+#   minijob scale hello 5              # nginx picks up the new backends within a second
+#   minijob restart hello              # restarts the backends without dropping requests
 #
-# Needs nginx and python3 on the nodes, and agents that know a Consul (`registries: {consul: {}}` in agent.yml).
+# Requires nginx and python3 on the nodes, and `registries: {consul: {}}` in each agent.yml.
 name: hello
 count: 2
 command: /bin/sh
 args: [-c, "echo $MINIJOB_ALLOC_INDEX > index.html; exec python3 -m http.server $MINIJOB_PORT_HTTP"]
 ports: {http: {}}
-# Out of Consul first, then this long for those who have not noticed, then the stop signal.
+# Give nginx time to notice the deregistration before the backend receives its stop signal.
 shutdown_delay: 3s
 services: [{port: http, checks: [{http: /, interval: 1s}]}]
 ---
@@ -21,7 +21,7 @@ ports: {http: {}}
 templates:
   - to: nginx.conf
     on_change: {signal: SIGHUP}
-    quiet: 200ms
+    debounce: 200ms
     content: |
       daemon off;
       pid nginx.pid;

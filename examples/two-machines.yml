@@ -1,13 +1,15 @@
-# A web service and its database on different machines. The database has a node and a port of its own, so that its address never changes; the
-# web service is told it. `minijob run --var db_node=vm7 --var db_address=10.0.0.7 two-machines.yml`
+# A web service and its database on different nodes. The database is pinned to one node and a static port, so
+# the web service can use a fixed address for it.
+#
+#   minijob run --var db_node=vm7 --var db_address=10.0.0.7 examples/two-machines.yml
 name: shop
 variables:
-  db_node: {default: vm7}             # `minijob node` lists them
-  db_address: {default: 10.0.0.7}     # its address, or a name that your DNS knows
+  db_node: {default: vm7}             # a node name from `minijob node list`
+  db_address: {default: 10.0.0.7}     # the address of the database node
   password: {default: change-me}
 groups:
   db:
-    node: ${var.db_node}              # its data is there
+    node: ${var.db_node}              # the node that stores the data
     ports: {postgres: {static: 5432, to: 5432}}
     volumes: {data: {docker: shop_db}}
     tasks:
@@ -27,4 +29,4 @@ groups:
         image: registry.local:5000/shop:1.4
         env: {DATABASE_URL: "postgres://postgres:${var.password}@db/shop"}
         docker:
-          extra_hosts: ["db:${var.db_address}"]   # so it is called what it was called beside it
+          extra_hosts: ["db:${var.db_address}"]   # maps the host name `db` to the database node

@@ -1,8 +1,9 @@
-# A web server on a port that minijob chooses: `minijob status web --json` says which.
+# A web server on a dynamic port. It serves a listing of its task directory.
 #
 #   minijob run examples/web.yml
+#   minijob status web --json      # shows the assigned port
 #
-# Needs python3 on the nodes. It lists what is in its own directory.
+# Requires python3 on the nodes.
 name: web
 command: python3
 args: [-u, -m, http.server, "${port.http}"]

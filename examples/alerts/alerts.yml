@@ -1,17 +1,20 @@
-# Who is told when something fails: `minijob alert apply examples/alerts/alerts.yml`. docs/alerts.md says all of it.
+# An alert configuration with Telegram and email channels. See docs/reference/alert-file.md for all keys.
+#
+#   minijob alert apply examples/alerts/alerts.yml
 channels:
-  # A bot of Telegram: @BotFather gives the token, `minijob alert add telegram --token-file FILE` finds the chat.
+  # Get a Telegram bot token from @BotFather.
+  # To find the chat ID, run `minijob alert add telegram --token-file FILE`.
   oncall:
     telegram: {token_file: /etc/minijob/bot.token, chats: [123456789], users: [123456789]}
   mail:
     email: {smtp: "smtp.example.com:587", user: minijob, password_file: /etc/minijob/mail.pass, from: minijob@example.com, to: [ops@example.com]}
 rules:
-  # Everything that fails and lasts, by the bot alone; what matters most by mail, too.
+  # Send alerts about ongoing failures to Telegram, and also send node and quorum failures by email.
   - {channels: [oncall]}
-  - {on: [node_lost, mass_loss, quorum_in_danger, no_leader], channels: [mail]}
-# What can wait until the morning does.
+  - {on: [node_lost, mass_loss, quorum_at_risk, no_leader], channels: [mail]}
+# Delay non-critical notifications until the morning.
 quiet_hours: {from: 23h, to: 7h, timezone: Europe/Berlin, except: critical}
-# Nobody has pressed `Acknowledge`: somebody else is told.
+# Send an email if an alert is not acknowledged within 15 minutes.
 escalate: {after: 15m, to: [mail]}
-# Who does not hear of this page for a while knows that nobody would be told.
+# Dead man's switch: ping this URL every minute, so that an external monitor notices if alerting stops.
 heartbeat: {url: "https://hc.example.com/ping/abc", every: 1m}

@@ -1,7 +1,7 @@
-# A project of docker-compose, which runs as it is:
+# A Docker Compose project that minijob runs without changes. See docs/guides/docker-compose.md.
 #
 #   minijob run examples/compose/docker-compose.yaml
-#   minijob convert compose examples/compose/docker-compose.yaml      prints the job file; docs/compose.md says what became what
+#   minijob convert compose examples/compose/docker-compose.yaml      # prints the equivalent job file
 name: notes
 services:
   web:
@@ -9,7 +9,7 @@ services:
     ports:
       - "8080:80"
     volumes:
-      - ./nginx.conf:/etc/nginx/conf.d/default.conf:ro # travels with the job
+      - ./nginx.conf:/etc/nginx/conf.d/default.conf:ro # this file is embedded in the job
     depends_on:
       redis:
         condition: service_healthy

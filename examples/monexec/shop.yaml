@@ -1,7 +1,7 @@
-# A file of monexec, which runs as it is:
+# A monexec configuration that minijob runs without changes. See docs/guides/monexec.md.
 #
 #   minijob supervise examples/monexec/shop.yaml
-#   minijob convert monexec examples/monexec/shop.yaml      prints the job file; docs/monexec.md says what became what
+#   minijob convert monexec examples/monexec/shop.yaml      # prints the equivalent job file
 services:
   - label: clock
     command: /bin/sh

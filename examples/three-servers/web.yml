@@ -1,5 +1,6 @@
-# A service of three, one in each failure domain: whatever dies with one domain, two of them stay. That is what a group of several gets
-# without `spread`, too; here it is said. With `distinct: failure_domain` two in one domain would be forbidden, not only avoided.
+# A web service with three replicas, one per failure domain. If one domain fails, two replicas keep running.
+# Spreading across failure domains is the default, so the `spread` line only makes it explicit.
+# To forbid two replicas in the same domain, use `distinct: failure_domain`.
 name: web
 count: 3
 spread: failure_domain

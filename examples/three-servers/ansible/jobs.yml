@@ -1,14 +1,14 @@
-# Jobs beside machines: what runs is said in the same place. The module asks the command line of the first server, as root, who has a
-# context for the cluster.
+# Deploys the cluster's jobs. The module runs the minijob CLI as root on the first server, using the context
+# that `minijob up` created there.
 #
 #     ansible-playbook -i inventory jobs.yml --ask-become-pass
 
-- name: What runs in the cluster
+- name: Deploy jobs
   hosts: minijob_servers[0]
   become: true
   gather_facts: false
   tasks:
-    - name: The web service is as its file says
+    - name: Deploy the web service
       minijob_job:
         name: web
         content: "{{ lookup('file', playbook_dir + '/../web.yml') }}"

@@ -1,34 +1,34 @@
-# Makes the machines of the inventory one cluster, and upgrades it when the program is another one:
+# Sets up a cluster on the hosts in the inventory, and upgrades it if the binary has changed:
 #
 #     ansible-playbook -i inventory site.yml --ask-become-pass
 #
-# A second run changes nothing. `--check --diff` shows what would change.
+# The playbook is idempotent. Add `--check --diff` to preview the changes.
 
-- name: Every machine has the program and the key, and is part of the cluster
+- name: Set up the servers
   hosts: minijob_servers
   become: true
   gather_facts: false
-  # A cluster begins when all of its servers are there, so all of them come at once.
+  # The cluster forms only when all servers are up, so this play must not use `serial`.
   roles: [minijob]
 
-- name: So have the machines that run tasks only
+- name: Set up the workers
   hosts: minijob_agents
   become: true
   gather_facts: false
   roles: [minijob]
 
-- name: Servers that run an older program take the new one, one by one
+- name: Upgrade the servers one at a time
   hosts: minijob_servers
   become: true
   gather_facts: false
   serial: 1
-  # The next server is touched only when all of them are well.
+  # Abort the upgrade if any server fails.
   max_fail_percentage: 0
   tasks:
     - name: Upgrade the server
       ansible.builtin.import_role: {name: minijob, tasks_from: upgrade_server}
 
-- name: Agents, too; tasks do not notice
+- name: Upgrade the agents without stopping tasks
   hosts: minijob
   become: true
   gather_facts: false

@@ -1,10 +1,10 @@
-# What the server of this machine goes by. `minijob server --print-config` shows all keys, what holds, and why;
-# `systemctl reload minijob-server` reads this file again.
+# minijob server configuration. `minijob server --print-config` shows the effective value and source of every key.
+# `systemctl reload minijob-server` reloads this file.
 data_dir: /var/lib/minijob/server
 listen: 10.0.0.1:4650
 join: [10.0.0.1:4650, 10.0.0.2:4650, 10.0.0.3:4650]
 bootstrap_expect: 3
 key_file: /etc/minijob/cluster.key
-# name: s1                          the host name where it is left out
-# advertise: 10.0.0.1:4650          where others reach it, if not where it listens
-# node_timeout: 4s                  after how long a silence a node counts as lost
+# name: s1                          defaults to the host name
+# advertise: 10.0.0.1:4650          the address for other hosts; defaults to the listen address
+# node_timeout: 4s                  time without a heartbeat before a node is considered lost

@@ -1,27 +1,28 @@
-# What the role goes by. The first two have to be given.
+# Role variables. `minijob_binary` and `minijob_key_file` are required.
 
-# The program, on the machine that Ansible runs on. It is copied; to upgrade, name another one.
+# The path of the minijob binary on the Ansible controller. To upgrade, point this to a newer binary.
 minijob_binary: ""
 
-# The cluster's key, on the machine that Ansible runs on: `minijob operator key FILE` makes one. Keep it in a vault.
+# The path of the cluster key on the Ansible controller. Create the key with `minijob operator key FILE` and
+# keep it in Ansible Vault.
 minijob_key_file: ""
 
-# Where the program is put.
+# The path at which the binary is installed on each host.
 minijob_program: /usr/local/bin/minijob
 
-# The addresses of the servers, the same on every machine. A machine that has one of them runs a server and an agent, every other
-# one an agent.
+# The server addresses, which must be the same on every host. A host with one of these addresses runs a server
+# and an agent. All other hosts run only an agent.
 minijob_servers: "{{ groups['minijob_servers'] | map('extract', hostvars, 'ansible_host') | list }}"
 
-# More keys of /etc/minijob/server.yml and agent.yml (docs/config.md), such as
+# Additional keys for /etc/minijob/server.yml and agent.yml (see docs/reference/configuration.md). Example:
 #   minijob_agent_settings: {failure_domain: rack1, meta: {disks: ssd}, reserve: {cpu: 500m, memory: 512MiB}}
-# What a daemon can take over while it runs holds at once, the rest from its next start on: `-e minijob_restart=true`.
-# `data_dir`, `listen`, `join`, `bootstrap_expect`, `servers` and `key_file` are in the files already.
+# Reloadable keys take effect immediately. To apply other keys, run with `-e minijob_restart=true`.
+# Do not set `data_dir`, `listen`, `join`, `bootstrap_expect`, `servers` or `key_file`: `minijob up` writes them.
 minijob_server_settings: {}
 minijob_agent_settings: {}
 
-# Whether daemons are restarted, one by one, that run the installed program already.
+# Whether to perform a rolling restart even if the binary has not changed.
 minijob_restart: false
 
-# How many seconds a server may take until the cluster is well again, and an agent until its node is up.
-minijob_patience: 120
+# The seconds to wait after a restart for all servers to be healthy, or for an agent's node to be up.
+minijob_health_timeout: 120

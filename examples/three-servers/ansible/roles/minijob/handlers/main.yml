@@ -1,4 +1,4 @@
-# A daemon reads its file again; a fault in it changes nothing, and is in the daemon's log.
+# If the new configuration is invalid, the daemon logs the error and keeps its current configuration.
 
 - name: Reload minijob-server
   ansible.builtin.systemd: {name: minijob-server, state: reloaded}

@@ -1,7 +1,7 @@
 galaxy_info:
   role_name: minijob
   author: The minijob authors
-  description: Makes a machine part of a minijob cluster, and upgrades it
+  description: Installs and upgrades minijob, and joins the host to a cluster
   license: Apache-2.0
   min_ansible_version: "2.14"
   platforms:

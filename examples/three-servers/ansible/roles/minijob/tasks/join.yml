@@ -1,10 +1,10 @@
-# `minijob up` writes what is missing and starts what does not run; it says itself whether it changed anything.
+# `minijob up` is idempotent, and its JSON output reports whether it changed anything.
 
-- name: Look whether there are services
+- name: Check whether the agent unit is installed
   ansible.builtin.stat: {path: /etc/systemd/system/minijob-agent.service}
   register: minijob_unit
 
-- name: Join
+- name: Join the cluster
   ansible.builtin.command:
     argv:
       - "{{ minijob_program }}"
@@ -18,7 +18,7 @@
   changed_when: (minijob_up.stdout | from_json).changed
   when: not ansible_check_mode
 
-- name: Say that it would join
+- name: Report the join command in check mode
   ansible.builtin.debug: {msg: "minijob up --join {{ minijob_servers | join(',') }} --key-file {{ minijob_etc }}/cluster.key"}
   changed_when: true
   when: ansible_check_mode and not minijob_unit.stat.exists

@@ -1,28 +1,28 @@
-# The key is put where `up` would put it. One that is there is never replaced: that machine would leave its cluster.
+# Installs the cluster key. An existing key is never replaced, because that could lock the host out of its cluster.
 
-- name: Look for a key
+- name: Check for an existing cluster key
   ansible.builtin.stat: {path: "{{ minijob_etc }}/cluster.key"}
   register: minijob_key
 
-- name: Read it
+- name: Read the existing cluster key
   ansible.builtin.slurp: {src: "{{ minijob_etc }}/cluster.key"}
-  register: minijob_key_there
+  register: minijob_existing_key
   when: minijob_key.stat.exists
   no_log: true
 
-- name: It is the cluster's
+- name: Verify that the existing key matches
   ansible.builtin.assert:
-    that: (minijob_key_there.content | b64decode | trim) == (lookup('ansible.builtin.file', minijob_key_file) | trim)
+    that: (minijob_existing_key.content | b64decode | trim) == (lookup('ansible.builtin.file', minijob_key_file) | trim)
     fail_msg: >-
-      {{ minijob_etc }}/cluster.key holds another key than {{ minijob_key_file }}: this machine belongs to another cluster. To move it, run
-      `minijob down --purge` there, remove the file, and play again.
+      {{ minijob_etc }}/cluster.key differs from {{ minijob_key_file }}, so this host belongs to another cluster.
+      To move the host, run `minijob down --purge` on it, delete its key file and run the playbook again.
     quiet: true
   when: minijob_key.stat.exists
 
-- name: It has a place
+- name: Create the configuration directory
   ansible.builtin.file: {path: "{{ minijob_etc }}", state: directory, owner: root, group: root, mode: "0755"}
 
-- name: It is copied
+- name: Copy the cluster key
   ansible.builtin.copy:
     src: "{{ minijob_key_file }}"
     dest: "{{ minijob_etc }}/cluster.key"

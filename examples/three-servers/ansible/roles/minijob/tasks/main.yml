@@ -1,16 +1,16 @@
-# Makes a machine part of the cluster. What is there already stays as it is; nothing is restarted here (upgrade_server.yml,
-# upgrade_agent.yml).
+# Installs minijob and joins the host to the cluster. Restarts are left to upgrade_server.yml and
+# upgrade_agent.yml.
 
-- name: What has to be given is given
+- name: Check the required variables
   ansible.builtin.assert:
     that: [minijob_binary | length > 0, minijob_key_file | length > 0, minijob_servers | length > 0]
     fail_msg: >-
-      Set minijob_binary and minijob_key_file, files of the machine that Ansible runs on, and give every host of the group minijob_servers its
-      ansible_host: inventory.example shows how.
+      Set minijob_binary and minijob_key_file to files on the Ansible controller, and set ansible_host for
+      every host in the group minijob_servers. See inventory.example.
     quiet: true
   tags: [minijob_files]
 
-- name: The program is installed
+- name: Install the binary
   ansible.builtin.copy:
     src: "{{ minijob_binary }}"
     dest: "{{ minijob_program }}"
@@ -18,16 +18,16 @@
     group: root
     mode: "0755"
   register: minijob_installed
-  # What a program consists of helps nobody.
+  # A diff of a binary file is not useful.
   diff: false
   tags: [minijob_files]
 
-- name: The key is there
+- name: Install the cluster key
   ansible.builtin.import_tasks: key.yml
   tags: [minijob_files]
 
-- name: The machine is part of the cluster
+- name: Join the cluster
   ansible.builtin.import_tasks: join.yml
 
-- name: Settings are as the inventory says
+- name: Apply the settings from the inventory
   ansible.builtin.import_tasks: settings.yml

@@ -1,17 +1,17 @@
-# Finds out whether a service runs a program that is not there any more: a new one has taken its place. That is seen of the process, so
-# a play that was interrupted goes on where it ended.
+# Decides whether a service needs a restart because its binary was replaced. The check inspects the running
+# process, so an interrupted upgrade resumes on the next run.
 
-- name: Look which program {{ minijob_service }} runs
+- name: Find the running binary of {{ minijob_service }}
   ansible.builtin.shell: readlink "/proc/$(systemctl show --property MainPID --value {{ minijob_service }})/exe"
   register: minijob_runs
   changed_when: false
-  # A service that does not run has no program.
+  # The command fails if the service is not running.
   failed_when: false
   check_mode: false
 
-- name: Decide whether it is restarted
+- name: Decide whether to restart the service
   ansible.builtin.set_fact:
-    # What check mode would have installed and started is not there to be restarted.
+    # In check mode, skip services that are not running, because they may not be installed yet.
     minijob_restarts: >-
       {{ (not ansible_check_mode or minijob_runs.stdout | length > 0)
          and (minijob_runs.stdout != minijob_program or minijob_restart | bool

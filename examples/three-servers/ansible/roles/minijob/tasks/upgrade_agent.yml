@@ -1,6 +1,6 @@
-# Restarts an agent that runs another program than the installed one, and waits until its node is up. Its tasks run on meanwhile.
+# Restarts the agent if its binary was replaced, and waits until the node is up. Tasks keep running.
 
-- name: Which program the agent runs
+- name: Check whether the agent needs a restart
   ansible.builtin.import_tasks: running.yml
   vars: {minijob_service: minijob-agent}
 
@@ -8,14 +8,14 @@
   ansible.builtin.systemd: {name: minijob-agent, state: restarted, daemon_reload: true}
   when: minijob_restarts | bool
 
-- name: What the node is called
+- name: Read the node name
   ansible.builtin.command:
     argv: ["{{ minijob_program }}", agent, --print-config, --config, "{{ minijob_etc }}/agent.yml"]
   register: minijob_agent_config
   changed_when: false
   when: minijob_restarts | bool and not ansible_check_mode
 
-- name: The node is up
+- name: Wait until the node is up
   ansible.builtin.command:
     argv:
       - "{{ minijob_program }}"
@@ -28,7 +28,7 @@
   register: minijob_node
   changed_when: false
   delegate_to: "{{ groups['minijob_servers'][0] }}"
-  retries: "{{ minijob_patience | int }}"
+  retries: "{{ minijob_health_timeout | int }}"
   delay: 1
   until: minijob_node.rc == 0 and (minijob_node.stdout | from_json).liveness == 'up'
   when: minijob_restarts | bool and not ansible_check_mode

@@ -1,4 +1,4 @@
-# Where `minijob up` has its files: not a matter of choice.
+# The configuration directory of `minijob up`. It cannot be changed.
 minijob_etc: /etc/minijob
-# Entries of the log that a server may be behind and still count as one that has what was decided: on a busy cluster 0 is never seen.
+# A server counts as caught up if it lags by fewer Raft log entries than this. A busy cluster rarely reaches 0.
 minijob_lag_max: 1000

@@ -1,14 +1,14 @@
-# Waits until every server answers, votes and has what was decided, and one of them leads.
+# Waits until the cluster has a leader and every server is reachable, is a voter and has caught up.
 
-- name: All servers are well
+- name: Wait until all servers are healthy
   block:
-    - name: Ask the servers
+    - name: Poll the server list
       ansible.builtin.command:
         argv: ["{{ minijob_program }}", --context, cluster, server, members, --json]
       register: minijob_members
       changed_when: false
       check_mode: false
-      retries: "{{ minijob_patience | int }}"
+      retries: "{{ minijob_health_timeout | int }}"
       delay: 1
       until: >-
         minijob_members.rc == 0
@@ -18,8 +18,8 @@
         and (minijob_members.stdout | from_json)['items'] | selectattr('leader') | list | length == 1
         and (minijob_members.stdout | from_json)['items'] | map(attribute='lag', default=minijob_lag_max) | max < minijob_lag_max
   rescue:
-    - name: Say so
+    - name: Abort the upgrade
       ansible.builtin.fail:
         msg: >-
-          Not all of the {{ minijob_servers | length }} servers of the inventory are well, so nothing more is restarted.
-          `sudo minijob server members` on {{ inventory_hostname }} shows which. Play again when they are.
+          The upgrade was aborted because not all {{ minijob_servers | length }} servers are healthy. Run
+          `sudo minijob server members` on {{ inventory_hostname }}, fix the problem and run the playbook again.
