@@ -49,6 +49,7 @@ const TIPS: &[(&[&str], &str)] = &[
 pub fn translate(mut argv: Vec<OsString>) -> Vec<OsString> {
     let words = crate::usage::words(&argv);
     let Some(at) = next_positional(&words, 1) else { return argv };
+    let at = if words[at] == "help" { at + 1 } else { at };
     let matches = |habit: &str| words[at..].starts_with(&habit.split(' ').collect::<Vec<_>>());
     if let Some((habit, command)) = EQUIVALENTS.iter().find(|(habit, _)| matches(habit)) {
         argv.splice(at..at + habit.split(' ').count(), command.split_whitespace().map(OsString::from));
@@ -88,6 +89,7 @@ mod tests {
             ("--addr h:1 job status web", "--addr h:1 status web"),
             ("node list --json", "node status --json"),
             ("rollback web 3", "revert web 3"),
+            ("help ps", "help status"),
             ("status job", "status job"),
             ("--namespace job status", "--namespace job status"),
             ("run -- ps", "run -- ps"),

@@ -88,10 +88,10 @@ pub fn did_you_mean(word: &str) -> String {
 }
 
 /// Returns the display name of a group: `shop.api`, or just `web` if the group is named after its job, as it
-/// is in a job file without `groups`.
+/// is in a job file without `groups`. `job` may include a namespace, as in `prod/web`.
 #[must_use]
 pub fn group_name(job: &str, group: &str) -> String {
-    if job == group { job.to_owned() } else { format!("{job}.{group}") }
+    if job.rsplit('/').next() == Some(group) { job.to_owned() } else { format!("{job}.{group}") }
 }
 
 /// Returns the name of an allocation: its [`group_name`] and its index, such as `web.0` or `shop.api.0`.
@@ -135,6 +135,13 @@ mod tests {
     fn service_names_allow_underscores() {
         assert!(["shop", "shop_api", "Shop.v2"].into_iter().all(is_service_name));
         assert!(!["", "_shop", "a b", "a/b"].into_iter().any(is_service_name));
+    }
+
+    #[test]
+    fn alloc_name_omits_a_group_named_after_its_job() {
+        assert_eq!(alloc_name("web", "web", 0), "web.0");
+        assert_eq!(alloc_name("prod/web", "web", 0), "prod/web.0");
+        assert_eq!(alloc_name("prod/shop", "api", 2), "prod/shop.api.2");
     }
 
     #[test]

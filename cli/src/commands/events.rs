@@ -193,8 +193,8 @@ pub fn subject(event: &Event) -> String {
         };
     };
     let mut name = job.to_string();
-    if let Some(group) = subject.group.as_ref().filter(|group| **group != job.name) {
-        name = format!("{name}.{group}");
+    if let Some(group) = &subject.group {
+        name = proto::names::group_name(&name, group);
     }
     if let Some(index) = subject.index {
         name = format!("{name}.{index}");

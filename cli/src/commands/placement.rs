@@ -9,7 +9,7 @@ use crate::output::{Line, Tone};
 /// Describes a group's placement, such as `web: 3 placed on n1 (2), n2 (1)`. Also reports stopped allocations
 /// and why any are waiting. Jobs outside the default namespace are shown as `dmz/web`.
 pub(super) fn placement_lines(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
-    let subject = if job.name == group { job.to_string() } else { format!("{job}.{group}") };
+    let subject = proto::names::group_name(&job.to_string(), group);
     let mut lines = Vec::new();
     let parts: Vec<String> = stopping_text(placement).into_iter().chain(placed_text(placement)).collect();
     if !parts.is_empty() {

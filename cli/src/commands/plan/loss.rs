@@ -59,8 +59,7 @@ fn show_group(out: &mut Out, label: &str, group: &GroupLossView) -> Result<(), F
 }
 
 fn group_label(job: &JobLoss, group: &str) -> String {
-    let key = JobKey::new(&job.namespace, &job.name);
-    if job.name == group { key.to_string() } else { format!("{key}.{group}") }
+    proto::names::group_name(&JobKey::new(&job.namespace, &job.name).to_string(), group)
 }
 
 fn conclusion(loss: &LossView) -> (Tone, String) {
