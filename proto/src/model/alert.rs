@@ -65,6 +65,12 @@ kinds! {
     Unplaceable = "unplaceable", Critical;
     /// An allocation failed and will not be retried.
     RetriesExhausted = "retries_exhausted", Critical;
+    /// A deployment failed and was rolled back to the last stable version.
+    RolledBack = "rolled_back", Warning;
+    /// A deployment failed or was paused by a failure, and needs an operator.
+    DeploymentFailed = "deployment_failed", Critical;
+    /// A drain or a template change cannot proceed, because the replacements fail.
+    RolloutHalted = "rollout_halted", Warning;
     /// A monitored container or systemd unit that minijob does not manage is down.
     ExternalServiceDown = "external_service_down", Warning;
     /// A node stopped sending heartbeats.

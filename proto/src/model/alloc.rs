@@ -39,9 +39,9 @@ pub enum StopReason {
     Preempted,
     /// The node is being drained.
     Drained,
-    /// The allocation was the target of a migration that was aborted, because it did not become healthy in
-    /// time or the drain was canceled.
-    MigrationAborted,
+    /// The allocation was meant to replace another one, but it failed, missed its deadline or is no longer
+    /// needed.
+    Abandoned,
     /// A template changed, and applying the change requires a restart.
     TemplateChanged,
 }
@@ -52,8 +52,8 @@ pub enum StopReason {
 pub enum AllocState {
     /// Placed, but the agent has not started on it yet.
     Pending,
-    /// The agent is creating directories and files.
-    Preparing,
+    /// The allocation is on hold and ready to start: its images are pulled and its templates render.
+    Prepared,
     /// At least one main task has not started yet.
     Starting,
     /// All main tasks have started. A task that is waiting to restart counts as running.
@@ -80,7 +80,7 @@ impl AllocState {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
-            Self::Preparing => "preparing",
+            Self::Prepared => "prepared",
             Self::Starting => "starting",
             Self::Running => "running",
             Self::Stopping => "stopping",
@@ -120,6 +120,9 @@ pub enum ExitReason {
         errno: i32,
         /// Human-readable description, including the name of the program.
         message: String,
+        /// Whether the job's specification is at fault, such as a missing program or an invalid template, and
+        /// not the node, a registry or Consul.
+        job_fault: bool,
     },
     /// The task was stopped for a restart because its health checks failed for too long.
     CheckFailed {
@@ -245,6 +248,9 @@ pub struct TaskStatus {
     pub last_exit: Option<TaskExit>,
     /// The health check result of the current attempt. `None` if the task has no checks or is not running.
     pub health: Option<CheckResult>,
+    /// Whether a template with `on_change: restart` now renders differently than when the attempt started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub templates_changed: bool,
 }
 
 /// The status of an allocation as reported by its agent. Each report replaces all earlier ones.

@@ -52,6 +52,14 @@ kinds! {
     JobPurged = "job_purged", 4;
     /// Every allocation of a batch job is complete.
     JobCompleted = "job_completed", 5;
+    /// A deployment succeeded, and its version is stable.
+    DeploymentSucceeded = "deployment_succeeded", 6;
+    /// A deployment failed. The message says whether it is rolled back.
+    DeploymentFailed = "deployment_failed", 7;
+    /// A deployment was paused, resumed or promoted.
+    DeploymentChanged = "deployment_changed", 8;
+    /// A replacement failed, and the group's other allocations are not replaced until it is retried.
+    RolloutHalted = "rollout_halted", 9;
     /// An allocation was placed on a node.
     AllocPlaced = "alloc_placed", 10;
     /// The servers requested that an allocation stop.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis, optional_millis};
+use super::encoding::{is_default, optional_millis};
 use super::{
     Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, Placement, Port, Program,
-    Reschedule, Resources, Restart, Service, Task, Volume, VolumeSource,
+    Reschedule, Resources, Restart, Service, Task, Update, Volume, VolumeSource,
 };
 pub use crate::ids::DEFAULT_NAMESPACE;
 use crate::ids::JobKey;
@@ -66,6 +66,9 @@ pub struct Group {
     /// Dependencies that must be met before an allocation is placed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: Vec<Dependency>,
+    /// How a new version replaces the allocations. Batch groups have the default, which does not apply to them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub update: Update,
     /// How allocations migrate off a draining node.
     pub migrate: Migrate,
     /// The fence timeout. An allocation is stopped this long after its node last reached the servers, and is
@@ -80,9 +83,9 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "is_default")]
     pub services: Vec<Service>,
     /// Delay between deregistering a task's services and sending its stop signal. Gives load balancers time
-    /// to notice the deregistration.
-    #[serde(with = "millis")]
-    pub shutdown_delay: Duration,
+    /// to notice the deregistration. `None` selects [`Self::default_shutdown_delay`].
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
+    pub shutdown_delay: Option<Duration>,
 }
 
 impl Job {
@@ -132,11 +135,12 @@ impl Group {
             max_run: None,
             placement,
             depends_on,
+            update: Update::default(),
             migrate: Migrate::default(),
             stop_after: None,
             singleton: false,
             services: Vec::new(),
-            shutdown_delay: Duration::ZERO,
+            shutdown_delay: None,
         }
     }
 
@@ -239,7 +243,7 @@ impl Group {
     }
 
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
-    /// case if the groups differ only in count, restart, reschedule, migrate, dependencies, services,
+    /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
     /// `shutdown_delay`, logs or the `shared` flag of volumes.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {

@@ -24,6 +24,7 @@ pub mod service;
 pub mod service_overlay;
 mod task;
 mod template;
+mod update;
 
 pub use alloc::{AllocState, AllocStatus, Desired, ExitReason, StopReason, TaskExit, TaskPhase, TaskStatus};
 
@@ -51,3 +52,4 @@ pub use service::{Check, CheckRestart, HttpProbe, Initial, OnDown, Probe, Servic
 pub use service_overlay::{ServiceOverlay, ServiceOverlays};
 pub use task::{Lifecycle, LogPolicy, Program, Task};
 pub use template::{OnChange, Template};
+pub use update::{DeploymentStatus, Order, RolloutFailure, StopFirstReason, Update};

@@ -39,6 +39,9 @@ pub struct Service {
     /// Tags to register, in order.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: Vec<String>,
+    /// Tags that a canary registers instead of `tags` until it is promoted. Empty means `tags`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub canary_tags: Vec<String>,
     /// Metadata to register. See [`Service::META_KEY_RULE`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
@@ -203,6 +206,7 @@ impl Service {
             checks: Vec::new(),
             check_restart: None,
             tags: Vec::new(),
+            canary_tags: Vec::new(),
             meta: BTreeMap::new(),
             address: Address::Private,
             register_in: Vec::new(),

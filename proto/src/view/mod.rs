@@ -5,6 +5,7 @@
 //! have the form `{items, next, revision}`. Within v1, fields are only ever added.
 
 mod alerts;
+mod deployments;
 mod explanation;
 mod loss;
 mod members;
@@ -17,6 +18,7 @@ mod versions;
 use std::collections::BTreeMap;
 
 pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
+pub use deployments::{DeploymentList, DeploymentView, GroupDeploymentView, RolloutPlan};
 pub use explanation::{Explanation, ExplanationLine};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{KeyHolder, KeyStatus, MemberList, MemberView};
@@ -102,6 +104,11 @@ pub struct JobStatus {
     /// each node resolves the name itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, Option<String>>,
+    /// The deployment of the current version.
+    pub deployment: DeploymentView,
+    /// If the current version is an automatic rollback: the deployment that failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rolled_back: Option<DeploymentView>,
     /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
     /// Live allocations first, then sorted by group, index and age.
@@ -172,6 +179,13 @@ pub struct AllocView {
     pub group: String,
     /// The slot index within the group.
     pub index: u32,
+    pub role: AllocRole,
+    /// Whether the allocation is a canary of a deployment that has not been promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub canary: bool,
+    /// Whether the allocation is on hold. It starts no task until the allocation that it replaces has stopped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
     pub node: NodeId,
     pub node_name: String,
     /// `run` or `stop`.
@@ -209,6 +223,18 @@ pub struct AllocView {
     pub next_at: Option<Timestamp>,
     /// Sorted by name.
     pub tasks: Vec<TaskView>,
+}
+
+/// The role of an allocation in its slot. A slot can have several allocations during a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AllocRole {
+    /// The allocation fills the slot, or filled it until it ended.
+    Occupant,
+    /// The allocation takes the slot over once it is healthy or, if it is on hold, prepared.
+    Replacement,
+    /// The allocation no longer belongs to the slot. It was replaced, or it is an abandoned replacement.
+    Leaving,
 }
 
 /// One task of an allocation.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{List, Waiting};
+use super::{List, RolloutPlan, Waiting};
 use crate::ids::{JobVersion, Revision};
+use crate::model::DeploymentStatus;
 use crate::time::Timestamp;
 
 /// The retained versions of a job, newest first.
@@ -18,6 +19,10 @@ pub struct VersionView {
     pub version: JobVersion,
     /// Whether this is the current version.
     pub current: bool,
+    /// The state of the version's deployment.
+    pub deployment: DeploymentStatus,
+    /// Whether the version's deployment succeeded.
+    pub stable: bool,
     /// When the version was submitted.
     pub at: Timestamp,
     /// The user who submitted the version.
@@ -102,6 +107,9 @@ pub struct GroupPlan {
     /// Allocations that could not be placed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
+    /// How running allocations would be replaced. Absent if none would be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutPlan>,
     /// The node rankings for the first few new allocations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<Choice>,

@@ -40,7 +40,7 @@ pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
 fn state_to_wire(state: AllocState) -> v1::AllocState {
     match state {
         AllocState::Pending => v1::AllocState::Pending,
-        AllocState::Preparing => v1::AllocState::Preparing,
+        AllocState::Prepared => v1::AllocState::Prepared,
         AllocState::Starting => v1::AllocState::Starting,
         AllocState::Running => v1::AllocState::Running,
         AllocState::Stopping => v1::AllocState::Stopping,
@@ -53,7 +53,7 @@ fn state_to_wire(state: AllocState) -> v1::AllocState {
 fn state_from_wire(state: i32) -> Result<AllocState, BadMessage> {
     Ok(match v1::AllocState::try_from(state) {
         Ok(v1::AllocState::Pending) => AllocState::Pending,
-        Ok(v1::AllocState::Preparing) => AllocState::Preparing,
+        Ok(v1::AllocState::Prepared) => AllocState::Prepared,
         Ok(v1::AllocState::Starting) => AllocState::Starting,
         Ok(v1::AllocState::Running) => AllocState::Running,
         Ok(v1::AllocState::Stopping) => AllocState::Stopping,
@@ -84,6 +84,7 @@ fn task_to_wire(task: &TaskStatus) -> v1::TaskStatus {
         started_at_ms: task.started_at.map(|at| at.0),
         last_exit: task.last_exit.as_ref().map(exit_to_wire),
         health: task.health.as_ref().map(check_result_to_wire),
+        templates_changed: task.templates_changed,
     }
 }
 
@@ -107,6 +108,7 @@ fn task_from_wire(task: v1::TaskStatus) -> Result<TaskStatus, BadMessage> {
         started_at: task.started_at_ms.map(Timestamp),
         last_exit: task.last_exit.map(exit_from_wire).transpose()?,
         health: task.health.map(check_result_from_wire).transpose()?,
+        templates_changed: task.templates_changed,
     })
 }
 
@@ -159,9 +161,12 @@ pub fn reason_to_wire(reason: &ExitReason) -> v1::ExitReason {
         ExitReason::Oom => Kind::Oom(Empty {}),
         ExitReason::Stopped => Kind::Stopped(Empty {}),
         ExitReason::Timeout => Kind::Timeout(Empty {}),
-        ExitReason::StartFailed { step, errno, message } => {
-            Kind::StartFailed(StartFailed { step: step.clone(), errno: *errno, message: message.clone() })
-        }
+        ExitReason::StartFailed { step, errno, message, job_fault } => Kind::StartFailed(StartFailed {
+            step: step.clone(),
+            errno: *errno,
+            message: message.clone(),
+            job_fault: *job_fault,
+        }),
         ExitReason::CheckFailed { message } => Kind::CheckFailed(CheckFailed { message: message.clone() }),
         ExitReason::Lease => Kind::Lease(Empty {}),
         ExitReason::Unknown => Kind::Unknown(Empty {}),
@@ -185,6 +190,7 @@ pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage
         Kind::StartFailed(failed) => ExitReason::StartFailed {
             step: truncated(failed.step, MAX_MESSAGE_BYTES),
             errno: failed.errno,
+            job_fault: failed.job_fault,
             message: truncated(failed.message, MAX_MESSAGE_BYTES),
         },
         Kind::CheckFailed(failed) => {
@@ -211,7 +217,12 @@ mod tests {
 
     #[test]
     fn oversized_strings_from_agents_are_truncated() {
-        let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "é".repeat(4000) };
+        let reason = ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "é".repeat(4000),
+            job_fault: true,
+        };
         let end = TaskExit { reason, at: Timestamp(1), ran: Duration::ZERO, tail: "x".repeat(100_000) };
         let read = exit_from_wire(exit_to_wire(&end)).expect("reads");
         assert_eq!(read.tail.len(), TAIL_BYTES);
