@@ -15,6 +15,7 @@ use super::project::Project;
 use super::registration::{ServicePorts, add_services};
 use super::service::{DependsOn, Service};
 use super::storage::Storage;
+use super::update;
 use super::value::Span;
 
 /// The services of a group, keyed by task name.
@@ -56,6 +57,10 @@ pub(super) fn group(project: &mut Project<'_>, members: Members, owners: &BTreeM
         let ports = ports(project, &mut group, &name, &mut service, is_alone);
         let service_ports = ServicePorts { at: service.at, name: &service.name, task: &name, ports: &ports };
         add_services(project, &mut group, service_ports, &service.task);
+        if let Some(policy) = service.update {
+            update::apply(project, &mut group, policy, is_alone);
+        }
+        drop_unused_host_names(project, &mut service);
         storage.mount(project, &mut group, &mut service);
         merge_placement(&mut group.placement, std::mem::take(&mut service.placement));
         dependency_spans.extend(service.after.first().map(|after| (name.clone(), after.at)));
@@ -76,6 +81,18 @@ pub(super) fn group(project: &mut Project<'_>, members: Members, owners: &BTreeM
     }
     storage.finish(project, &mut group);
     group
+}
+
+/// Removes the host names that a container cannot have in its network mode.
+fn drop_unused_host_names(project: &mut Project<'_>, service: &mut Service) {
+    let Program::Container(container) = &mut service.task.program else { return };
+    if !container.network.publishes() {
+        container.aliases.clear();
+    }
+    if container.network == Network::Host && container.hostname.take().is_some() {
+        project
+            .note(service.at, "`hostname` is ignored: the container uses the node's network and host name");
+    }
 }
 
 /// Returns the most common restart policy, which becomes the group's. With several services, policies that

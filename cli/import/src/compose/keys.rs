@@ -159,8 +159,18 @@ const DEPLOY: [(&str, Support); 9] = [
     ("replicas", Supported),
     ("resources", Supported),
     ("restart_policy", Supported),
-    ("rollback_config", Ignored("automatic rollback is not supported yet; use `minijob revert`")),
-    ("update_config", Ignored("replicas are replaced one at a time, while all others are healthy")),
+    ("rollback_config", Ignored("a rollback uses the `update_config` of the version that it restores")),
+    ("update_config", Supported),
+];
+
+/// The keys of `deploy.update_config`.
+const UPDATE_CONFIG: [(&str, Support); 6] = [
+    ("delay", Ignored("the next replica is replaced once the previous one has been healthy for `monitor`")),
+    ("failure_action", Supported),
+    ("max_failure_ratio", Ignored("a deployment fails as soon as one new replica fails")),
+    ("monitor", Supported),
+    ("order", Supported),
+    ("parallelism", Supported),
 ];
 
 /// Reports unknown and unsupported top-level keys.
@@ -176,6 +186,11 @@ pub(super) fn check_service(project: &mut Project<'_>, service: &Node) {
 /// Reports unknown and unsupported keys of `deploy`.
 pub(super) fn check_deploy(project: &mut Project<'_>, deploy: &Node) {
     check(project, deploy, &DEPLOY, "`deploy`");
+}
+
+/// Reports unknown and unsupported keys of `deploy.update_config`.
+pub(super) fn check_update_config(project: &mut Project<'_>, config: &Node) {
+    check(project, config, &UPDATE_CONFIG, "`update_config`");
 }
 
 fn check(project: &mut Project<'_>, node: &Node, table: &[(&'static str, Support)], section: &str) {

@@ -26,6 +26,7 @@ mod restart;
 mod scalars;
 mod service;
 mod storage;
+mod update;
 mod value;
 mod variables;
 mod volumes;

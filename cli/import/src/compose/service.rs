@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::validate::{Step, docker};
 use jobspec::yaml::quote;
-use proto::model::{Condition, Container, ImageName, Placement, Program, Restart, Task};
+use proto::model::{Condition, Container, ImageName, Placement, Program, Restart, Task, Update};
 
 use super::environment::Environment;
 use super::ports::{PublishedPort, ports};
 use super::project::Project;
 use super::value::{Node, Span, Value};
 use super::volumes::{DeclaredVolumes, ResolvedMount, volumes};
-use super::{build, configs, container, deploy, keys, restart, variables};
+use super::{build, configs, container, deploy, keys, restart, update, variables};
 
 /// A converted service that has not been assigned to a group yet.
 pub(super) struct Service {
@@ -27,6 +27,8 @@ pub(super) struct Service {
     pub replicas: Option<u32>,
     /// Whether the service runs to completion.
     pub is_batch: bool,
+    /// The converted `deploy.update_config` and its position.
+    pub update: Option<(Update, Span)>,
     /// The entries of `depends_on`.
     pub after: Vec<DependsOn>,
     /// The service named by `network_mode: service:NAME`.
@@ -89,6 +91,7 @@ pub(super) fn service(
         placement: deploy_settings.placement,
         replicas: deploy_settings.replicas,
         is_batch: deploy_settings.is_batch,
+        update: node.get("deploy").and_then(|deploy| update::update_config(project, deploy)),
         after: depends_on(project, node),
         network_of,
         links,

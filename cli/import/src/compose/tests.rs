@@ -492,11 +492,11 @@ fn registrator_variables_become_service_registrations() {
 
 #[test]
 fn unsupported_keys_produce_notes_or_errors() {
-    let text = "services:\n  web:\n    image: x\n    mac_address: aa\n    blkio_config: {weight: 5}\n    deploy:\n      update_config: {parallelism: 2}\n";
+    let text = "services:\n  web:\n    image: x\n    mac_address: aa\n    blkio_config: {weight: 5}\n    deploy:\n      rollback_config: {parallelism: 2}\n";
     let notes = texts(&converted(text).notes);
     assert!(
         notes[0].starts_with("line 4: `mac_address` is ignored")
-            && notes[2].starts_with("line 7: `update_config`"),
+            && notes[2].starts_with("line 7: `rollback_config`"),
         "{notes:?}"
     );
     let message = error_text("services:\n  web:\n    image: x\n    gpus: all\n    imagee: y\n");

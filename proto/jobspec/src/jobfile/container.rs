@@ -169,7 +169,7 @@ fn settings(reader: &mut Reader<'_>, node: &Node, container: &mut Container) {
         *text = table.get_set(key).and_then(|_| table.text(reader, key));
     }
     for (key, flag) in container.flags_mut() {
-        *flag = table.get(key).and_then(|node| reader.bool(node, key)).unwrap_or(*flag);
+        *flag = table.bool(reader, key).unwrap_or(*flag);
     }
     container.pull = table.keyword(reader, "pull", &Pull::WORDS).unwrap_or_default();
     container.network = table.keyword(reader, "network", &Network::WORDS).unwrap_or_default();

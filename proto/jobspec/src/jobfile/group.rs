@@ -3,21 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{Condition, Group, JobType, Migrate, Task};
+use proto::model::{Condition, Group, JobType, Task, Update};
 use proto::units::show_duration;
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text, Time};
-use super::keys::{Key, Level, NONE, Shape, integer, key, unsupported_except, unsupported_section};
+use super::keys::{Key, Level, NONE, Shape, integer, key, unsupported};
 use super::scope::Scope;
 use super::table::Table;
-use super::{depends, files, placement, ports, restart, services, task};
-use crate::validate::{COUNT, MAX_PARALLEL, TASKS_HINT, TASKS_PER_GROUP};
+use super::{depends, files, placement, ports, restart, services, task, update};
+use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
 
 pub(super) const TYPES: Shape = Keywords(&["service", "batch", "system", "sysbatch"]);
-pub(super) const ROLLOUT: &str = "a new version is always rolled out step by step, and each step waits until all other allocations are healthy";
-const DISCONNECT_HINT: &str = "allocations on a lost node are always replaced when the node's lease expires";
 const DURATION_OR_NONE: Shape = Either(&Time, &NONE);
 const DEPENDENCY: Shape = Either(&Name, &Section(Level::Dependency));
 pub(super) const GROUP_KEYS: &[Key] = &[
@@ -71,21 +69,15 @@ pub(super) const GROUP_KEYS: &[Key] = &[
         "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or when its lease expires",
     ),
     key("services", List(&Section(Level::Service)), "The group's services and their health checks"),
-    unsupported_section("update", Level::Update, ROLLOUT),
-    key("shutdown_delay", Time, "Time between service deregistration and the stop signal (default: 0s)"),
-];
-
-pub(super) const MIGRATE_KEYS: &[Key] = &[
-    key("max_parallel", integer(MAX_PARALLEL), "Number of allocations to migrate at once (default: 1)"),
     key(
-        "min_healthy_time",
-        Time,
-        "How long a replacement must be healthy before the old allocation is stopped (default: 5s)",
+        "update",
+        Section(Level::Update),
+        "How a new version replaces the allocations; overrides the job's `update` key by key",
     ),
     key(
-        "healthy_deadline",
+        "shutdown_delay",
         Time,
-        "How long a replacement may take to become healthy before another one is tried (default: 5m)",
+        "Time between service deregistration and the stop signal (default: 20s with Traefik tags and start first, otherwise 0s)",
     ),
 ];
 
@@ -95,21 +87,11 @@ pub(super) const DISCONNECT_KEYS: &[Key] = &[
         DURATION_OR_NONE,
         "Stop the allocation after its node has been disconnected this long (3s to 1h); it is not replaced earlier",
     ),
-    unsupported_except("replace", "true", DISCONNECT_HINT),
-    unsupported_except("on_return", "keep_replacement", DISCONNECT_HINT),
-];
-
-pub(super) const UPDATE_KEYS: &[Key] = &[
-    unsupported_except("order", "stop_first", ROLLOUT),
-    unsupported_except("max_parallel", "1", ROLLOUT),
-    unsupported_except("surge", "0", ROLLOUT),
-    unsupported_except("health", "checks", ROLLOUT),
-    unsupported_except("min_healthy_time", "5s", ROLLOUT),
-    unsupported_except("healthy_deadline", "5m", ROLLOUT),
-    unsupported_except("progress_deadline", "10m", ROLLOUT),
-    unsupported_except("auto_revert", "true", ROLLOUT),
-    unsupported_except("canary", "0", ROLLOUT),
-    unsupported_except("auto_promote", "false", ROLLOUT),
+    unsupported(
+        "replace",
+        "remove it; allocations on a lost node are replaced unless they are bound to that node",
+    ),
+    unsupported("on_return", "remove it; when a lost node returns, its replaced allocations are stopped"),
 ];
 
 /// Where a group's tasks are defined in the file.
@@ -126,6 +108,7 @@ pub(super) fn group(
     table: &Table<'_>,
     kind: JobType,
     meta: &BTreeMap<String, String>,
+    job_update: Update,
     tasks: &Tasks<'_>,
 ) -> Group {
     let ports = table.get("ports").map(|node| ports::ports(reader, node)).unwrap_or_default();
@@ -150,26 +133,17 @@ pub(super) fn group(
         max_run: table.get_set("max_run").and_then(|_| table.duration(reader, "max_run")),
         placement: placement::placement(reader, table),
         depends_on: table.get("depends_on").map(|node| depends::depends_on(reader, node)).unwrap_or_default(),
-        migrate: table.get("migrate").map(|node| migrate(reader, node)).unwrap_or_default(),
+        update: update::group_update(reader, table, kind, job_update),
+        migrate: update::migrate(reader, table, kind),
         stop_after: table.get("disconnect").and_then(|node| stop_after(reader, node)),
         singleton: table.flag(reader, "singleton"),
         services: Vec::new(),
-        shutdown_delay: table.duration(reader, "shutdown_delay").unwrap_or_default(),
+        shutdown_delay: table.duration(reader, "shutdown_delay"),
     };
     // The defaults of a service depend on the tasks and the ports.
     group.services =
         table.get("services").map(|node| services::services(reader, node, &group)).unwrap_or_default();
     group
-}
-
-fn migrate(reader: &mut Reader<'_>, node: &Node) -> Migrate {
-    let default = Migrate::default();
-    let table = Table::read(reader, node, &[Level::Migrate], "migrate");
-    Migrate {
-        max_parallel: table.integer(reader, "max_parallel", MAX_PARALLEL).unwrap_or(default.max_parallel),
-        min_healthy_time: table.duration(reader, "min_healthy_time").unwrap_or(default.min_healthy_time),
-        healthy_deadline: table.duration(reader, "healthy_deadline").unwrap_or(default.healthy_deadline),
-    }
 }
 
 fn stop_after(reader: &mut Reader<'_>, node: &Node) -> Option<Duration> {
@@ -254,7 +228,10 @@ pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
         out.yaml(6, name, &ports::render_port(port));
     }
     services::render_services(out, group);
-    out.duration(4, "shutdown_delay", group.shutdown_delay, Duration::ZERO);
+    match group.shutdown_delay {
+        Some(delay) => out.yaml(4, "shutdown_delay", &show_duration(delay)),
+        None => out.comment(4, &format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay()))),
+    }
     files::render_volumes(out, &group.volumes);
     let max_run = group.max_run.map_or_else(|| "none".to_owned(), show_duration);
     if out.should_write(group.max_run.is_some()) {
@@ -264,20 +241,11 @@ pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
     depends::render_depends_on(out, &group.depends_on);
     restart::render_restart(out, 4, &group.restart, &restart::default_restart(group.kind));
     restart::render_reschedule(out, &group.reschedule, &restart::default_reschedule(group.kind));
-    render_migrate(out, &group.migrate, &Migrate::default());
+    update::render_update(out, group);
+    update::render_migrate(out, group);
     if out.should_write(group.stop_after.is_some()) {
         out.open(4, "disconnect");
         out.yaml(6, "stop_after", &group.stop_after.map_or_else(|| "none".to_owned(), show_duration));
     }
     out.flag(4, "singleton", group.singleton);
-}
-
-fn render_migrate(out: &mut YamlWriter, migrate: &Migrate, default: &Migrate) {
-    if !out.should_write(migrate != default) {
-        return;
-    }
-    out.open(4, "migrate");
-    out.number(6, "max_parallel", migrate.max_parallel, default.max_parallel);
-    out.duration(6, "min_healthy_time", migrate.min_healthy_time, default.min_healthy_time);
-    out.duration(6, "healthy_deadline", migrate.healthy_deadline, default.healthy_deadline);
 }

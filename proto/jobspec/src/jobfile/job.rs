@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
 use proto::model::{
-    AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType, Placement,
+    AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType, Placement, Update,
 };
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text};
-use super::keys::{Key, Level, integer, key, unsupported_except, unsupported_section};
+use super::keys::{Key, Level, integer, key, unsupported};
 use super::locate::Locator;
 use super::table::Table;
-use super::{group, placement, task, variables};
+use super::{group, placement, task, update, variables};
 use crate::validate;
 use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError};
 use crate::yaml::{Mark, Node, Reader, Value, pairs};
@@ -48,9 +48,13 @@ pub(super) const JOB_KEYS: &[Key] = &[
         Text,
         "A node attribute whose value must differ between the allocations of a group: `node`, `meta.rack`",
     ),
-    unsupported_except("schedule", "none", "this version only runs a job when it is submitted"),
-    unsupported_except("parameters", "none", "there is no `minijob dispatch` yet"),
-    unsupported_section("update", Level::Update, group::ROLLOUT),
+    key(
+        "update",
+        Section(Level::Update),
+        "How a new version replaces the allocations of service and system groups",
+    ),
+    unsupported("schedule", "this version only runs a job when it is submitted"),
+    unsupported("parameters", "there is no `minijob dispatch` yet"),
 ];
 
 pub(super) const ALERTS_KEYS: &[Key] = &[
@@ -103,7 +107,8 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
         groups(reader, &table, kind, &meta, &shared)
     } else {
         let tasks = if form == Form::Short { group::Tasks::Only(&name) } else { group::Tasks::Named };
-        BTreeMap::from([(name.clone(), Box::new(group::group(reader, &table, kind, &meta, &tasks)))])
+        let group = group::group(reader, &table, kind, &meta, Update::default(), &tasks);
+        BTreeMap::from([(name.clone(), Box::new(group))])
     };
     // A dependency may name a group of its own job together with that job.
     for dependency in groups.values_mut().flat_map(|group| &mut group.depends_on) {
@@ -197,15 +202,37 @@ fn groups(
     shared: &Placement,
 ) -> BTreeMap<String, Box<Group>> {
     let Some(node) = table.get("groups") else { return BTreeMap::new() };
+    let update =
+        table.get("update").map(|node| update::update(reader, node, Update::default())).unwrap_or_default();
     let mut groups = BTreeMap::new();
     for (name, value) in group::children(reader, node, "groups", GROUPS_PER_JOB, GROUPS_HINT) {
         let table = Table::read(reader, value, &[Level::Group], name);
         let kind = table.get("type").and_then(|node| self::kind(reader, node)).unwrap_or(kind);
-        let mut group = group::group(reader, &table, kind, meta, &group::Tasks::Named);
+        let mut group = group::group(reader, &table, kind, meta, update, &group::Tasks::Named);
         group.placement = placement::inherited(shared, group.placement, kind);
         groups.insert(name.to_owned(), Box::new(group));
     }
+    reject_uninherited_keys(reader, table, &groups);
     groups
+}
+
+/// Reports the job-level keys that no group inherits, and that would therefore have no effect.
+fn reject_uninherited_keys(reader: &mut Reader<'_>, job: &Table<'_>, groups: &BTreeMap<String, Box<Group>>) {
+    let mut reject = |key: &str, skips: fn(JobType) -> bool, types: &str| {
+        if job.get_set(key).is_some() && !groups.is_empty() && groups.values().all(|group| skips(group.kind))
+        {
+            let message = format!("`{key}` does not apply to any group of this job");
+            reader.missing(
+                job.key_at(key),
+                message,
+                format!("remove `{key}`; it applies only to {types} groups"),
+            );
+        }
+    };
+    reject("update", JobType::is_batch, "`service` and `system`");
+    for key in ["affinities", "spread", "distinct"] {
+        reject(key, JobType::is_per_node, "`service` and `batch`");
+    }
 }
 
 pub(super) fn render_full(out: &mut YamlWriter, job: &Job) {

@@ -51,8 +51,8 @@ levels! {
     CheckRestart: "`check_restart`", services::CHECK_RESTART_KEYS;
     Rlimit: "an rlimit", isolation::RLIMIT_KEYS;
     Isolate: "`isolate`", isolation::ISOLATE_KEYS;
-    Update: "`update`", group::UPDATE_KEYS;
-    Migrate: "`migrate`", group::MIGRATE_KEYS;
+    Update: "`update`", update::UPDATE_KEYS;
+    Migrate: "`migrate`", update::MIGRATE_KEYS;
     Disconnect: "`disconnect`", group::DISCONNECT_KEYS;
     Docker: "`docker`", container::DOCKER_KEYS;
     Auth: "`auth`", container::AUTH_KEYS;
@@ -106,41 +106,25 @@ pub(super) const fn integer(range: RangeInclusive<i64>) -> Shape {
 pub(super) struct Key {
     pub name: &'static str,
     pub shape: Shape,
-    /// A one-sentence description, shown in the JSON schema.
+    /// A one-sentence description, shown in the JSON schema. For an unsupported key, the hint to show with the
+    /// error.
     pub description: &'static str,
-    /// If the key is not supported yet, the hint to show with the error.
-    pub unsupported: Option<&'static str>,
-    /// The one value that an unsupported key accepts, because it equals the built-in behavior. Empty if there
-    /// is none.
-    pub default: &'static str,
+}
+
+impl Key {
+    pub const fn is_supported(&self) -> bool {
+        !matches!(self.shape, Shape::Unsupported)
+    }
 }
 
 pub(super) const fn key(name: &'static str, shape: Shape, description: &'static str) -> Key {
-    Key { name, shape, description, unsupported: None, default: "" }
+    Key { name, shape, description }
 }
 
-pub(super) const fn unsupported(name: &'static str, reason: &'static str) -> Key {
-    unsupported_except(name, "", reason)
-}
-
-pub(super) const fn unsupported_except(
-    name: &'static str,
-    default: &'static str,
-    reason: &'static str,
-) -> Key {
-    Key { name, shape: Shape::Unsupported, description: reason, unsupported: Some(reason), default }
-}
-
-/// Defines an unsupported section. Its keys are checked one by one, so a section that only spells out
-/// defaults is accepted.
-pub(super) const fn unsupported_section(name: &'static str, level: Level, reason: &'static str) -> Key {
-    Key {
-        name,
-        shape: Shape::Section(level),
-        description: reason,
-        unsupported: Some(reason),
-        default: "none",
-    }
+/// Defines a key that is rejected with any value. Accepting its planned default would promise a behavior that no
+/// code implements.
+pub(super) const fn unsupported(name: &'static str, hint: &'static str) -> Key {
+    key(name, Shape::Unsupported, hint)
 }
 
 /// Key names from other tools, mapped to the minijob key to suggest.

@@ -2,7 +2,7 @@
 
 use super::job::Form;
 use crate::validate::{Step, Violation};
-use crate::yaml::{Node, Reader, Value};
+use crate::yaml::{Node, Reader, Value, quote};
 
 /// The tree of one job.
 pub(super) struct Locator<'n> {
@@ -25,9 +25,7 @@ impl<'n> Locator<'n> {
         if reader.is_full() {
             return;
         }
-        let located = violations
-            .into_iter()
-            .map(|violation| (self.find(reader, &violation.path, &violation), violation));
+        let located = violations.into_iter().map(|violation| self.locate(reader, violation));
         let located: Vec<_> = located.filter(|(found, _)| !reader.has_error_in(found.node)).collect();
         for (Located { node, is_exact }, violation) in located {
             let key = violation.path.iter().rev().find_map(|step| match step {
@@ -46,6 +44,23 @@ impl<'n> Locator<'n> {
                 reader.error(node.at, violation.message, violation.hint);
             }
         }
+    }
+
+    /// Finds the value of a violation. If a group inherits the value from the job's `update`, the message names
+    /// the group, because the position does not.
+    fn locate(&self, reader: &Reader<'_>, mut violation: Violation) -> (Located<'n>, Violation) {
+        let found = self.find(reader, &violation.path, &violation);
+        if let [_, Step::Key(group), Step::Key(section), _] = violation.path.as_slice()
+            && section == "update"
+            && !found.is_exact
+        {
+            let inherited = self.find(reader, &violation.path[2..], &violation);
+            if inherited.is_exact {
+                violation.message = format!("group {}: {}", quote(group), violation.message);
+                return (inherited, violation);
+            }
+        }
+        (found, violation)
     }
 
     fn find(&self, reader: &Reader<'_>, path: &[Step], violation: &Violation) -> Located<'n> {

@@ -30,6 +30,7 @@ mod templates;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod update;
 mod variables;
 
 use std::collections::BTreeSet;

@@ -64,32 +64,13 @@ fn table(levels: &[Level], without: &[&str]) -> Value {
 }
 
 fn property(key: &Key) -> Value {
-    let mut value = match (key.unsupported, key.shape) {
-        // An unsupported key accepts only values that are equivalent to omitting it.
-        (Some(_), Shape::Unsupported) => unsupported_schema(key.default),
-        (None, Shape::Unsupported) => json!({}),
-        (_, shape) => or_null(shape_schema(shape)),
-    };
-    let description = match key.unsupported {
-        Some(reason) => format!("Not supported yet: {reason}"),
-        None => key.description.to_owned(),
-    };
+    let mut value = or_null(shape_schema(key.shape));
+    let prefix = if key.is_supported() { "" } else { "Not supported yet: " };
+    let description = format!("{prefix}{}", key.description);
     if let Value::Object(value) = &mut value {
         value.insert("description".into(), description.into());
     }
     value
-}
-
-fn unsupported_schema(default: &str) -> Value {
-    let mut allowed = vec![json!(null), json!([]), json!({})];
-    if !default.is_empty() {
-        allowed.push(json!(default));
-    }
-    // YAML parses a default such as `true` or `1` as a boolean or a number.
-    if let Ok(scalar @ (Value::Bool(_) | Value::Number(_))) = serde_json::from_str(default) {
-        allowed.push(scalar);
-    }
-    json!({ "enum": allowed })
 }
 
 /// Also allows null, which is equivalent to omitting the key. A `$ref` points to a mapping that already
@@ -127,7 +108,7 @@ fn shape_schema(shape: Shape) -> Value {
         Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shape_schema(*of))}),
         Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
         Shape::Either(one, other) => json!({"anyOf": [shape_schema(*one), shape_schema(*other)]}),
-        Shape::Unsupported => json!({}),
+        Shape::Unsupported => json!({"not": {}}),
     }
 }
 

@@ -8,13 +8,12 @@ use proto::units::show_duration;
 
 use super::emit::{YamlWriter, keyword_for};
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text, Time};
-use super::keys::{Key, Level, NONE, integer, key, unsupported};
+use super::keys::{Key, Level, NONE, integer, key};
 use super::table::{Table, check_len, list, strings};
 use crate::interpolate::{Part, parts};
 use crate::validate::{CHECK_THRESHOLD, SCRIPT_HINT, SERVICES_PER_GROUP, TAGS_HINT};
 use crate::yaml::{Node, Reader, Value, one_of};
 
-const CANARY_TAGS_HINT: &str = "this version has no canary deployments: use `tags`";
 pub(super) const SERVICE_KEYS: &[Key] = &[
     key("port", Name, "The group's port on which the service listens (default: the only port)"),
     key(
@@ -40,7 +39,7 @@ pub(super) const SERVICE_KEYS: &[Key] = &[
         Text,
         "The address to register: `private` (the default), `public`, `node`, `container` or an IP address",
     ),
-    unsupported("canary_tags", CANARY_TAGS_HINT),
+    key("canary_tags", List(&Text), "Tags that a canary registers instead of `tags` until it is promoted"),
     key(
         "register_in",
         List(&Keywords(&service::REGISTRIES)),
@@ -120,12 +119,14 @@ fn service(reader: &mut Reader<'_>, node: &Node, group: &Group) -> Option<Servic
         Some(Node { value: Value::Text { text, .. }, .. }) if text == "none" => Vec::new(),
         Some(node) => list(reader, node, "checks", CHECKS_HINT, check),
     };
+    let mut tags = |key| table.get(key).map(|node| strings(reader, node, key, TAGS_HINT)).unwrap_or_default();
     Some(Service {
+        tags: tags("tags"),
+        canary_tags: tags("canary_tags"),
         name: table.text(reader, "name"),
         port,
         checks,
         check_restart: table.get_set("check_restart").map(|node| check_restart(reader, node)),
-        tags: table.get("tags").map(|node| strings(reader, node, "tags", TAGS_HINT)).unwrap_or_default(),
         meta: table.text_map(reader, "meta", "write `meta: {metrics_path: /metrics}`"),
         address: table.get("address").and_then(|node| address(reader, node)).unwrap_or_default(),
         register_in: table.get("register_in").map(|node| register_in(reader, node)).unwrap_or_default(),
@@ -309,6 +310,9 @@ fn render_service(out: &mut YamlWriter, group: &Group, service: &Service) {
 fn render_registration(out: &mut YamlWriter, service: &Service) {
     if out.should_write(!service.tags.is_empty()) {
         out.list(8, "tags", &service.tags);
+    }
+    if !service.canary_tags.is_empty() {
+        out.list(8, "canary_tags", &service.canary_tags);
     }
     out.map(8, "meta", &service.meta);
     if out.should_write(service.address != Address::Private) {

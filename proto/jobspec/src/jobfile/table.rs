@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::keys::{self, Key, Level, Shape};
+use super::keys::{self, Level};
 use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
 /// The supported entries of a mapping.
@@ -38,16 +38,9 @@ impl<'n> Table<'n> {
                 _ => "",
             };
             match keys::find(levels, name) {
-                Some(Key { unsupported: Some(_), shape: Shape::Section(level), .. })
-                    if matches!(value.value, Value::Map(_)) =>
-                {
-                    Self::read(reader, value, &[*level], name);
-                }
-                Some(known @ Key { unsupported: Some(reason), .. }) => {
-                    if !is_default(value, known.default) {
-                        table.unsupported.push(known.name);
-                        reader.error(key.at, format!("`{name}` is not supported yet"), *reason);
-                    }
+                Some(known) if !known.is_supported() => {
+                    table.unsupported.push(known.name);
+                    reader.error(key.at, format!("`{name}` is not supported yet"), known.description);
                 }
                 Some(_) => {
                     table.entries.insert(name, (key, value));
@@ -75,9 +68,13 @@ impl<'n> Table<'n> {
         reader.text(self.get(name)?, name).map(str::to_owned)
     }
 
+    pub fn bool(&self, reader: &mut Reader<'_>, name: &str) -> Option<bool> {
+        reader.bool(self.get(name)?, name)
+    }
+
     /// Decodes a boolean that defaults to false.
     pub fn flag(&self, reader: &mut Reader<'_>, name: &str) -> bool {
-        self.get(name).and_then(|node| reader.bool(node, name)).unwrap_or(false)
+        self.bool(reader, name).unwrap_or(false)
     }
 
     pub fn duration(&self, reader: &mut Reader<'_>, name: &str) -> Option<Duration> {
@@ -134,16 +131,6 @@ impl<'n> Table<'n> {
     }
 }
 
-/// Returns whether a value is equivalent to omitting its key.
-fn is_default(value: &Node, default: &str) -> bool {
-    match &value.value {
-        Value::Null => true,
-        Value::Text { text, .. } => !default.is_empty() && text == default,
-        Value::List(items) => items.is_empty(),
-        Value::Map(pairs) => pairs.is_empty(),
-    }
-}
-
 /// Reports an unknown or misplaced key. Returns the suggested correction, if any.
 fn report_unknown_key(
     reader: &mut Reader<'_>,
@@ -167,13 +154,12 @@ fn report_unknown_key(
 
 /// Returns the hint for a key that resembles no key of its own level.
 fn fallback_hint(levels: &[Level], name: &str) -> String {
-    let others =
-        Level::SEARCH_ORDER.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
+    let others = Level::SEARCH_ORDER.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
     let near = nearest(name, others.map(|key| key.name));
     if let Some((word, level)) = near.and_then(|word| Some((word, keys::find_other_level(levels, word)?))) {
         return format!("did you mean `{word}`, which belongs to {}?", level.owner());
     }
-    let supported = levels.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
+    let supported = levels.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
     let names: Vec<&str> = supported.map(|key| key.name).collect();
     format!("valid keys: {}", names.join(", "))
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::model::policy::MIN_DELAY;
-use proto::model::{Group, Interval, Lifecycle, Migrate, OnExhausted, Restart, Task, VolumeSource, after};
+use proto::model::{Group, Interval, Lifecycle, OnExhausted, Restart, Task, VolumeSource, after};
 use proto::units::show_duration;
 
 use super::report::{Path, Report};
 use super::{
-    ATTEMPTS, COUNT, MAX_PARALLEL, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP,
-    VOLUMES_PER_GROUP, docker, rules, service, task,
+    ATTEMPTS, COUNT, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP, VOLUMES_PER_GROUP, docker,
+    rules, service, task, update,
 };
 
 pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
@@ -20,7 +20,6 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
     check_restart(report, at.key("restart"), &group.restart);
     let reschedule = &group.reschedule;
     check_retries(report, at.key("reschedule"), reschedule.attempts, reschedule.delay, reschedule.max_delay);
-    check_migrate(report, at.key("migrate"), &group.migrate);
     if let Some(max_run) = group.max_run {
         if group.kind.is_batch() {
             report.min_duration(at.key("max_run"), max_run, rules::MIN_MAX_RUN);
@@ -40,6 +39,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
         check_volumes(report, at.key("volumes"), group);
         check_tasks(report, at.key("tasks"), group);
         service::check(report, at.key("services"), group);
+        update::check(report, at, group);
     }
 }
 
@@ -138,19 +138,6 @@ fn check_retries(
         let (delay, max_delay) = (show_duration(delay), show_duration(max_delay));
         let message = format!("`max_delay` ({max_delay}) must not be less than `delay` ({delay})");
         report.add(at.key("max_delay"), message).hint(format!("set it to at least `{delay}`")).at_key();
-    }
-}
-
-fn check_migrate(report: &mut Report, at: Path<'_>, migrate: &Migrate) {
-    report.integer(at.key("max_parallel"), migrate.max_parallel, MAX_PARALLEL);
-    if migrate.healthy_deadline <= migrate.min_healthy_time {
-        let message = format!(
-            "`healthy_deadline` ({}) must be longer than `min_healthy_time` ({})",
-            show_duration(migrate.healthy_deadline),
-            show_duration(migrate.min_healthy_time)
-        );
-        let hint = "write a longer `healthy_deadline`, or a shorter `min_healthy_time`";
-        report.add(at.key("healthy_deadline"), message).hint(hint).at_key().or_key("min_healthy_time");
     }
 }
 

@@ -13,6 +13,7 @@ mod service;
 mod task;
 #[cfg(test)]
 mod tests;
+pub(crate) mod update;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -45,12 +45,15 @@ fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &G
     report.list(at.key("checks"), &service.checks, CHECKS_PER_SERVICE, check_health_check);
     if let Some(restart) = service.check_restart {
         report.integer(at.key("check_restart").key("limit"), restart.limit, CHECK_THRESHOLD);
-    }
-    report.list(at.key("tags"), &service.tags, TAGS_PER_SERVICE, |report, at, tag| {
-        if tag.is_empty() {
-            report.add(at, "a tag is empty").hint(TAGS_HINT);
+        if service.checks.is_empty() {
+            let hint = "add a health check under `checks`, or remove `check_restart`";
+            report
+                .add(at.key("check_restart"), "`check_restart` is set, but the service has no checks")
+                .hint(hint)
+                .at_key();
         }
-    });
+    }
+    check_tags(report, at, service, group);
     report.list(at.key("register_in"), &service.register_in, REGISTRIES.len(), |report, at, name| {
         if !REGISTRIES.contains(&name.as_str()) {
             report.expected(at, name, &one_of(REGISTRIES.into_iter()));
@@ -68,6 +71,23 @@ fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &G
                 .hint(hint)
                 .at_key();
         }
+    }
+}
+
+fn check_tags(report: &mut Report, at: Path<'_>, service: &Service, group: &Group) {
+    for (key, tags) in [("tags", &service.tags), ("canary_tags", &service.canary_tags)] {
+        report.list(at.key(key), tags, TAGS_PER_SERVICE, |report, at, tag| {
+            if tag.is_empty() {
+                report.add(at, "a tag is empty").hint(TAGS_HINT);
+            }
+        });
+    }
+    if !service.canary_tags.is_empty() && group.update.canary == 0 {
+        let hint = "write `update: {canary: 1}`, or remove `canary_tags`";
+        report
+            .add(at.key("canary_tags"), "`canary_tags` is set, but the group has no `canary`")
+            .hint(hint)
+            .at_key();
     }
 }
 

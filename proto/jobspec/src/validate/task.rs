@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::model::{CAPABILITIES, Confinement, Group, OnChange, Program, RLIMITS, Rlimit, Task};
+use proto::model::{
+    CAPABILITIES, Confinement, Container, Group, Network, OnChange, Program, RLIMITS, Rlimit, Task,
+};
 use proto::units::{show_cpu, show_size};
 
 use super::report::{Path, Report};
@@ -19,7 +21,10 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
             report.add(at.key("command"), "`command` is empty").hint("name the program to run");
         }
         Program::Command(command) => report.no_nul(at.key("command"), command),
-        Program::Container(container) => docker::check(report, at, container, Some(group)),
+        Program::Container(container) => {
+            docker::check(report, at, container, Some(group));
+            check_host_names(report, at.key("docker"), container);
+        }
     }
     if report.count(at.key("args"), task.args.len(), ARGS_PER_TASK, "arguments", " in a task") {
         report.list(at.key("args"), &task.args, ARGS_PER_TASK, |report, at, arg| report.no_nul(at, arg));
@@ -53,6 +58,25 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
     check_mounts(report, at.key("mounts"), task, group);
     check_limits(report, at.key("resources"), task);
     check_confinement(report, at, &task.confinement);
+}
+
+/// Reports the host names that a container cannot have in its network mode.
+fn check_host_names(report: &mut Report, at: Path<'_>, container: &Container) {
+    for (key, is_ignored) in [
+        ("hostname", container.hostname.is_some() && container.network == Network::Host),
+        ("aliases", !container.aliases.is_empty() && !container.network.publishes()),
+    ] {
+        if is_ignored {
+            let message = format!(
+                "`{key}` does not apply to a container with `network: {}`",
+                container.network.as_str()
+            );
+            report
+                .add(at.key(key), message)
+                .hint(format!("remove `{key}`, or write `network: bridge`"))
+                .at_key();
+        }
+    }
 }
 
 fn check_env(report: &mut Report, at: Path<'_>, env: &BTreeMap<String, String>) {

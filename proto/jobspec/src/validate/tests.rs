@@ -215,7 +215,8 @@ fn service_rules() {
     ];
     for (change, expected) in cases {
         let details = violations(|group, _| {
-            group.services = vec![Service::new("web")];
+            let checks = vec![Check::new(Probe::Ttl(Duration::from_secs(5)))];
+            group.services = vec![Service { checks, ..Service::new("web") }];
             change(&mut group.services[0]);
         });
         assert!(details.len() == 1 && details[0].contains(expected), "{expected}: {details:?}");
@@ -242,5 +243,20 @@ fn dependency_rules() {
     for (depends_on, expected) in cases {
         let details = violations(|group, _| group.depends_on = depends_on);
         assert!(details.iter().any(|line| line.contains(expected)), "{expected}: {details:?}");
+    }
+}
+
+#[test]
+fn update_and_migrate_rules() {
+    type Change = fn(&mut Group);
+    let cases: [(Change, &str); 4] = [
+        (|group| group.update.max_parallel = 0, "groups.web.update.max_parallel: `max_parallel` is `0`"),
+        (|group| group.update.canary = 2, "`canary` (2) must not be greater than `count` (1)"),
+        (|group| (group.kind, group.update.canary) = (JobType::Batch, 1), "`update` does not apply"),
+        (|group| (group.kind, group.migrate.max_parallel) = (JobType::System, 2), "`migrate` does not apply"),
+    ];
+    for (change, expected) in cases {
+        let details = details(|job| job.groups.values_mut().for_each(|group| change(group)));
+        assert!(matches!(&details[..], [only] if only.contains(expected)), "{expected}: {details:?}");
     }
 }

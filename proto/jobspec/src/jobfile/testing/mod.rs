@@ -2,6 +2,7 @@
 
 mod services;
 mod templates;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,8 +13,8 @@ use proptest::{option, sample};
 use proto::ids::JobKey;
 use proto::model::{
     Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency, Group,
-    Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging, Migrate,
-    Mount, Network, NodeEnvFile, OnExhausted, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
+    Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging, Mount,
+    Network, NodeEnvFile, OnExhausted, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
     Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
 };
 use templates::templates;
@@ -184,6 +185,8 @@ fn container() -> BoxedStrategy<Container> {
                     *text = known.filter(|_| next()).map(|(_, value)| (*value).to_owned());
                 }
                 container.flags_mut().into_iter().for_each(|(_, flag)| *flag = next());
+                container.hostname.take_if(|_| container.network == Network::Host);
+                container.aliases.retain(|_| container.network.publishes());
                 container
             },
         )
@@ -394,18 +397,10 @@ fn placement() -> impl Strategy<Value = Placement> {
         })
 }
 
-fn migrate() -> impl Strategy<Value = Migrate> {
-    (1u32..=10_000, millis(0, 1 << 30), millis(1, 1 << 30)).prop_map(|(max_parallel, min, more)| Migrate {
-        max_parallel,
-        min_healthy_time: min,
-        healthy_deadline: min + more,
-    })
-}
-
 /// A group with at least one main task, which mounts some of the group's volumes.
 fn group(kind: JobType) -> impl Strategy<Value = Group> {
     let policies =
-        (restart(), reschedule(), option::of(millis(1000, 1 << 35)), migrate(), millis(0, 1 << 30));
+        (restart(), reschedule(), option::of(millis(1000, 1 << 35)), option::of(millis(0, 1 << 30)));
     let fence = (option::of(millis(3000, 3_600_000)), any::<bool>());
     let volumes = btree_map(name(), volume(), 0..3);
     let mounts = vec((any::<sample::Index>(), absolute(), any::<bool>()), 0..3);
@@ -415,7 +410,7 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
                 count,
                 mut tasks,
                 ports,
-                (restart, reschedule, max_run, migrate, shutdown_delay),
+                (restart, reschedule, max_run, shutdown_delay),
                 volumes,
                 mounts,
                 placement,
@@ -447,7 +442,6 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
                     volumes,
                     max_run,
                     placement,
-                    migrate,
                     shutdown_delay,
                     ..Group::new(kind, tasks)
                 })
@@ -482,8 +476,10 @@ fn with_dependencies(
 pub(crate) fn job() -> impl Strategy<Value = Job> {
     let kind = || sample::select(&JobType::ALL[..]);
     let key_of_job = (name(), name()).prop_map(|(namespace, name)| JobKey { namespace, name });
-    let groups =
-        (kind(), btree_map(name(), kind().prop_flat_map(|kind| services::with_services(group(kind))), 1..3));
+    // Without the boxes, generating a group overflows the stack of a test thread.
+    let group = kind()
+        .prop_flat_map(|kind| update::with_policies(services::with_services(group(kind).boxed())).boxed());
+    let groups = (kind(), btree_map(name(), group, 1..3));
     let condition = sample::select(Condition::WORDS.map(|(_, condition)| condition).to_vec());
     let pick = (any::<sample::Index>(), any::<sample::Index>(), condition, option::of(name()));
     let kinds = btree_set(sample::select(AlertKind::ALL), 0..3);

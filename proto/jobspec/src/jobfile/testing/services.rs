@@ -78,6 +78,7 @@ pub(super) fn with_services(group: impl Strategy<Value = Group>) -> impl Strateg
             let port = group.ports.keys().nth(port.index(group.ports.len() + 1)).cloned();
             let task = group.tasks.keys().nth(task.index(group.tasks.len())).cloned().unwrap_or_default();
             let checks = checks.unwrap_or_else(|| group.default_checks(port.as_deref()));
+            let check_restart = check_restart.filter(|_| !checks.is_empty());
             let registration = Service { tags, meta, address, register_in, on_down, ..Service::new(task) };
             group.services.push(Service { name, port, checks, check_restart, ..registration });
             if !validate(&group).is_empty() {

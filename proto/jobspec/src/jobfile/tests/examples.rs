@@ -93,8 +93,7 @@ fn the_manual_names_every_key() {
 #[test]
 fn full_example_uses_every_supported_key() {
     let full = read(&repository().join("examples/full.yml"));
-    let supported =
-        keys::Level::ALL.iter().flat_map(|level| level.keys()).filter(|key| key.unsupported.is_none());
+    let supported = keys::Level::ALL.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
     for key in supported {
         assert!(full.contains(&format!("{}:", key.name)), "`{}` is not in examples/full.yml", key.name);
     }
@@ -169,8 +168,8 @@ fn schema_rejects_what_the_parser_rejects() {
         "name: a\ncommand: b\ncount: many\n",
         "name: a\ncommand: b\npriority: 101\n",
         "name: a\ncommand: b\nrestart: {delay: 5}\n",
-        "name: a\ncommand: b\nservices: [{canary_tags: [a]}]\n",
-        "name: a\ncommand: b\nupdate: {max_parallel: 2}\n",
+        "name: a\ncommand: b\nartifacts: []\n",
+        "name: a\ncommand: b\nupdate: {max_parallel: 0}\n",
         "name: a\ncommand: b\ncritical: maybe\n",
         "name: a\ncommand: b\nresources: {memory: 256}\n",
         "name: a\ncommand: b\nfiles: [{too: x}]\n",
@@ -199,7 +198,7 @@ fn schema_describes_every_key() {
         for key in level.keys() {
             let description = definition[key.name]["description"].as_str().unwrap_or_default();
             assert!(
-                description.ends_with(key.unsupported.unwrap_or(key.description)) && !description.is_empty(),
+                description.ends_with(key.description) && !description.is_empty(),
                 "{name}: {}",
                 key.name
             );

@@ -60,6 +60,7 @@ priority: 7
 meta: {owner: me, build: 1.10}
 groups:
   g:
+    type: service
     count: 3
     ports: {http: {}, admin: {static: 8080}}
     restart: {attempts: -1, interval: forever, delay: 2s, backoff: constant, max_delay: 9s, jitter: 0%, on_exhausted: stay, on: failure}
@@ -417,7 +418,7 @@ groups:
       http: {}
       s: {static: 80}
     services: []
-    shutdown_delay: 0ms
+    # shutdown_delay: 0ms
     volumes: {}
     max_run: none
     constraints: []
@@ -440,6 +441,15 @@ groups:
       delay: 5s
       backoff: exponential
       max_delay: 10m
+    update:
+      # order: start_first if a node can take the replacement, or else stop_first
+      max_parallel: 1
+      min_healthy_time: 10s
+      healthy_deadline: 5m
+      progress_deadline: 10m
+      # auto_revert: true, unless the new version has run on a writable volume
+      canary: 0
+      auto_promote: false
     migrate:
       max_parallel: 1
       min_healthy_time: 5s

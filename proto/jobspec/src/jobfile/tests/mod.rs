@@ -6,5 +6,7 @@ mod errors;
 mod examples;
 mod forms;
 mod hostile;
+mod ignored;
 mod inputs;
 mod services;
+mod update;

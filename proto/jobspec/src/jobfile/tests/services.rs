@@ -112,7 +112,7 @@ fn registration_settings_are_parsed_and_validated() {
     assert_eq!((service.meta["team"].as_str(), service.meta["port"].as_str()), ("a", "80"));
     assert_eq!(
         (service.address.to_keyword(), group.shutdown_delay),
-        ("10.0.0.7".to_owned(), Duration::from_secs(5))
+        ("10.0.0.7".to_owned(), Some(Duration::from_secs(5)))
     );
     let service = |text: &str| format!("name: a\ncommand: b\nports: {{x: {{}}}}\nservices: [{text}]\n");
     assert_eq!(self::group(&service("{address: private}")).services[0].address, Address::Private);
